@@ -24,9 +24,9 @@ __all__ = [
     "TIMEOUT",
     "TIMEOUT_MAX",
     "WITHOUT_STORE",
+    "ClusterRowContents",
     "Guest",
     "Register",
-    "Row",
     "RowUse",
     "alternatives_of",
     "first_number",
@@ -66,7 +66,7 @@ class Guest(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class ClusterRowContents:
     """The contents of the cluster's row.
 
     Attributes:

@@ -22,11 +22,11 @@ from ..security.channels import ALPN, MEMBERSHIP
 from ..security.trust import Trust
 from .address import is_loopback, is_wildcard, join_address, split_address
 from .agreement.waiting_reason import LogThrottle, WaitingReason
-from .cluster_row import REACHES, Row
+from .cluster_row import REACHES, ClusterRowContents
 from .lease_gate import boot_time
 from .member import Member, View
-from .messages.claims import Claim
-from .messages.codec import PROTOCOL, Codec, Rejected
+from .messages.claims import MemberClaim
+from .messages.codec import PROTOCOL, MembershipCodec, Rejected
 from .messages.effects import (
     AddressFault,
     AskStore,
@@ -47,21 +47,21 @@ from .messages.effects import (
     TryConnect,
     Warn,
 )
-from .messages.membership import Envelope, Exchange, Message, Refused
-from .options import Callbacks, Setup
+from .messages.membership import Exchange, MembershipPacket, Message, WrongCluster
+from .options import AgreementSetup, Callbacks
 from .participant import Participant
 from .partitions.handoff import Open
 from .partitions.table import Share
 from .profile import Profile
 from .sources.own_address import OwnAddress
 from .sources.source import Announcement, Source
-from .sources.sources import Sources
+from .sources.sources import DiscoverySources
 from .storage.recorder import Recorder
 from .storage.row_requests import RowRequests
 from .transport.admission import Admission
 from .transport.datagrams import Datagrams
 from .transport.knock import Knocks, knock, knocker, token_in
-from .transport.link import Ending, Link
+from .transport.link import Ending, MembershipLink
 from .transport.links import Links
 from .transport.listener import Port
 from .transport.networks import accepts_connection, reached_only_at, reported_host, shared_host
@@ -104,7 +104,7 @@ class Driver:
         profile: Profile,
         seal: Seal,
         sources: Sequence[Source],
-        setup: Setup,
+        setup: AgreementSetup,
         callbacks: Callbacks,
         admission: Admission | None,
     ) -> None:
@@ -127,14 +127,14 @@ class Driver:
             self._row = RowRequests(setup.register, timeout, trust, self._spawn, self._on_row, self._on_no_row)
         self._write_again: asyncio.TimerHandle | None = None
         self._callbacks = callbacks
-        self._codec = Codec(trust.cluster)
+        self._codec = MembershipCodec(trust.cluster)
         self._last_encoded: tuple[object, object, object] = (None, None, None)
         self._last_packed = b""
         self._log = get_logger("ringcast.discovery").bind(node=me.id, cluster=trust.cluster)
         self._counts: Counter[str] = Counter()
         self._knocks = Knocks()
         self._tasks: dict[asyncio.Task[None], None] = {}  # an ordered set, in order of creation
-        self._sources = Sources(sources, self._spawn, self._log, self._on_found, self._on_gone)
+        self._sources = DiscoverySources(sources, self._spawn, self._log, self._on_found, self._on_gone)
         self._strangers = StrangerLog(trust, self._sources.named, self._counts, self._log, callbacks.on_refusal)
         self._found_early: list[str] = []
         self._participant: Participant | None = None
@@ -335,7 +335,7 @@ class Driver:
                 self._me, self._own_address = self._participant.me, OwnAddress(host)
                 self._sources.announce(self._announcement)
 
-    def _choose_network(self, row: Row, now: float) -> None:
+    def _choose_network(self, row: ClusterRowContents, now: float) -> None:
         """Follow the rules of `networks`, on a machine that has several addresses."""
         assert self._participant is not None
         assert self._own_address is not None, "only a node that has detected its address has a choice"
@@ -348,7 +348,7 @@ class Driver:
             self._probe_at = now + _PROBE_INTERVAL
             self._spawn(self._probe(row))
 
-    async def _probe(self, row: Row) -> None:
+    async def _probe(self, row: ClusterRowContents) -> None:
         host = await reached_only_at(row, (*self._setup.hosts, split_address(self._me.address)[0]))
         if host is not None and self.view is None:
             self.change(lambda member: replace(member, features={**member.features, REACHES: host}))
@@ -426,19 +426,19 @@ class Driver:
             self._knocks.hear(token)
             return
         envelope = self._decoded(opened)
-        if isinstance(envelope, Envelope):
+        if isinstance(envelope, MembershipPacket):
             self._perform(self._participant.receive(envelope, boot_time(), by_tcp=False))
             self._set_timer()
 
-    def _on_frame(self, link: Link, data: bytes) -> bool:
+    def _on_frame(self, link: MembershipLink, data: bytes) -> bool:
         if self._participant is None:
             return False
         envelope = self._decoded(data)
         if envelope is Rejected.FOREIGN:
-            link.write(self._packed(Refused(self._trust.cluster, PROTOCOL), ()))
+            link.write(self._packed(WrongCluster(self._trust.cluster, PROTOCOL), ()))
         if isinstance(envelope, Rejected):
             return False
-        if isinstance(envelope.message, Refused):
+        if isinstance(envelope.message, WrongCluster):
             self._strangers.refused(link, envelope.message)
             return False
         if not self._is_authentic(link, envelope):
@@ -461,7 +461,7 @@ class Driver:
         # A connection to this node itself has done its work. The next one may lead elsewhere.
         return link.dialled is None or (envelope.sender.id, link.peer) != (self._me.id, self._me.address)
 
-    def _is_authentic(self, link: Link, envelope: Envelope) -> bool:
+    def _is_authentic(self, link: MembershipLink, envelope: MembershipPacket) -> bool:
         """Return whether the link's peer is authenticated as the envelope's sender, with the sender's pinned key."""
         assert self._participant is not None
         identity, sender = link.identity, envelope.sender
@@ -474,7 +474,7 @@ class Driver:
             self._perform(objection)
         return objection is None
 
-    def _decoded(self, data: bytes) -> Envelope | Rejected:
+    def _decoded(self, data: bytes) -> MembershipPacket | Rejected:
         envelope = self._codec.decode(data)
         if isinstance(envelope, Rejected):
             self._counts[envelope.name.lower()] += 1
@@ -493,7 +493,7 @@ class Driver:
         self._counts["dials_refused"] += 1
         self._do(lambda participant, now: participant.refused(address, now))
 
-    def _on_lost(self, link: Link, ending: Ending) -> None:
+    def _on_lost(self, link: MembershipLink, ending: Ending) -> None:
         # A closed connection is evidence about an incarnation only if that incarnation identified itself on it.
         speaker = link.speaker
         if self._participant is None or speaker is None:
@@ -533,7 +533,7 @@ class Driver:
         if self._participant is not None and self._recorder is not None:
             self._recorder.write(self._participant.record, ())
 
-    def _on_row(self, row: Row | None, is_swapped: bool) -> None:
+    def _on_row(self, row: ClusterRowContents | None, is_swapped: bool) -> None:
         if self._setup.hosts and self._participant is not None and row is not None and not row.is_foreign:
             self._choose_network(row, boot_time())
         self._do(lambda participant, now: participant.row_answered(row, now, is_swapped=is_swapped))
@@ -549,7 +549,7 @@ class Driver:
 
     # Output: effects
 
-    def _perform(self, effects: Iterable[Effect], answering: Link | None = None) -> None:
+    def _perform(self, effects: Iterable[Effect], answering: MembershipLink | None = None) -> None:
         for effect in effects:
             match effect:
                 case SendUdp(address, recipient, message, claims):
@@ -623,12 +623,12 @@ class Driver:
             f"needs one of its own: start the copy with a new, empty data_dir, after the other one has ended"
         )
 
-    def _packed(self, message: Message, claims: tuple[Claim, ...]) -> bytes:
+    def _packed(self, message: Message, claims: tuple[MemberClaim, ...]) -> bytes:
         """Encode a message. The last result is cached for broadcasts, since a large view takes a millisecond."""
         assert self._participant is not None
         what = self._participant.sender, message, claims
         if any(new is not old for new, old in zip(what, self._last_encoded, strict=True)):
-            self._last_encoded, self._last_packed = what, self._codec.encode(Envelope(*what))
+            self._last_encoded, self._last_packed = what, self._codec.encode(MembershipPacket(*what))
         return self._last_packed
 
     # Sources and tasks

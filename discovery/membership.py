@@ -33,7 +33,7 @@ from .lease_gate import Gate
 from .member import FORMER, MACHINE, Event, Member, View, ViewChanged
 from .messages.agreement import Charter
 from .messages.fields import ID_BYTES_MAX, LABELS_MAX
-from .options import Callbacks, Setup
+from .options import AgreementSetup, Callbacks
 from .partitions.handoff import Open, Shares
 from .partitions.table import Share
 from .partitions.versions import HOSTING
@@ -149,7 +149,9 @@ class Membership:
         self._profile = profile
         self._gate = gate
         founding = Founding(may_found, bool(discovery), expect if expect is not None else 1)
-        self._setup = Setup(gate, shares_of, founding, Charter(config_digest), archive, trusts_refusal=trusts_refusal)
+        self._setup = AgreementSetup(
+            gate, shares_of, founding, Charter(config_digest), archive, trusts_refusal=trusts_refusal
+        )
         self._setup = replace(self._setup, doubts_address=advertise is not None)
         self._archive = archive
         self._admission = admission

@@ -17,7 +17,7 @@ from .messages.effects import Record
 from .partitions.handoff import Open, Shares
 from .storage.archive import Archive
 
-__all__ = ["Callbacks", "Setup"]
+__all__ = ["AgreementSetup", "Callbacks"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Callbacks:
 
 
 @dataclass(frozen=True, slots=True)
-class Setup:
+class AgreementSetup:
     """A node's settings for the agreement protocol.
 
     Attributes:

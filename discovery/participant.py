@@ -23,10 +23,10 @@ from .agreement.joining import Founding
 from .agreement.path_watch import PathWatch
 from .agreement.quorum import callers_of, voters_of
 from .agreement.waiting_reason import WaitingReason, format_members
-from .cluster_row import Row
+from .cluster_row import ClusterRowContents
 from .member import FORMER, Identity, Member, MemberLost, MemberSuspected, View
-from .messages.agreement import Apply, Charter, Decided, Hello, Meet, Renew
-from .messages.claims import Claim, Status
+from .messages.agreement import Apply, Charter, Decided, Meet, Renew, Seeking
+from .messages.claims import MemberClaim, Status
 from .messages.effects import (
     Changed,
     Dial,
@@ -47,12 +47,12 @@ from .messages.membership import (
     DialBack,
     DialBackSeen,
     DialledBack,
-    Envelope,
     Exchange,
     Gossip,
+    MembershipPacket,
     Message,
     Ping,
-    Refused,
+    WrongCluster,
 )
 from .partitions.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Shares, Tell
 from .partitions.table import Share
@@ -64,7 +64,7 @@ from .swim.swim import Swim
 
 __all__ = ["Participant"]
 
-_SWIM_ONLY = DatagramMessage | Exchange | Refused
+_SWIM_ONLY = DatagramMessage | Exchange | WrongCluster
 
 _REQUESTS = Ping | Renew | Drained
 """The messages whose answer shows that a path works."""
@@ -94,7 +94,7 @@ class Participant:
         doubts_address: bool = False,
     ) -> None:
         """Start at `now`; see `Agreement` and `Handoff`. With `doubts_address`, its own is dialled like any other."""
-        self._swim = Swim(Claim(me.id, me.address, me.incarnation), profile, rng, now)
+        self._swim = Swim(MemberClaim(me.id, me.address, me.incarnation), profile, rng, now)
         self._agreement = Agreement(
             me,
             profile,
@@ -138,7 +138,7 @@ class Participant:
         return self._agreement.view
 
     @property
-    def sender(self) -> Claim:
+    def sender(self) -> MemberClaim:
         """The sender claim for outgoing envelopes."""
         return self._swim.me
 
@@ -167,7 +167,9 @@ class Participant:
 
     # Messages
 
-    def receive(self, envelope: Envelope, now: float, *, by_tcp: bool, dialled: str | None = None) -> list[Effect]:
+    def receive(
+        self, envelope: MembershipPacket, now: float, *, by_tcp: bool, dialled: str | None = None
+    ) -> list[Effect]:
         """Handle a received message.
 
         Args:
@@ -204,7 +206,7 @@ class Participant:
             outward += self._learn_paths(message, sender, dialled, now)
         return outward
 
-    def objection(self, envelope: Envelope, key: bytes, now: float) -> list[Effect] | None:
+    def objection(self, envelope: MembershipPacket, key: bytes, now: float) -> list[Effect] | None:
         """Check whether a peer that authenticated with `key` may send as the envelope's sender.
 
         The view pins each member's key and address. The address matters because processes can share a key (a
@@ -217,7 +219,7 @@ class Participant:
         sender, message = envelope.sender, envelope.message
         if sender.id == self.me.id:
             return None  # `receive` does not trust the content, but must learn of the duplicate id
-        shown = message.member.key if isinstance(message, Hello | Apply) else key
+        shown = message.member.key if isinstance(message, Seeking | Apply) else key
         held = self.view.member(sender.id) if self.view is not None else None
         is_member = held is None or (held.key, held.address) == (key, sender.address)
         if shown == key and (held is None or is_member or self._has_replaced(envelope, held)):
@@ -233,9 +235,9 @@ class Participant:
         )
         return [Warn(what, sender.id, sender.address), *answer]
 
-    def _has_replaced(self, envelope: Envelope, held: Member) -> bool:
+    def _has_replaced(self, envelope: MembershipPacket, held: Member) -> bool:
         sender, message = envelope.sender, envelope.message
-        if isinstance(message, Hello | Apply):
+        if isinstance(message, Seeking | Apply):
             # The connection to an address that has gone stays open, so a process that has moved shows its former run.
             is_sender = (message.member.identity, message.member.address) == (sender.identity, sender.address)
             if is_sender and is_same_process(message.member, held):
@@ -294,7 +296,7 @@ class Participant:
 
     # Answers of the store
 
-    def row_answered(self, row: Row | None, now: float, *, is_swapped: bool) -> list[Effect]:
+    def row_answered(self, row: ClusterRowContents | None, now: float, *, is_swapped: bool) -> list[Effect]:
         """Handle the answer to `AskStore`; see `Agreement.row_answered`."""
         return (
             [] if self._has_ended else self._route(self._agreement.row_answered(row, now, is_swapped=is_swapped), now)
@@ -417,7 +419,7 @@ class Participant:
 
     # Paths to and from the other members
 
-    def _learn_paths(self, message: Message, sender: Claim, dialled: str | None, now: float) -> list[Effect]:
+    def _learn_paths(self, message: Message, sender: MemberClaim, dialled: str | None, now: float) -> list[Effect]:
         """Tell the entry check what a message that came over TCP shows."""
         if isinstance(message, DialBackSeen) and dialled == sender.address:
             self._entry.dialled(sender.identity)
@@ -455,7 +457,7 @@ class Participant:
         number = self._entry.view.number if self._entry.view is not None else 0
         return replace(application, number=number, member=with_paths(application.member, Paths.UNCHECKED))
 
-    def _on_dial_back(self, request: DialBack, sender: Claim) -> list[Effect]:
+    def _on_dial_back(self, request: DialBack, sender: MemberClaim) -> list[Effect]:
         """Answer a node that checks its paths, and connect to it or ask the member that is to do so."""
         answer: list[Effect] = [Send(sender.address, DialBackSeen())]
         view = self.view
@@ -485,17 +487,17 @@ class Participant:
 
     # Other processes with this node's id
 
-    def _is_own(self, sender: Claim) -> bool:
+    def _is_own(self, sender: MemberClaim) -> bool:
         """Return whether the sender is this process, possibly as an earlier run."""
         return sender.id == self.me.id and sender.address in self._addresses and sender.incarnation in self._runs
 
-    def _look_for_duplicates(self, claims: Iterable[Claim], now: float) -> None:
+    def _look_for_duplicates(self, claims: Iterable[MemberClaim], now: float) -> None:
         """Record claims that place this node's id at another address, usually that of its previous process."""
         for claim in claims:
             if claim.id == self.me.id and claim.address != self.me.address and not claim.status.is_final:
                 self._duplicate.on_report(claim, now)
 
-    def _on_duplicate(self, message: Message, sender: Claim, now: float) -> list[Effect]:
+    def _on_duplicate(self, message: Message, sender: MemberClaim, now: float) -> list[Effect]:
         """Handle a message from another process with this node's id. One of the two must stop."""
         effects: list[Effect] = []
         if self._duplicate.hear(sender, message if isinstance(message, Meet) else None, now):
@@ -519,13 +521,13 @@ class Participant:
         past = self._duplicate.pop_unanswered(now)
         return self._supersede(past, now) if past is not None and past.incarnation > self.me.incarnation else []
 
-    def _supersede(self, claim: Claim, now: float) -> list[Effect]:
+    def _supersede(self, claim: MemberClaim, now: float) -> list[Effect]:
         why = "a later run of this node is known to the others: its clock was set back, or its id is used twice"
         return self._agreement.start_over(why, now, after=claim.incarnation)
 
     # Helpers
 
-    def _dispatch(self, message: Message, sender: Claim, now: float) -> list[Effect]:
+    def _dispatch(self, message: Message, sender: MemberClaim, now: float) -> list[Effect]:
         if isinstance(message, Drained | DrainedSeen):
             return self._as_sends(self._handoff.receive(message, sender.identity))
         if isinstance(message, DialBack):
@@ -609,7 +611,7 @@ class Participant:
             Send(effect.member.address, effect.message) if isinstance(effect, Tell) else effect for effect in effects
         ]
 
-    def _on_change(self, claim: Claim, now: float) -> list[Effect]:
+    def _on_change(self, claim: MemberClaim, now: float) -> list[Effect]:
         if claim.id == self.me.id:
             if claim.address == self.me.address:
                 return self._supersede(claim, now)  # no other process can be at this node's address

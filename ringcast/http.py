@@ -51,8 +51,8 @@ def operations(node: Node, *, token_file: str | os.PathLike[str] | None = None) 
         ConfigError: If ``ringcast[http]`` is not installed, or the token cannot be read.
     """
     require_extra("http", "ringcast.http.operations")
-    from .runtime.http.access import Access
+    from .runtime.http.access import DashboardAccess
     from .runtime.http.operations import MOUNTED_STREAM, operations_app
 
-    access = Access(read_token(token_file), is_public=False, node=lambda: node.id)
+    access = DashboardAccess(read_token(token_file), is_public=False, node=lambda: node.id)
     return operations_app(lambda: vitals_of(node._run), access, stream_seconds=MOUNTED_STREAM)

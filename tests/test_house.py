@@ -116,3 +116,14 @@ def test_no_file_names_a_specific_machine_or_registry() -> None:
     )
     texts = [file for file in tracked() if file.suffix not in {".png", ".svg", ".gif"}]
     assert [str(f.relative_to(ROOT)) for f in texts if re.search(places, f.read_text(errors="replace"))] == []
+
+
+def test_no_two_classes_share_a_name() -> None:
+    """Whoever meets a class in a signature or a traceback should know which one it is."""
+    places: dict[str, list[str]] = {}
+    for file in (*(ROOT / "ringcast").rglob("*.py"), *(file for part in PARTS for file in (ROOT / part).rglob("*.py"))):
+        for name in re.findall(r"^class ([A-Z]\w*)", file.read_text("utf-8"), re.MULTILINE):
+            places.setdefault(name, []).append(file.resolve().relative_to(ROOT).as_posix())
+    shared = {name for name, files in places.items() if len(set(files)) > 1}
+    # An executor raises subclasses of these two that are also a process pool's errors, under the released names.
+    assert shared == {"CodecError", "WorkerLost"}, {name: places[name] for name in shared}

@@ -23,7 +23,7 @@ from ringcast import Node, Seeds, Unreachable, ViewChanged, run
 from ringcast.actors.naming import wire_name
 from ringcast.discovery.partitions.ring import key_hash, partition_of
 from ringcast.discovery.transport.datagrams import Datagrams
-from ringcast.discovery.transport.link import Link
+from ringcast.discovery.transport.link import MembershipLink
 
 __all__ = ["Sent"]
 
@@ -36,7 +36,7 @@ class Sent:
 
     def __init__(self) -> None:
         self.messages = self.bytes = 0
-        for cls, name in ((Datagrams, "send"), (Link, "write")):
+        for cls, name in ((Datagrams, "send"), (MembershipLink, "write")):
             setattr(cls, name, self._counting(getattr(cls, name)))
 
     def _counting(self, send: Callable[..., None]) -> Callable[..., None]:

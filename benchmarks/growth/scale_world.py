@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections import Counter
 
 from ringcast.discovery.member import View
-from ringcast.discovery.messages.codec import Codec, Rejected
-from ringcast.discovery.messages.membership import Envelope, Exchange
+from ringcast.discovery.messages.codec import MembershipCodec, Rejected
+from ringcast.discovery.messages.membership import Exchange, MembershipPacket
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.swim.gossip import GossipQueue
 from tests.properties.test_swim_cluster import Host, Network
@@ -19,13 +19,13 @@ __all__ = ["Counted"]
 GENERATION = "5" * 32
 
 
-class CachingCodec(Codec):
+class CachingCodec(MembershipCodec):
     """Caches the packing and unpacking of broadcasts, which are most of a large cluster's traffic."""
 
-    packed: tuple[Envelope | None, bytes] = (None, b"")
-    unpacked: tuple[bytes, Envelope | Rejected | None] = (b"", None)
+    packed: tuple[MembershipPacket | None, bytes] = (None, b"")
+    unpacked: tuple[bytes, MembershipPacket | Rejected | None] = (b"", None)
 
-    def encode(self, envelope: Envelope) -> bytes:
+    def encode(self, envelope: MembershipPacket) -> bytes:
         last, data = self.packed
         if last is None or any(
             getattr(last, part) is not getattr(envelope, part) for part in ("sender", "message", "claims")
@@ -34,7 +34,7 @@ class CachingCodec(Codec):
             self.packed = envelope, data
         return data
 
-    def decode(self, data: bytes) -> Envelope | Rejected:
+    def decode(self, data: bytes) -> MembershipPacket | Rejected:
         last, envelope = self.unpacked
         if envelope is None or last != data:
             envelope = super().decode(data)
@@ -72,7 +72,7 @@ class Counted(Network):
         claims = tuple(host.participant.sender for host in hosts)
         for host in hosts:
             one = host.participant
-            news = Envelope(claims[0] if host is not hosts[0] else claims[1], Exchange(False), claims)
+            news = MembershipPacket(claims[0] if host is not hosts[0] else claims[1], Exchange(False), claims)
             self.perform(host, one.receive(news, self.now, by_tcp=True))
             one._swim._queue = GossipQueue()
             entered = one._agreement._enter((view,), self.now)
@@ -91,5 +91,5 @@ class Counted(Network):
     def _check_owners(self, host: Host) -> None:
         pass
 
-    def _packed(self, envelope: Envelope) -> bytes:
+    def _packed(self, envelope: MembershipPacket) -> bytes:
         return self._codec.encode(envelope)

@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.lease import LeaseRenewer
 from ringcast.discovery.agreement.quorum import voters_of
-from ringcast.discovery.cluster_row import DECIDER, ROW, Row
+from ringcast.discovery.cluster_row import DECIDER, ROW, ClusterRowContents
 from ringcast.discovery.member import HOST, MACHINE, ROLE, Member, View
 from ringcast.discovery.messages.agreement import Decided, Meet, Renewed
-from ringcast.discovery.messages.claims import Claim, Status
-from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.claims import MemberClaim, Status
+from ringcast.discovery.messages.codec import MembershipCodec
 from ringcast.discovery.messages.effects import AskStore, Effect, Send
-from ringcast.discovery.messages.membership import Envelope, Gossip, Message
+from ringcast.discovery.messages.membership import Gossip, MembershipPacket, Message
 from ringcast.discovery.participant import Participant
 from ringcast.discovery.partitions.groups import Groups
 from ringcast.discovery.partitions.handoff import Drained, DrainedSeen
@@ -56,8 +56,8 @@ def _member(number: int) -> Member:
     return Member(f"node-{number:05}", address, {}, number + 1, hosts, key=bytes(32), features=features)
 
 
-def _claim(member: Member) -> Claim:
-    return Claim(member.id, member.address, member.incarnation)
+def _claim(member: Member) -> MemberClaim:
+    return MemberClaim(member.id, member.address, member.incarnation)
 
 
 class _Voter:
@@ -65,9 +65,11 @@ class _Voter:
 
     def __init__(self, view: View) -> None:
         self.me, other = view.members[:2]
-        self.codec = Codec("benchmark")
+        self.codec = MembershipCodec("benchmark")
         self.granted = 0
-        self._row = Row(_GENERATION, view.number, tuple(one.address for one in view.members), True, 5.0, "n", 0)
+        self._row = ClusterRowContents(
+            _GENERATION, view.number, tuple(one.address for one in view.members), True, 5.0, "n", 0
+        )
         self._last_sent: Message | None = None
         self.core = Participant(
             self.me, LAN, random.Random(1), _NOW, shares_of=Groups().shares_of, founding=Founding(row_timeout=5.0)
@@ -75,17 +77,17 @@ class _Voter:
         self._perform(self.core.tick(_NOW))
         for member in view.members:  # as if DNS listed them all
             self.core.found(member.address, _NOW)
-        lost = Claim("lost", "10.9.9.9:7400", 1, status=Status.DEAD)
+        lost = MemberClaim("lost", "10.9.9.9:7400", 1, status=Status.DEAD)
         self.receive(self.frame(other, Gossip(), [*map(_claim, view.members), lost]))
         self.receive(self.frame(other, Meet(_GENERATION, view.number, len(view.members), True, True, ())))
         self.receive(self.frame(other, Decided(_GENERATION, (view,))))
 
-    def frame(self, sender: Member, message: Message, claims: Iterable[Claim] = ()) -> bytes:
-        return self.codec.encode(Envelope(_claim(sender), message, tuple(claims)))
+    def frame(self, sender: Member, message: Message, claims: Iterable[MemberClaim] = ()) -> bytes:
+        return self.codec.encode(MembershipPacket(_claim(sender), message, tuple(claims)))
 
     def receive(self, frame: bytes) -> None:
         envelope = self.codec.decode(frame)
-        assert isinstance(envelope, Envelope), "the codec reads what it has written"
+        assert isinstance(envelope, MembershipPacket), "the codec reads what it has written"
         assert self.core.objection(envelope, bytes(32), _NOW) is None, "every sender is a member"
         self._perform(self.core.receive(envelope, _NOW, by_tcp=True))
         self.core.next_deadline(_NOW)

@@ -30,7 +30,7 @@ import random
 from collections.abc import Iterable
 from dataclasses import replace
 
-from ..cluster_row import Row, first_number, follows_row, has_store, is_decided_by_store, is_storeless
+from ..cluster_row import ClusterRowContents, first_number, follows_row, has_store, is_decided_by_store, is_storeless
 from ..member import Event, Identity, Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ..messages.agreement import (
     Accept,
@@ -40,14 +40,14 @@ from ..messages.agreement import (
     Decided,
     Denial,
     Fetch,
-    Hello,
     Meet,
     NotRenewed,
     Renew,
+    Seeking,
     Spent,
     Unfit,
 )
-from ..messages.claims import Claim, Status
+from ..messages.claims import MemberClaim, Status
 from ..messages.effects import (
     Depart,
     Effect,
@@ -127,8 +127,8 @@ class Agreement:
         )
         self._started_at = now
         self._first_incarnation = me.incarnation
-        self._claims: tuple[Claim, ...] = ()
-        self._known_outsiders: tuple[View, list[Claim]] | None = None
+        self._claims: tuple[MemberClaim, ...] = ()
+        self._known_outsiders: tuple[View, list[MemberClaim]] | None = None
         """The last result of `_outsiders`, which may be needed after each message, with its view."""
         self._state: GenerationState | None = None
         self._joiner: Joiner | None = None
@@ -138,7 +138,7 @@ class Agreement:
         self._highest = self._founding.highest
         timeout = self._founding.row_timeout
         self.arbiter = None if timeout is None else Arbiter(timeout, profile, rng, self._founding, now)
-        self._held: dict[tuple[str, type], tuple[Accept | Apply, Claim, float]] = {}
+        self._held: dict[tuple[str, type], tuple[Accept | Apply, MemberClaim, float]] = {}
         """By sender and type: the messages that wait for the store's next answers, and until when."""
         self._rowless = self._warned_of = ""
         """The last other generation that was found to do without the row, and the last that has a row of its own."""
@@ -203,7 +203,7 @@ class Agreement:
         if self._state is not None:
             self._state.voting.voter.roll_back(written)
 
-    def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
+    def believe(self, claims: Iterable[MemberClaim], now: float) -> list[Effect]:
         """Replace the known SWIM claims about all nodes."""
         self._claims = tuple(claims)
         self._known_outsiders = None
@@ -267,7 +267,7 @@ class Agreement:
         """Handle a new connection to `address` that the run `by` accepted."""
         return self._accuse(self.death_proofs.answered(address, by, now))
 
-    def row_answered(self, row: Row | None, now: float, *, is_swapped: bool) -> list[Effect]:
+    def row_answered(self, row: ClusterRowContents | None, now: float, *, is_swapped: bool) -> list[Effect]:
         """Handle the answer to `AskStore`: that the swap has succeeded, or else the row as it is."""
         assert self.arbiter is not None, "only the arbiter asks the store"
         taken = self.arbiter.answered(row, now, is_swapped=is_swapped)
@@ -288,15 +288,15 @@ class Agreement:
     def _accuse(self, accused: list[Identity]) -> list[Effect]:
         return self._state.voting.accuse(accused) if self._state is not None else []
 
-    def receive(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
+    def receive(self, message: AgreementMessage, sender: MemberClaim, now: float) -> list[Effect]:
         """Handle a message from `sender`, which the transport has authenticated."""
         if self._has_departed:
             return []
         self.death_proofs.heard(sender.identity, now)
         match message:
-            case Hello() | Apply() if self._state is not None and self._is_stranded(now) and is_new_host(message):
+            case Seeking() | Apply() if self._state is not None and self._is_stranded(now) and is_new_host(message):
                 return stand_aside(self.me, self._state.view, self._founding.expect, message)
-            case Hello():
+            case Seeking():
                 return self._conclude(self._on_hello(message, sender, now), now)
             case Meet():
                 return self._conclude(self._on_meet(message, sender, now), now)
@@ -332,7 +332,7 @@ class Agreement:
             arbiter and arbiter.has_proof(message.member, state.view, now)
         )
 
-    def _hold(self, message: Accept | Apply, sender: Claim, state: GenerationState, now: float) -> list[Effect]:
+    def _hold(self, message: Accept | Apply, sender: MemberClaim, state: GenerationState, now: float) -> list[Effect]:
         """Keep a message until its sender would repeat it, and answer an applicant meanwhile."""
         if self.arbiter is not None:
             if isinstance(message, Apply) and self.arbiter.is_on_copy(message.member, state.view, now):
@@ -352,14 +352,14 @@ class Agreement:
                 effects += state.receive(message, sender, now)
         return effects
 
-    def _on_other_view(self, view: View, sender: Claim) -> list[Effect]:
+    def _on_other_view(self, view: View, sender: MemberClaim) -> list[Effect]:
         """Learn whether a generation that serves beside the one with the row can have been founded without the row."""
         if any(follows_row(voter) or has_store(voter) for voter in voters_of(view)):
             return self._warn_of_copy(view.lineage, sender)
         self._rowless = view.lineage
         return []
 
-    def _warn_of_copy(self, subject: str, sender: Claim) -> list[Effect]:
+    def _warn_of_copy(self, subject: str, sender: MemberClaim) -> list[Effect]:
         is_new, self._warned_of = subject != self._warned_of, subject
         what = (
             "a node of this cluster's name and secret stays apart, because it does not see the same cluster's row: it "
@@ -532,7 +532,7 @@ class Agreement:
         """Return the addresses of the other nodes that SWIM considers alive."""
         return [claim.address for claim in self._claims if claim.id != self.me.id and not claim.status.is_final]
 
-    def _on_hello(self, hello: Hello, sender: Claim, now: float) -> list[Effect]:
+    def _on_hello(self, hello: Seeking, sender: MemberClaim, now: float) -> list[Effect]:
         if hello.member.identity != sender.identity:
             return []
         if self._joiner is not None:
@@ -543,7 +543,7 @@ class Agreement:
         answer = Send(sender.address, self._state.meet(now, is_reply=True))
         return [answer, *self._state.believe(self._claims, now)]
 
-    def _on_meet(self, meet: Meet, sender: Claim, now: float) -> list[Effect]:
+    def _on_meet(self, meet: Meet, sender: MemberClaim, now: float) -> list[Effect]:
         if self._joiner is not None:
             if self.arbiter is None or self.arbiter.heeds(meet, self.me, now):
                 self._joiner.on_meet(meet, sender, now)
@@ -572,7 +572,7 @@ class Agreement:
             return effects
         return [] if meet.is_reply else [Send(sender.address, generation_state.meet(now, is_reply=True))]
 
-    def _answer_foreign(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
+    def _answer_foreign(self, message: AgreementMessage, sender: MemberClaim, now: float) -> list[Effect]:
         """Answer a message for a generation that this node does not belong to."""
         effects: list[Effect] = []
         if isinstance(message, Renew | Apply):
@@ -594,7 +594,7 @@ class Agreement:
         state = self._state
         return state is not None and is_stranded(self.me, state.view, state.seconds_without_lease(now), self._profile)
 
-    def _outsiders(self, view: View) -> list[Claim]:
+    def _outsiders(self, view: View) -> list[MemberClaim]:
         """Return the claims of the other live nodes that are not in the view."""
         if self._known_outsiders is None or self._known_outsiders[0] is not view:
             live = (claim for claim in self._claims if claim.id != self.me.id and not claim.status.is_final)

@@ -39,7 +39,7 @@ from dataclasses import dataclass, replace
 
 from ..address import is_loopback, split_address
 from ..cluster_row import (
-    Row,
+    ClusterRowContents,
     alternatives_of,
     first_number,
     follows_row,
@@ -49,7 +49,7 @@ from ..cluster_row import (
     timeout_of,
 )
 from ..member import Member, View, once_per_view
-from ..messages.agreement import Hello, Meet
+from ..messages.agreement import Meet, Seeking
 from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
 from ..profile import Profile
 from .generation import GenerationState
@@ -103,7 +103,7 @@ class Taken:
 @dataclass(frozen=True, slots=True)
 class _Request:
     sent: float
-    new: Row | None
+    new: ClusterRowContents | None
     founds: bool = False
     decides: View | None = None
     """The view that the swap decides, in a generation that carries on."""
@@ -202,7 +202,7 @@ class Arbiter:
         is_last = row is not None and self._names(view) and row.number == view.number and bool(row.addresses)
         return is_last and state.is_member and is_guarded(view)
 
-    def _knock(self, joiner: Joiner, now: float) -> Row | None:
+    def _knock(self, joiner: Joiner, now: float) -> ClusterRowContents | None:
         """Return the row with this node among its guests, if that is of use."""
         row, is_free = self.watch.row, self._is_free(joiner, now)
         if not follows_row(joiner.me) or not self.watch.is_current(now):
@@ -210,7 +210,7 @@ class Arbiter:
         if is_free and joiner.generation is None and not joiner.needs_votes:
             return None
         if row is None or row.is_foreign:
-            row = Row("", 0, (), False, 0.0, "", self.watch.highest) if is_free else None
+            row = ClusterRowContents("", 0, (), False, 0.0, "", self.watch.highest) if is_free else None
         return row and with_guest(row, joiner.me, is_free=is_free)
 
     def _may_found(self, standing: GenerationState | Joiner, now: float) -> bool:
@@ -235,7 +235,7 @@ class Arbiter:
         has_ended = isinstance(standing, Joiner) and row is not None and self._has_ended(row)
         return has_ended or watch.is_empty() or watch.is_stale(now)
 
-    def _has_ended(self, row: Row) -> bool:
+    def _has_ended(self, row: ClusterRowContents) -> bool:
         """Return whether the row's only member was an earlier run of this node, or a process that has ended.
 
         Members that have joined since act only after they have changed the row. A machine that was cloned can fake the
@@ -243,11 +243,11 @@ class Arbiter:
         """
         return len(row.addresses) == 1 and (row.nonce.startswith(self._mark) or (row.is_orphan and not row.decides))
 
-    def _founding(self, me: Member, generation: str) -> Row:
+    def _founding(self, me: Member, generation: str) -> ClusterRowContents:
         number = first_number(self.watch.highest)
         return self._row_of(View(generation, number, (me,)))
 
-    def _beat(self, state: GenerationState, now: float) -> Row | None:
+    def _beat(self, state: GenerationState, now: float) -> ClusterRowContents | None:
         """Return the row that this node would write, as a member with a lease or as a voter that waits for the row."""
         row, view, awaited = self.watch.row, state.view, self._awaited
         if row is None or not self._names(view):
@@ -265,12 +265,12 @@ class Arbiter:
             return replace(row, guests=kept_guests(row, view))
         return self._row_of(view)
 
-    def _row_of(self, view: View) -> Row:
+    def _row_of(self, view: View) -> ClusterRowContents:
         promise = promise_seconds(self._profile.with_lease(view.lease_ms / 1000))
         timeout = max(self._timeout, promise, _longest_timeout(view))
         addresses = _addresses_of(view)
         highest = max(self.watch.highest, view.number)
-        new = Row(view.lineage, view.number, addresses, is_decided_by_store(view), timeout, "", highest)
+        new = ClusterRowContents(view.lineage, view.number, addresses, is_decided_by_store(view), timeout, "", highest)
         new = replace(new, alternatives=alternatives_of(view))
         row, classes = self.watch.row, self._classes
         if row is not None and self._names(view):
@@ -290,7 +290,7 @@ class Arbiter:
             self._serving.clear()
             return []
         others = [member for member in standing.view.members if member.id != standing.me.id and has_store(member)]
-        return [Send(member.address, Hello(standing.me, "", False)) for member in others[:_DIALS_MAX]]
+        return [Send(member.address, Seeking(standing.me, "", False)) for member in others[:_DIALS_MAX]]
 
     def _lacks_store(self, state: GenerationState, now: float) -> bool:
         return is_decided_by_store(state.view) and state.has_lease(now) and not state.is_serving(now)
@@ -301,7 +301,7 @@ class Arbiter:
 
     # Answers
 
-    def answered(self, row: Row | None, now: float, *, is_swapped: bool) -> Taken | View | None:
+    def answered(self, row: ClusterRowContents | None, now: float, *, is_swapped: bool) -> Taken | View | None:
         """Record the answer to the request: the row as it is, or that the swap has succeeded. Call `follow` next.
 
         Returns:
@@ -349,7 +349,7 @@ class Arbiter:
             standing.ending, standing.may_rejoin = "the store names another lineage of this cluster", False
         return [*self._dials(row, standing.me, now), *self._warn(row, now)]
 
-    def _follow_own(self, state: GenerationState, row: Row, now: float) -> list[Effect]:
+    def _follow_own(self, state: GenerationState, row: ClusterRowContents, now: float) -> list[Effect]:
         """Act on a row of this node's generation."""
         view = state.view
         if is_ahead(row, view):
@@ -367,7 +367,7 @@ class Arbiter:
             effects += state.anchor(self.watch.written_after + min(self._timeout, row.timeout))
         return effects
 
-    def _must_yield(self, state: GenerationState, row: Row, now: float) -> bool:
+    def _must_yield(self, state: GenerationState, row: ClusterRowContents, now: float) -> bool:
         if is_decided_by_store(state.view):
             return (
                 row.generation != state.view.lineage
@@ -375,11 +375,11 @@ class Arbiter:
         # An older write proves nothing: this node may have come from that generation, in a merge.
         return self.watch.is_live(now) and self.watch.written_after >= state.entered_at and self._binds(row)
 
-    def _binds(self, row: Row) -> bool:
+    def _binds(self, row: ClusterRowContents) -> bool:
         """Return whether the row is of this node's service: it has the same secret, or a durable class in common."""
         return not row.is_foreign or not self._classes.isdisjoint(row.classes)
 
-    def _dials(self, row: Row, me: Member, now: float, *, with_guests: bool = False) -> list[Effect]:
+    def _dials(self, row: ClusterRowContents, me: Member, now: float, *, with_guests: bool = False) -> list[Effect]:
         # Members of an earlier release would let in a node that has their addresses from a copy of the row.
         members = row.addresses if row.checks_guests or self.watch.is_live(now) else ()
         known = dict.fromkeys((*members, *(guest.address for guest in row.guests if with_guests)))
@@ -396,7 +396,7 @@ class Arbiter:
         self._has_started = True
         return [StandBy()]
 
-    def _warn(self, row: Row, now: float) -> list[Effect]:
+    def _warn(self, row: ClusterRowContents, now: float) -> list[Effect]:
         if self._has_warned or not row.is_foreign or not self.watch.is_live(now):
             return []
         self._has_warned = True
@@ -524,11 +524,11 @@ def _addresses_of(view: View) -> tuple[str, ...]:
     return tuple(member.address for member in view.members)
 
 
-def _subject(row: Row) -> tuple[str, int, bool, bool]:
+def _subject(row: ClusterRowContents) -> tuple[str, int, bool, bool]:
     return row.generation, row.number, row.decides, row.is_announced
 
 
-def _why_foreign(row: Row) -> str:
+def _why_foreign(row: ClusterRowContents) -> str:
     if row.is_damaged:
         return "the cluster's row is damaged, and is replaced once it stays unchanged. Find out what else writes to it"
     return (
@@ -538,7 +538,7 @@ def _why_foreign(row: Row) -> str:
     )
 
 
-def _unreached(row: Row, me: Member) -> str:
+def _unreached(row: ClusterRowContents, me: Member) -> str:
     """Return the reason for standing by, with the setting that is most likely wrong."""
     if any(is_loopback(split_address(address)[0]) for address in (*row.addresses, me.address)):
         advice = "A loopback address is of no use to other containers: set RINGCAST_LISTEN=0.0.0.0:7400-7419 on all"

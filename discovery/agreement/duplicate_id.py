@@ -20,7 +20,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ..messages.agreement import Meet
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Send
 from ..messages.membership import Exchange
 from ..profile import Profile
@@ -40,7 +40,7 @@ def _rank(generation_status: Meet) -> tuple[int, tuple[str, ...]]:
 class _Other:
     """The last known state of the duplicate process."""
 
-    claim: Claim
+    claim: MemberClaim
     since: float
     heard_at: float
     generation_status: Meet | None = None
@@ -54,10 +54,10 @@ class DuplicateId:
         self._grace = _GRACE_LEASES * profile.lease
         self._pause = profile.lease / 2
         self._other: _Other | None = None
-        self._reported: tuple[Claim, float] | None = None
+        self._reported: tuple[MemberClaim, float] | None = None
         self._ask_at = float("inf")
 
-    def hear(self, claim: Claim, generation_status: Meet | None, now: float) -> bool:
+    def hear(self, claim: MemberClaim, generation_status: Meet | None, now: float) -> bool:
         """Record a message received from a duplicate over TCP; return whether the duplicate is new."""
         other = self._other
         is_new = other is None or other.claim.identity != claim.identity or other.claim.address != claim.address
@@ -68,13 +68,13 @@ class DuplicateId:
         other.generation_status = generation_status or other.generation_status
         return is_new
 
-    def on_report(self, claim: Claim, now: float) -> None:
+    def on_report(self, claim: MemberClaim, now: float) -> None:
         """Record a third node's report of a run with this node's id at another address."""
         if self._reported is None or self._reported[0].incarnation < claim.incarnation:
             self._reported = claim, now
             self._ask_at = now
 
-    def outranks(self, me: Claim, mine: Meet | None, now: float) -> bool:
+    def outranks(self, me: MemberClaim, mine: Meet | None, now: float) -> bool:
         """Return whether the duplicate wins, so that this node must stop.
 
         Call this only right after a message from the duplicate. With stale information both processes might stop.
@@ -101,7 +101,7 @@ class DuplicateId:
             return False
         return theirs is not None or their_seniority < (me.incarnation, me.address)
 
-    def pop_unanswered(self, now: float) -> Claim | None:
+    def pop_unanswered(self, now: float) -> MemberClaim | None:
         """Remove and return the reported run if it has not replied within the grace period."""
         if self._reported is None:
             return None
@@ -118,7 +118,7 @@ class DuplicateId:
             return []
         if self._other is not None and now >= self._other.heard_at + 2 * self._grace:
             self._other = None
-        to_probe: list[Claim] = []
+        to_probe: list[MemberClaim] = []
         if self._other is not None:
             to_probe.append(self._other.claim)
             self._other.generation_status = None  # the duplicate may have lost its generation since

@@ -49,7 +49,7 @@ from ..messages.agreement import (
     Unreached,
     other_store,
 )
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Send, Warn
 from ..profile import Profile
 from ..reachability import PATHS, Paths, checks_paths, hosts_actors
@@ -109,7 +109,7 @@ class GenerationState:
         self._left: set[str] = set()
         self._moved: set[Identity] = set()
         """The members whose processes have started over at another address."""
-        self._early_renewals: dict[str, tuple[Renew, Claim]] = {}
+        self._early_renewals: dict[str, tuple[Renew, MemberClaim]] = {}
         """By sender: the last request under a view that this node is still fetching."""
         self._fetch_at = now
         self._unwanted: Identity | None = None
@@ -237,7 +237,7 @@ class GenerationState:
         effects += [Send(address, news) for address in sorted(told)]
         return effects + [effect for effect in installed if isinstance(effect, Send)]
 
-    def believe(self, claims: Iterable[Claim], now: float) -> list[Effect]:
+    def believe(self, claims: Iterable[MemberClaim], now: float) -> list[Effect]:
         """Replace the known SWIM claims, and propose a view if one is due."""
         self._planner.believe(claims)
         return self.voting.consider(now)
@@ -262,7 +262,7 @@ class GenerationState:
 
     # Incoming messages
 
-    def receive(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
+    def receive(self, message: AgreementMessage, sender: MemberClaim, now: float) -> list[Effect]:
         """Handle a message for this generation."""
         if not self._planner.heard(sender, now):
             return []
@@ -279,7 +279,7 @@ class GenerationState:
             if newer.address != held.address:
                 self._moved.add(held.identity)
 
-    def _react(self, message: AgreementMessage, sender: Claim, now: float) -> list[Effect]:
+    def _react(self, message: AgreementMessage, sender: MemberClaim, now: float) -> list[Effect]:
         match message:
             case Renew():
                 return self._on_renew(message, sender, now)
@@ -314,7 +314,7 @@ class GenerationState:
             case _:
                 return []
 
-    def _on_renew(self, message: Renew, sender: Claim, now: float) -> list[Effect]:
+    def _on_renew(self, message: Renew, sender: MemberClaim, now: float) -> list[Effect]:
         effects = self._learn(message.views, sender, now)
         if self.ending is not None:
             return effects
@@ -337,7 +337,7 @@ class GenerationState:
             answer = Renewed(self.view.lineage, message.number, message.round)
         return [*effects, Send(sender.address, answer)]
 
-    def _hold_renewal(self, message: Renew, sender: Claim, now: float) -> list[Effect]:
+    def _hold_renewal(self, message: Renew, sender: MemberClaim, now: float) -> list[Effect]:
         """Keep a request until its view is here. All members may send one, and only one is asked for the view."""
         self._early_renewals[sender.id] = message, sender
         if now < self._fetch_at:
@@ -357,17 +357,17 @@ class GenerationState:
                 effects += self._on_renew(message, sender, now)
         return effects
 
-    def _can_vouch_for(self, sender: Claim, now: float) -> bool:
+    def _can_vouch_for(self, sender: MemberClaim, now: float) -> bool:
         """Return whether this voter's anchor outlasts a lease, if the sender would take a renewal for an anchor."""
         if not has_store(self.me) or self._has_store(sender) or not is_decided_by_store(self.view):
             return True
         return now + promise_seconds(self._profile) <= self.anchored_until
 
-    def _has_store(self, sender: Claim) -> bool:
+    def _has_store(self, sender: MemberClaim) -> bool:
         held = self.view.member(sender.id)
         return held is not None and held.identity == sender.identity and has_store(held)
 
-    def _on_renewed(self, number: int, round_: int, sender: Claim) -> list[Effect]:
+    def _on_renewed(self, number: int, round_: int, sender: MemberClaim) -> list[Effect]:
         if not self._is_voter_run(sender.identity):
             return []
         if number != self.view.number or self._depart_by is not None:
@@ -376,7 +376,7 @@ class GenerationState:
         effects = self.anchor(self._lease.end_of(round_)) if is_vouched else []
         return [LeaseUntil(self._until)] if self._lease.grant(number, round_, sender.id) else effects
 
-    def _on_denial(self, why: Denial, sender: Claim) -> list[Effect]:
+    def _on_denial(self, why: Denial, sender: MemberClaim) -> list[Effect]:
         held = self.view.member(sender.id)
         if why is Denial.LEFT and held is not None and sender.incarnation > held.incarnation:
             self._left.add(sender.id)
@@ -384,14 +384,14 @@ class GenerationState:
             return [Send(sender.address, Alive(self.view.lineage, self.me.identity))]
         return []
 
-    def _on_answer(self, message: Promised | Accepted | Nack, sender: Claim, now: float) -> list[Effect]:
+    def _on_answer(self, message: Promised | Accepted | Nack, sender: MemberClaim, now: float) -> list[Effect]:
         if message.number != self.view.number + 1 or not self._is_voter_run(sender.identity):
             return []
         effects = self.voting.on_answer(message, sender, now)
         decided = self.voting.decided
         return effects if decided is None else effects + self.decide(decided, now)
 
-    def _on_application(self, message: Apply, sender: Claim, now: float) -> list[Effect]:
+    def _on_application(self, message: Apply, sender: MemberClaim, now: float) -> list[Effect]:
         applicant = message.member
         if applicant.identity != sender.identity:
             return []
@@ -424,14 +424,14 @@ class GenerationState:
             answer.append(Check(applicant.address))
         return answer
 
-    def _show_view(self, message: Apply, sender: Claim, now: float) -> list[Effect]:
+    def _show_view(self, message: Apply, sender: MemberClaim, now: float) -> list[Effect]:
         """Answer an applicant that is still checking its paths, with the view if it lacks that."""
         answer: list[Effect] = [Send(sender.address, self.meet(now, is_reply=True))]
         if self.voting.is_voter and message.number != self.view.number:
             answer.append(Send(sender.address, Decided(self.view.lineage, (self.view,))))
         return answer
 
-    def _on_unreached(self, hosts: Iterable[Identity], sender: Claim, now: float) -> list[Effect]:
+    def _on_unreached(self, hosts: Iterable[Identity], sender: MemberClaim, now: float) -> list[Effect]:
         """Record a member's broken paths. The next tick proposes a view if one has lasted."""
         paths, source = self._planner.broken_paths, self.view.member(sender.id)
         if not self.has_lease(now):
@@ -466,14 +466,14 @@ class GenerationState:
         """Return whether a member has this address. Reconnecting would replace the connection that proves its death."""
         return any(member.address == address for member in self.view.members)
 
-    def _on_release(self, number: int, sender: Claim) -> list[Effect]:
+    def _on_release(self, number: int, sender: MemberClaim) -> list[Effect]:
         if self._planner.is_in_view(sender.identity):
             self._planner.released.add(sender.identity)
         return self._catch_up(number, sender) if number < self.view.number else []
 
     # Views
 
-    def _catch_up(self, number: int, sender: Claim) -> list[Effect]:
+    def _catch_up(self, number: int, sender: MemberClaim) -> list[Effect]:
         """Fetch or send the missing views, given that the sender's latest view is `number`."""
         if number > self.view.number:
             return [Send(sender.address, Fetch(self.view.lineage, self.view.number))]
@@ -482,7 +482,7 @@ class GenerationState:
     def _views_after(self, number: int) -> tuple[View, ...]:
         return self.log.after(number) if number else self.log.recent()
 
-    def _learn(self, views: Iterable[View], sender: Claim, now: float, *, is_all: bool = False) -> list[Effect]:
+    def _learn(self, views: Iterable[View], sender: MemberClaim, now: float, *, is_all: bool = False) -> list[Effect]:
         """Install the new views in order, fetch any gap, and check known views for forks."""
         effects: list[Effect] = []
         for view in views:
@@ -498,7 +498,7 @@ class GenerationState:
                 return [*effects, Send(sender.address, Fetch(self.view.lineage, self.view.number))]
         return effects
 
-    def _compare(self, view: View, sender: Claim) -> list[Effect]:
+    def _compare(self, view: View, sender: MemberClaim) -> list[Effect]:
         if not self.log.forked(view):
             return []
         self.forks += 1

@@ -20,7 +20,7 @@ References:
 
 from __future__ import annotations
 
-from ..cluster_row import Row, follows_row, has_store, is_decided_by_store
+from ..cluster_row import ClusterRowContents, follows_row, has_store, is_decided_by_store
 from ..member import View, once_per_view
 from .quorum import voters_of
 
@@ -38,11 +38,11 @@ def is_guarded(view: View) -> bool:
     )
 
 
-def announces_next(row: Row, view: View) -> bool:
+def announces_next(row: ClusterRowContents, view: View) -> bool:
     """Return whether a row of the view's generation lets the voters decide the next view."""
     return row.is_announced and row.number == view.number + 1
 
 
-def is_ahead(row: Row, view: View) -> bool:
+def is_ahead(row: ClusterRowContents, view: View) -> bool:
     """Return whether a row of a guarded view's generation shows that a later view has been decided."""
     return row.number > view.number and not announces_next(row, view) and is_guarded(view)

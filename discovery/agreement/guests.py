@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ..cluster_row import DECIDER, ROW, WITHOUT_STORE, Guest, Row, follows_row, guest_of
+from ..cluster_row import DECIDER, ROW, WITHOUT_STORE, ClusterRowContents, Guest, follows_row, guest_of
 from ..member import Member, View, once_per_view
 from .generation import GenerationState
 from .next_view import fits_store
@@ -56,7 +56,7 @@ def checks_guests(view: View) -> bool:
     return all(follows_row(voter) or voter.features.get(DECIDER) == WITHOUT_STORE for voter in voters_of(view))
 
 
-def with_guest(row: Row, me: Member, *, is_free: bool) -> Row | None:
+def with_guest(row: ClusterRowContents, me: Member, *, is_free: bool) -> ClusterRowContents | None:
     """Return the row with this node's entry, or None if it has that or is full. Nobody clears a row that `is_free`."""
     guest = guest_of(me)
     if guest in row.guests or (len(row.guests) >= GUESTS_MAX and not is_free):
@@ -64,7 +64,7 @@ def with_guest(row: Row, me: Member, *, is_free: bool) -> Row | None:
     return replace(row, guests=(*row.guests, guest)[-GUESTS_MAX:])
 
 
-def kept_guests(row: Row, view: View) -> tuple[Guest, ...]:
+def kept_guests(row: ClusterRowContents, view: View) -> tuple[Guest, ...]:
     """Return the guests that a member's next row still has."""
     admitted = _names_of(view)
     return tuple(guest for guest in row.guests if guest.name not in admitted)[-GUESTS_MAX // 2 :]
@@ -86,7 +86,7 @@ class SeenGuests:
         self._seen: dict[tuple[str, str], None] = {}
         """The generation and the name of each guest, oldest first."""
 
-    def add(self, row: Row) -> bool:
+    def add(self, row: ClusterRowContents) -> bool:
         """Remember the guests of a row; return whether one of them is new."""
         new = [key for guest in row.guests if (key := (row.generation, guest.name)) not in self._seen]
         if new:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from ..member import Identity, Member
 from ..messages.agreement import Unfit
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 from ..messages.effects import Check, Effect, Send
 from ..messages.membership import Exchange
 from ..profile import Profile
@@ -65,11 +65,11 @@ class IdConflicts:
         conflict = self._conflicts.get(node_id)
         return conflict is not None and conflict.refused == who and now < conflict.checked_at + 2 * self._lease
 
-    def refuse(self, sender: Claim, held: Member, now: float) -> list[Effect]:
+    def refuse(self, sender: MemberClaim, held: Member, now: float) -> list[Effect]:
         """Record that `sender` was refused for using the id of the member `held`; return the replies and checks."""
         if sender.incarnation == held.incarnation:
             return []
-        at = Claim(held.id, held.address, held.incarnation)
+        at = MemberClaim(held.id, held.address, held.incarnation)
         answer: list[Effect] = [Send(sender.address, Exchange(False), (at,))]
         if sender.incarnation > held.incarnation:
             answer.append(Check(held.address))

@@ -1,6 +1,6 @@
 """Finds or founds a generation for a node that has none. No I/O.
 
-The node sends `Hello` to every peer that SWIM reports. A peer in a generation replies with `Meet`. The node then
+The node sends `Seeking` to every peer that SWIM reports. A peer in a generation replies with `Meet`. The node then
 applies to that generation until a view includes the node, or the generation stops replying.
 
 If no `Meet` arrives for one discovery window, the node may found a generation. It defers, for at most four windows, to
@@ -21,8 +21,8 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
 from ..member import Member, View
-from ..messages.agreement import Apply, Charter, Hello, Meet
-from ..messages.claims import Claim
+from ..messages.agreement import Apply, Charter, Meet, Seeking
+from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Send
 from ..profile import Profile
 from .waiting_reason import WaitingReason
@@ -159,11 +159,11 @@ class Joiner:
             self._retry_at = now
         self._peers = peers
 
-    def on_hello(self, hello: Hello, now: float) -> None:
+    def on_hello(self, hello: Seeking, now: float) -> None:
         """Record the vote of another node that is looking for a generation."""
         self._heard[hello.member.id] = _Heard(now, hello.vote, hello.is_candidate)
 
-    def on_meet(self, meet: Meet, sender: Claim, now: float) -> None:
+    def on_meet(self, meet: Meet, sender: MemberClaim, now: float) -> None:
         """Target the announced generation. Only one that serves replaces an existing target, after a timeout."""
         target = self._target
         if meet.generation in self._given_up and not meet.is_serving:
@@ -178,7 +178,7 @@ class Joiner:
         target.announcers.add(sender.id)
         target.left -= self._addresses_of(sender.id, sender.address)
 
-    def on_left(self, sender: Claim, now: float) -> None:
+    def on_left(self, sender: MemberClaim, now: float) -> None:
         """Record that `sender` is not in the target generation, and search again if no node can admit this one.
 
         The target is abandoned when every node that announced it has left, or a majority of its voters has. This avoids
@@ -210,7 +210,7 @@ class Joiner:
             self._retry_at = now
 
     def tick(self, now: float) -> list[Effect]:
-        """Abandon a silent target, and resend `Hello` or `Apply` when due."""
+        """Abandon a silent target, and resend `Seeking` or `Apply` when due."""
         target = self._target
         if target is not None and now >= target.heard_at + _SILENCE_LEASES * self._profile.lease:
             self._target, self._since = None, now
@@ -221,7 +221,7 @@ class Joiner:
 
     def _requests(self, now: float) -> list[Effect]:
         if self._target is None:
-            hello = Hello(self.me, self._give_vote(now), self.is_candidate)
+            hello = Seeking(self.me, self._give_vote(now), self.is_candidate)
             return [Send(address, hello) for address in self._peers]
         application = Apply(self._target.generation, 0, self.me, self._charter)
         at = {*self._target.voters, *self._take_bystanders(self._target)} - {self.me.address}

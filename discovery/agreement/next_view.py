@@ -21,7 +21,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from ..member import Identity, Member, View, store_of
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 from ..profile import Profile
 from .broken_paths import BrokenPaths
 from .death_proofs import is_same_process
@@ -63,7 +63,7 @@ class NextViewPlanner:
         self._log = log
         self._installed_at = now
         self._applications: dict[str, Application] = {}
-        self._claims: dict[str, Claim] = {}
+        self._claims: dict[str, MemberClaim] = {}
         self._gone: frozenset[str] = frozenset()
         self._heard: dict[Identity, float] = {}
         self._heard_though_gone: set[Identity] = set()
@@ -93,13 +93,13 @@ class NextViewPlanner:
         known = {*self._claims, *self._applications, *(one.id for view in self._log.recent() for one in view.members)}
         self._addresses = {node_id: heard for node_id, heard in self._addresses.items() if node_id in known}
 
-    def believe(self, claims: Iterable[Claim]) -> None:
+    def believe(self, claims: Iterable[MemberClaim]) -> None:
         """Replace the known SWIM claims."""
         self._claims = {claim.id: claim for claim in claims}
         self._gone = frozenset(claim.id for claim in self._claims.values() if claim.status.is_final)
         self._heard_though_gone = {(node_id, run) for node_id, run in self._heard if node_id in self._gone}
 
-    def heard(self, sender: Claim, now: float) -> bool:
+    def heard(self, sender: MemberClaim, now: float) -> bool:
         """Record a message from a run; return False if a later run of its node has been seen."""
         incarnation, _ = self._addresses.get(sender.id, (0, ""))
         if sender.incarnation < incarnation:

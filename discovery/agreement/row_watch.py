@@ -16,7 +16,7 @@ References:
 
 from __future__ import annotations
 
-from ..cluster_row import Row
+from ..cluster_row import ClusterRowContents
 
 __all__ = ["RowWatch"]
 
@@ -41,7 +41,7 @@ class RowWatch:
 
     def __init__(self, timeout: float, drift: float) -> None:
         """Start without an answer. `timeout` is this node's T, and `drift` the bound on the clocks' rates."""
-        self.row: Row | None = None
+        self.row: ClusterRowContents | None = None
         self.highest = 0
         self.written_after = _NEVER
         self.trouble = ""
@@ -50,7 +50,7 @@ class RowWatch:
         self._has_had_row = False
         self._sent = self._answered = self._same_since = _NEVER
 
-    def saw(self, row: Row | None, sent: float, now: float) -> bool:
+    def saw(self, row: ClusterRowContents | None, sent: float, now: float) -> bool:
         """Record the answer to a request that was sent at `sent`; return whether the row has changed."""
         has_changed = self._answered > _NEVER and _nonce(row) != _nonce(self.row)
         if has_changed:
@@ -63,7 +63,7 @@ class RowWatch:
             self.highest = max(self.highest, row.highest)
         return has_changed
 
-    def wrote(self, row: Row, sent: float, now: float) -> None:
+    def wrote(self, row: ClusterRowContents, sent: float, now: float) -> None:
         """Record that a request of this node, sent at `sent`, has replaced the row."""
         self.saw(row, sent, now)
         self.written_after = sent
@@ -107,5 +107,5 @@ class RowWatch:
         return max(self._timeout, claimed)
 
 
-def _nonce(row: Row | None) -> str | None:
+def _nonce(row: ClusterRowContents | None) -> str | None:
     return None if row is None else row.nonce

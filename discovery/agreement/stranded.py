@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from ..cluster_row import is_storeless
 from ..member import CALLER, ROLE, Member, View
-from ..messages.agreement import Apply, Hello
+from ..messages.agreement import Apply, Seeking
 from ..messages.effects import Effect, Send
 from ..profile import Profile
 from .quorum import callers_of
@@ -33,18 +33,18 @@ def is_stranded(me: Member, view: View, seconds_without_lease: float, profile: P
     return seconds_without_lease >= _STRANDED_LEASES * profile.lease and me.id in callers_of(view)
 
 
-def is_new_host(request: Hello | Apply) -> bool:
+def is_new_host(request: Seeking | Apply) -> bool:
     """Return whether the request comes from a node that has no view and is no caller."""
     has_view = isinstance(request, Apply) and request.number > 0
     return not has_view and request.member.features.get(ROLE) != CALLER
 
 
-def stand_aside(me: Member, view: View, expect: int, request: Hello | Apply) -> list[Effect]:
+def stand_aside(me: Member, view: View, expect: int, request: Seeking | Apply) -> list[Effect]:
     """Return a stranded caller's answer to a new host: none, or a vote for the founder that the host prefers.
 
     It votes only if `expect` counts on callers, because the view's hosts alone would be too few to found a generation.
     """
     hosts = len(view.members) - len(callers_of(view))
-    if isinstance(request, Hello) and hosts <= expect // 2:
-        return [Send(request.member.address, Hello(me, request.vote, is_candidate=False))]
+    if isinstance(request, Seeking) and hosts <= expect // 2:
+        return [Send(request.member.address, Seeking(me, request.vote, is_candidate=False))]
     return []

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from ..member import Identity, View
 from ..messages.agreement import Accept, Accepted, Alive, Denial, Nack, Prepare, Promised, Proof
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Persist, Record, Send
 from ..profile import Profile
 from .death_checks import DeathChecks
@@ -76,7 +76,7 @@ class Voting:
 
     # Ballots
 
-    def on_request(self, message: Prepare | Accept, sender: Claim, now: float) -> list[Effect]:
+    def on_request(self, message: Prepare | Accept, sender: MemberClaim, now: float) -> list[Effect]:
         """Handle a `Prepare` or `Accept`, first probing any connected run that it lists as dead."""
         self.proposer.saw(message.ballot)
         if self._planner.me.identity in message.dead:
@@ -98,7 +98,7 @@ class Voting:
         answer = self.voter.accept(message, address, self._excused(), now)
         return self._reply(address, answer) if answer is not None else []
 
-    def on_answer(self, message: Promised | Accepted | Nack, sender: Claim, now: float) -> list[Effect]:
+    def on_answer(self, message: Promised | Accepted | Nack, sender: MemberClaim, now: float) -> list[Effect]:
         """Handle a voter's answer, and set `decided` if the answer completes the ballot."""
         if isinstance(message, Promised):
             return self.proposer.on_promised(message, sender.identity, self._proposal(now), now)
@@ -112,7 +112,7 @@ class Voting:
 
     # Death reports
 
-    def on_accusation(self, who: Identity, sender: Claim, now: float) -> list[Effect]:
+    def on_accusation(self, who: Identity, sender: MemberClaim, now: float) -> list[Effect]:
         """Handle a report that a run is dead: object if it is this run, or probe it if it is still connected."""
         if who == self._planner.me.identity:
             return [Send(sender.address, Alive(self._planner.view.lineage, who))]

@@ -1,8 +1,8 @@
 """Message types for agreeing on views and leases.
 
-Every message except `Hello`, `Meet` and `Unfit` is addressed to one generation. A node outside that generation replies
-only with `Meet` or `Denial.LEFT`. In `Prepare`, `Promised`, `Accept`, `Accepted` and `Nack`, `number` is the number of
-the view being decided. Elsewhere it is the number of the sender's current view.
+Every message except `Seeking`, `Meet` and `Unfit` is addressed to one generation. A node outside that generation
+replies only with `Meet` or `Denial.LEFT`. In `Prepare`, `Promised`, `Accept`, `Accepted` and `Nack`, `number` is the
+number of the view being decided. Elsewhere it is the number of the sender's current view.
 
 References:
     docs/internals/agreement.md, "Views" and "Joining and merging".
@@ -26,7 +26,6 @@ __all__ = [
     "Decided",
     "Denial",
     "Fetch",
-    "Hello",
     "Meet",
     "Nack",
     "NotRenewed",
@@ -37,6 +36,7 @@ __all__ = [
     "Renew",
     "RenewByDigest",
     "Renewed",
+    "Seeking",
     "Spent",
     "Unfit",
     "Unreached",
@@ -110,7 +110,7 @@ class Denial(enum.IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Hello:
+class Seeking:
     """Sent while looking for a generation.
 
     `vote` is the id of the sender's preferred founder. `is_candidate` is whether the sender may found a generation.
@@ -298,7 +298,7 @@ class Unreached:
 
 
 AgreementMessage = (
-    Hello
+    Seeking
     | Meet
     | Apply
     | Unfit

@@ -16,7 +16,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
-__all__ = ["Claim", "Status"]
+__all__ = ["MemberClaim", "Status"]
 
 
 class Status(enum.IntEnum):
@@ -34,7 +34,7 @@ class Status(enum.IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class MemberClaim:
     """One statement about one run of a node.
 
     Attributes:
@@ -63,6 +63,6 @@ class Claim:
         """The sort key among claims about the same node."""
         return self.incarnation, self.status is Status.LEFT, self.refutation, self.status
 
-    def supersedes(self, other: Claim) -> bool:
+    def supersedes(self, other: MemberClaim) -> bool:
         """Return whether this claim must replace `other`, which is about the same node."""
         return self.precedence > other.precedence

@@ -16,12 +16,12 @@ from typing import cast
 import msgpack
 
 from ..msgpack_check import SHORT, check_msgpack
-from .claims import Claim, Status
+from .claims import MemberClaim, Status
 from .fields import address_of, array_of, node_id_of, number_of
 from .layouts import LAYOUTS
-from .membership import Envelope, Refused
+from .membership import MembershipPacket, WrongCluster
 
-__all__ = ["LEVELS_MAX", "PROTOCOL", "Codec", "Rejected", "cluster_tag"]
+__all__ = ["LEVELS_MAX", "PROTOCOL", "MembershipCodec", "Rejected", "cluster_tag"]
 
 PROTOCOL = 1
 """The version of the membership protocol; others are refused."""
@@ -50,14 +50,14 @@ def cluster_tag(cluster: str) -> bytes:
     return blake2b(cluster.encode(), digest_size=8).digest()
 
 
-class Codec:
+class MembershipCodec:
     """Encodes and decodes for one cluster."""
 
     def __init__(self, cluster: str) -> None:
         """Tag outgoing messages for `cluster`, and reject messages of other clusters."""
         self._tag = cluster_tag(cluster)
 
-    def encode(self, envelope: Envelope) -> bytes:
+    def encode(self, envelope: MembershipPacket) -> bytes:
         """Return the envelope as bytes, unsealed."""
         sender, message = envelope.sender, envelope.message
         fields: list[object] = [
@@ -70,19 +70,19 @@ class Codec:
         ]
         return _pack(fields)
 
-    def decode(self, data: bytes) -> Envelope | Rejected:
+    def decode(self, data: bytes) -> MembershipPacket | Rejected:
         """Return the decoded envelope, or the reason for rejecting the data.
 
-        `Refused` is accepted from any cluster and protocol version, because it explains such a mismatch.
+        `WrongCluster` is accepted from any cluster and protocol version, because it explains such a mismatch.
         """
         try:
             if len(data) > SHORT:  # msgpack limits lengths to the size of the data, and the fields' checks the depth
                 check_msgpack(data, depth=LEVELS_MAX)
             protocol, tag, kind_number, sender, body, claims = array_of(_unpack(data), 6)
             kind = _KINDS[number_of(kind_number)]
-            if kind is not Refused and (protocol != PROTOCOL or tag != self._tag):
+            if kind is not WrongCluster and (protocol != PROTOCOL or tag != self._tag):
                 return Rejected.FOREIGN
-            return Envelope(
+            return MembershipPacket(
                 _unpack_sender(sender),
                 LAYOUTS[kind].read(body),
                 tuple(map(_unpack_claim, array_of(claims))),
@@ -91,14 +91,14 @@ class Codec:
             return Rejected.MALFORMED
 
 
-def _pack_claim(claim: Claim) -> list[object]:
+def _pack_claim(claim: MemberClaim) -> list[object]:
     status = int(claim.status)
     return [claim.id, claim.address, claim.incarnation, claim.refutation, status, claim.accuser]
 
 
-def _unpack_claim(value: object) -> Claim:
+def _unpack_claim(value: object) -> MemberClaim:
     node_id, address, incarnation, refutation, status, accuser = array_of(value, 6)
-    return Claim(
+    return MemberClaim(
         node_id_of(node_id),
         address_of(address),
         number_of(incarnation),
@@ -108,6 +108,6 @@ def _unpack_claim(value: object) -> Claim:
     )
 
 
-def _unpack_sender(value: object) -> Claim:
+def _unpack_sender(value: object) -> MemberClaim:
     node_id, address, incarnation, refutation = array_of(value, 4)
-    return Claim(node_id_of(node_id), address_of(address), number_of(incarnation), number_of(refutation))
+    return MemberClaim(node_id_of(node_id), address_of(address), number_of(incarnation), number_of(refutation))

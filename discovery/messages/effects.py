@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ..cluster_row import Row
+from ..cluster_row import ClusterRowContents
 from ..member import Event, Member, View
 from ..partitions.handoff import Open
 from .agreement import Ballot, Vote
-from .claims import Claim
+from .claims import MemberClaim
 from .membership import DatagramMessage, Message
 
 __all__ = [
@@ -42,7 +42,7 @@ class SendUdp:
     address: str
     recipient: tuple[str, int]
     message: DatagramMessage
-    claims: tuple[Claim, ...] = ()
+    claims: tuple[MemberClaim, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Send:
 
     address: str
     message: Message
-    claims: tuple[Claim, ...] = ()
+    claims: tuple[MemberClaim, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,7 @@ class Notify:
 class Changed:
     """SWIM's claim about a node has changed."""
 
-    claim: Claim
+    claim: MemberClaim
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,7 +182,7 @@ class AddressFault:
 class AskStore:
     """Replace the cluster's row by `new` if it is still as last seen, or only read it. Report the answer or failure."""
 
-    new: Row | None
+    new: ClusterRowContents | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """SWIM message types, and the envelope that wraps every membership message.
 
-An `Envelope` names the sender and piggybacks claims about other nodes. Pings and gossip use UDP or TCP. All other
-messages use TCP only, where the connection authenticates the sender.
+An `MembershipPacket` names the sender and piggybacks claims about other nodes. Pings and gossip use UDP or TCP. All
+other messages use TCP only, where the connection authenticates the sender.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from ..partitions.handoff import Drained, DrainedSeen
 from .agreement import AgreementMessage
-from .claims import Claim
+from .claims import MemberClaim
 
 __all__ = [
     "Ack",
@@ -18,14 +18,14 @@ __all__ = [
     "DialBack",
     "DialBackSeen",
     "DialledBack",
-    "Envelope",
     "Exchange",
     "Gossip",
+    "MembershipPacket",
     "Message",
-    "Nack",
     "Ping",
     "PingRequest",
-    "Refused",
+    "ProbeNack",
+    "WrongCluster",
 ]
 
 
@@ -45,7 +45,7 @@ class Ack:
 
 
 @dataclass(frozen=True, slots=True)
-class Nack:
+class ProbeNack:
     """A reply to the `PingRequest` numbered `seq`: the relay is alive, but the target has not answered yet."""
 
     seq: int
@@ -74,7 +74,7 @@ class Exchange:
 
 
 @dataclass(frozen=True, slots=True)
-class Refused:
+class WrongCluster:
     """Rejects a node of another cluster or protocol version, and states the sender's own."""
 
     cluster: str
@@ -105,13 +105,13 @@ class DialledBack:
     address: str
 
 
-DatagramMessage = Ping | Ack | Nack | PingRequest | Gossip
+DatagramMessage = Ping | Ack | ProbeNack | PingRequest | Gossip
 """Messages allowed over UDP. A datagram proves that some member sent it, but not which one."""
 
 Message = (
     DatagramMessage
     | Exchange
-    | Refused
+    | WrongCluster
     | AgreementMessage
     | Drained
     | DrainedSeen
@@ -122,7 +122,7 @@ Message = (
 
 
 @dataclass(frozen=True, slots=True)
-class Envelope:
+class MembershipPacket:
     """The content of one datagram or TCP frame.
 
     Attributes:
@@ -131,6 +131,6 @@ class Envelope:
         claims: Piggybacked claims about other nodes, possibly including the recipient.
     """
 
-    sender: Claim
+    sender: MemberClaim
     message: Message
-    claims: tuple[Claim, ...] = ()
+    claims: tuple[MemberClaim, ...] = ()

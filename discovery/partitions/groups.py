@@ -27,7 +27,7 @@ from functools import lru_cache
 
 from ..member import Member, View
 from ..reachability import checks_paths, is_unreached
-from .ring import SCHEME, VNODES, Ring
+from .ring import SCHEME, VNODES, HashRing
 from .table import PARTITIONS
 from .versions import Versions
 
@@ -60,7 +60,7 @@ def owners_of(ids: tuple[str, ...]) -> tuple[str, ...]:
     Args:
         ids: Node ids in ascending order.
     """
-    return Ring(ids).owners if ids else ()
+    return HashRing(ids).owners if ids else ()
 
 
 @lru_cache(maxsize=1024)

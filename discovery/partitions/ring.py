@@ -204,7 +204,7 @@ def _table(nodes: tuple[str, ...], partitions: int, vnodes: int) -> _Table:
     return made
 
 
-class Ring:
+class HashRing:
     """An immutable assignment of partitions to a set of nodes.
 
     Attributes:

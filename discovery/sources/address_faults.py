@@ -21,7 +21,7 @@ from ipaddress import ip_address
 
 from ..address import split_address
 from ..member import Identity, Member
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 from ..messages.effects import AddressFault, Effect
 from ..profile import Profile
 
@@ -84,7 +84,7 @@ class AddressFaults:
         """Forget an address that discovery has withdrawn."""
         self._discovered.pop(address, None)
 
-    def heard(self, sender: Claim, dialled: str | None, now: float, *, is_own: bool) -> list[Effect]:
+    def heard(self, sender: MemberClaim, dialled: str | None, now: float, *, is_own: bool) -> list[Effect]:
         """Record a message that came over TCP, from this node itself if `is_own`, on a connection to `dialled`."""
         if (unreached := self._unreached.get(sender.identity)) is not None:
             unreached.heard_at = now
@@ -130,7 +130,7 @@ class AddressFaults:
         )
         return [AddressFault(what, address)]
 
-    def _shared(self, other: Claim, now: float) -> list[Effect]:
+    def _shared(self, other: MemberClaim, now: float) -> list[Effect]:
         if now < self._shared_at + self._profile.redial:
             return []
         self._shared_at = now

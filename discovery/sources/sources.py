@@ -9,13 +9,13 @@ from typing import Any
 
 from .source import Announcement, Source
 
-__all__ = ["Sources"]
+__all__ = ["DiscoverySources"]
 
 _TIMEOUT = 5.0
 """Timeout in seconds for a source's `start`, `announce` and `stop`."""
 
 
-class Sources:
+class DiscoverySources:
     """All discovery sources of one node. A failing source is logged, and the others keep running.
 
     Attributes:

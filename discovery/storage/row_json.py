@@ -16,7 +16,7 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from ..cluster_row import TIMEOUT_MAX, Guest, Row, first_number
+from ..cluster_row import TIMEOUT_MAX, ClusterRowContents, Guest, first_number
 from ..messages.fields import address_of, array_of, flag_of, number_of, text_of
 
 __all__ = ["counted_on", "decode_row", "encode_row"]
@@ -25,7 +25,7 @@ _HIGHEST_MAX = (1 << 31) - (1 << 20)
 """Above this, view numbers start again at 1: an epoch has 31 bits for them."""
 
 
-def encode_row(row: Row, key: bytes) -> bytes:
+def encode_row(row: ClusterRowContents, key: bytes) -> bytes:
     """Return the stored form of a row."""
     fields = {
         "lineage": row.generation,
@@ -47,16 +47,16 @@ def encode_row(row: Row, key: bytes) -> bytes:
     return _dump({"highest": row.highest, "mac": _mac(fields, key), "row": fields})
 
 
-def decode_row(data: bytes | None, keys: Sequence[bytes]) -> Row | None:
+def decode_row(data: bytes | None, keys: Sequence[bytes]) -> ClusterRowContents | None:
     """Return the row in `data`, if there is one. One that none of the keys has signed, or is damaged, is foreign."""
     if data is None:
         return None
     stored = _load(data)
     if stored.keys() == {"highest"}:
-        return Row("", 0, (), False, 0.0, "", _highest(stored))
+        return ClusterRowContents("", 0, (), False, 0.0, "", _highest(stored))
     try:
         fields = stored["row"]
-        return Row(
+        return ClusterRowContents(
             text_of(fields["lineage"]),
             number_of(fields["number"]),
             tuple(map(address_of, array_of(fields["addresses"]))),
@@ -74,7 +74,9 @@ def decode_row(data: bytes | None, keys: Sequence[bytes]) -> Row | None:
         )
     except (ValueError, TypeError, KeyError):
         nonce = hashlib.sha256(data).hexdigest()
-        return Row("", 0, ("unknown:1",), False, 0.0, nonce, _highest(stored), is_foreign=True, is_damaged=True)
+        return ClusterRowContents(
+            "", 0, ("unknown:1",), False, 0.0, nonce, _highest(stored), is_foreign=True, is_damaged=True
+        )
 
 
 def counted_on(data: bytes | None) -> tuple[int, bytes]:

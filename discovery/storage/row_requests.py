@@ -16,7 +16,7 @@ from ringcast.errors import StoreError
 from ringcast.system.machine import has_ended, process_name
 
 from ...security.trust import Trust
-from ..cluster_row import Register, Row
+from ..cluster_row import ClusterRowContents, Register
 from .row_json import counted_on, decode_row, encode_row
 
 __all__ = ["RowRequests", "count_on"]
@@ -37,7 +37,7 @@ class RowRequests:
         timeout: float,
         trust: Trust,
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
-        on_answer: Callable[[Row | None, bool], None],
+        on_answer: Callable[[ClusterRowContents | None, bool], None],
         on_failure: Callable[[str], None],
     ) -> None:
         """Prepare for requests.
@@ -59,11 +59,11 @@ class RowRequests:
         self._seen: bytes | None = None
         self._task: asyncio.Task[None] | None = None
 
-    def ask(self, new: Row | None) -> None:
+    def ask(self, new: ClusterRowContents | None) -> None:
         """Start a request. One of the callbacks follows."""
         self._task = self._spawn(self._ask(new))
 
-    async def _ask(self, new: Row | None) -> None:
+    async def _ask(self, new: ClusterRowContents | None) -> None:
         keys = [key for _, key in self._trust.gossip_keys]
         data = None if new is None else encode_row(replace(new, process=new.process or self._process), keys[0])
         try:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 
 __all__ = ["GossipQueue", "retransmit_limit", "wire_bytes"]
 
@@ -22,7 +22,7 @@ def retransmit_limit(members: int, multiplier: int) -> int:
     return multiplier * math.ceil(math.log10(members + 1))
 
 
-def wire_bytes(claim: Claim) -> int:
+def wire_bytes(claim: MemberClaim) -> int:
     """Return an upper bound of the bytes that a claim takes in a datagram.
 
     Three strings with headers of at most 5 bytes, two integers of at most 9, the status
@@ -39,26 +39,26 @@ class GossipQueue:
 
     def __init__(self) -> None:
         """Create an empty queue."""
-        self._waiting: dict[str, tuple[int, int, Claim]] = {}
+        self._waiting: dict[str, tuple[int, int, MemberClaim]] = {}
         self._order = 0
 
     def __len__(self) -> int:
         """Return the number of queued claims."""
         return len(self._waiting)
 
-    def push(self, claim: Claim) -> None:
+    def push(self, claim: MemberClaim) -> None:
         """Queue a claim, replacing any queued claim about the same node."""
         self._order -= 1
         self._waiting[claim.id] = (0, self._order, claim)
 
-    def take(self, budget_bytes: int, limit: int) -> tuple[Claim, ...]:
+    def take(self, budget_bytes: int, limit: int) -> tuple[MemberClaim, ...]:
         """Return the claims for one datagram, and count one transmission for each.
 
         Args:
             budget_bytes: Space for claims in the datagram.
             limit: Transmissions after which a claim is dropped; see `retransmit_limit`.
         """
-        taken: list[Claim] = []
+        taken: list[MemberClaim] = []
         # Fewest transmissions first, then newest first: `_order` decreases with each push.
         for transmissions, order, claim in sorted(self._waiting.values(), key=lambda entry: entry[:2]):
             size = wire_bytes(claim)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 from ..profile import Profile
 
 __all__ = ["Relays"]
@@ -23,7 +23,7 @@ _NACK_SHARE = 0.8
 
 @dataclass(slots=True)
 class _Relay:
-    asker: Claim
+    asker: MemberClaim
     seq: int
     nack_at: float | None
     ends_at: float
@@ -42,21 +42,21 @@ class Relays:
         self._profile = profile
         self._relays: dict[int, _Relay] = {}
 
-    def add(self, own_seq: int, asker: Claim, seq: int, now: float) -> None:
+    def add(self, own_seq: int, asker: MemberClaim, seq: int, now: float) -> None:
         """Record that ping `own_seq` is sent at `now` for the asker's request `seq`."""
         nack_at = now + _NACK_SHARE * self._profile.probe_timeout
         # No asker waits longer than a probe lasts at the worst health score.
         ends_at = now + self._profile.health_limit * self._profile.probe_interval
         self._relays[own_seq] = _Relay(asker, seq, nack_at, ends_at)
 
-    def answered(self, own_seq: int) -> tuple[Claim, int] | None:
+    def answered(self, own_seq: int) -> tuple[MemberClaim, int] | None:
         """Remove an acknowledged ping. Return its asker and the asker's sequence number, or None if it is unknown."""
         relay = self._relays.pop(own_seq, None)
         return None if relay is None else (relay.asker, relay.seq)
 
-    def silent(self, now: float) -> list[tuple[Claim, int]]:
+    def silent(self, now: float) -> list[tuple[MemberClaim, int]]:
         """Return the asker and sequence number of each nack that has become due, and drop expired pings."""
-        askers: list[tuple[Claim, int]] = []
+        askers: list[tuple[MemberClaim, int]] = []
         for own_seq, relay in sorted(self._relays.items()):
             if relay.nack_at is not None and now >= relay.nack_at:
                 relay.nack_at = None

@@ -29,9 +29,9 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, field, replace
 
-from ..messages.claims import Claim, Status
+from ..messages.claims import MemberClaim, Status
 from ..messages.effects import Changed, Effect, Send, SendUdp, Warn
-from ..messages.membership import Ack, DatagramMessage, Envelope, Exchange, Gossip, Nack, Ping, PingRequest
+from ..messages.membership import Ack, DatagramMessage, Exchange, Gossip, MembershipPacket, Ping, PingRequest, ProbeNack
 from ..profile import Profile
 from ..transport.seal import OVERHEAD_BYTES_MAX
 from .gossip import GossipQueue, retransmit_limit, wire_bytes
@@ -55,7 +55,7 @@ _FRAMING_BYTES = 48
 class _Peer:
     """The failure detector's state for one other node."""
 
-    claim: Claim
+    claim: MemberClaim
     since: float
     suspicion: Suspicion | None = None
     udp_misses: int = 0
@@ -86,7 +86,7 @@ class _Probe:
 class Swim:
     """One member's part in failure detection and gossip."""
 
-    def __init__(self, me: Claim, profile: Profile, rng: random.Random, now: float) -> None:
+    def __init__(self, me: MemberClaim, profile: Profile, rng: random.Random, now: float) -> None:
         """Start alone at `now`; others are learned from messages."""
         self.me = me
         self.health = Health(profile.health_limit)
@@ -111,11 +111,11 @@ class Swim:
 
     # Queries
 
-    def claims(self) -> tuple[Claim, ...]:
+    def claims(self) -> tuple[MemberClaim, ...]:
         """Return the current claim about every known node, this node first."""
         return self.me, *(self._peers[node_id].claim for node_id in sorted(self._peers))
 
-    def alive(self) -> list[Claim]:
+    def alive(self) -> list[MemberClaim]:
         """Return the claims of all alive or suspected peers, sorted by id."""
         return [claim for claim in self.claims()[1:] if not claim.status.is_final]
 
@@ -124,14 +124,14 @@ class Swim:
         peer = self._peers.get(who[0])
         return peer is not None and peer.claim.identity == who and peer.claim.status is Status.ALIVE
 
-    def knows_later(self, claim: Claim) -> bool:
+    def knows_later(self, claim: MemberClaim) -> bool:
         """Return whether a later incarnation of the claim's node is known, which makes the claim stale."""
         peer = self._peers.get(claim.id)
         return peer is not None and peer.claim.incarnation > claim.incarnation
 
     # Events
 
-    def receive(self, envelope: Envelope, now: float, *, by_tcp: bool) -> list[Effect]:
+    def receive(self, envelope: MembershipPacket, now: float, *, by_tcp: bool) -> list[Effect]:
         """Handle one message. Replies use the transport that the message arrived on (`by_tcp`)."""
         sender = envelope.sender
         if sender.id == self.me.id or self._has_left:
@@ -154,7 +154,7 @@ class Swim:
                 effects.append(self._relay(sender, request, now))
             case Ack(seq):
                 effects += self._on_ack(seq, by_tcp)
-            case Nack(seq):
+            case ProbeNack(seq):
                 if self._probe is not None and self._probe.seq == seq:
                     self._probe.nacks.add(sender.id)
             case Exchange(wants_reply):
@@ -221,7 +221,7 @@ class Swim:
         effects += self._advance_probe(now)
         # After the probe, which may have confirmed a suspicion and shortened it by that.
         effects += self._expire_suspicions(now)
-        effects += [self._send(asker, Nack(seq), False) for asker, seq in self._relays.silent(now)]
+        effects += [self._send(asker, ProbeNack(seq), False) for asker, seq in self._relays.silent(now)]
         effects += self._ask_again(now)
         effects += self._gossip(now)
         effects += self._exchange(now)
@@ -274,7 +274,7 @@ class Swim:
 
     # Applying claims
 
-    def _learn(self, claim: Claim, now: float) -> list[Effect]:
+    def _learn(self, claim: MemberClaim, now: float) -> list[Effect]:
         if claim.id == self.me.id:
             return self._on_claim_about_self(claim)
         peer = self._peers.get(claim.id)
@@ -301,7 +301,7 @@ class Swim:
         self._queue.push(claim)
         return [Changed(claim)]
 
-    def _on_claim_about_self(self, claim: Claim) -> list[Effect]:
+    def _on_claim_about_self(self, claim: MemberClaim) -> list[Effect]:
         if claim.incarnation > self.me.incarnation:
             # Peers will ignore this node until it switches to a still later incarnation.
             return [Changed(claim)]
@@ -313,7 +313,7 @@ class Swim:
         self._queue.push(self.me)
         return []
 
-    def _on_dead_sender(self, envelope: Envelope, now: float) -> list[Effect]:
+    def _on_dead_sender(self, envelope: MembershipPacket, now: float) -> list[Effect]:
         """Handle a message from a member that was declared dead, which indicates a healed partition.
 
         The reply carries all local claims, so the sender learns of its supposed death and refutes it. The sender may
@@ -327,7 +327,7 @@ class Swim:
             effects.append(Send(envelope.sender.address, Exchange(False), self.claims()))
         return effects
 
-    def _on_outdated_sender(self, envelope: Envelope, latest: Claim) -> list[Effect]:
+    def _on_outdated_sender(self, envelope: MembershipPacket, latest: MemberClaim) -> list[Effect]:
         """Tell an outdated incarnation about the later one that supersedes it, if the later one is dead or has left.
 
         Usually the message was just delayed. But the later incarnation may have been another process with a copy of the
@@ -454,10 +454,10 @@ class Swim:
         asker, asked_seq = relayed
         return [self._send(asker, Ack(asked_seq), False)]
 
-    def _relay(self, asker: Claim, request: PingRequest, now: float) -> Effect:
+    def _relay(self, asker: MemberClaim, request: PingRequest, now: float) -> Effect:
         own_seq = self._next_seq()
         self._relays.add(own_seq, asker, request.seq, now)
-        target = Claim(request.target, request.address, request.incarnation)
+        target = MemberClaim(request.target, request.address, request.incarnation)
         return self._send(target, Ping(own_seq, target.id), False)
 
     def _ask_again(self, now: float) -> list[Effect]:
@@ -494,7 +494,9 @@ class Swim:
 
     # Sending and lookup
 
-    def _send(self, to: Claim, message: DatagramMessage, by_tcp: bool, about: Claim | None = None) -> Effect:
+    def _send(
+        self, to: MemberClaim, message: DatagramMessage, by_tcp: bool, about: MemberClaim | None = None
+    ) -> Effect:
         """Build a send effect. It carries `about` unless that claim is ALIVE and, over UDP, the gossip that fits."""
         first = () if about is None or about.status is Status.ALIVE else (about,)
         if by_tcp:

@@ -37,7 +37,7 @@ from .handshake_timer import HandshakeTimer
 from .preamble import preamble
 from .sockets import connected, fail_fast, tolerate_outages
 
-__all__ = ["FRAME_BYTES_MAX", "Ending", "Link", "LinkOwner"]
+__all__ = ["FRAME_BYTES_MAX", "Ending", "LinkOwner", "MembershipLink"]
 
 FRAME_BYTES_MAX = 4 << 20
 """Maximum frame size. A larger declared length closes the link before anything is allocated."""
@@ -77,7 +77,7 @@ class Ending(enum.Enum):
 
 
 class LinkOwner(Protocol):
-    """The part of the connection pool that a `Link` uses.
+    """The part of the connection pool that a `MembershipLink` uses.
 
     Attributes:
         trust: This node's identity and accepted peers.
@@ -89,7 +89,7 @@ class LinkOwner(Protocol):
 
     trust: Trust
     spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
-    on_frame: Callable[[Link, bytes], bool]
+    on_frame: Callable[[MembershipLink, bytes], bool]
     raw: weakref.WeakKeyDictionary[asyncio.Transport, None]
     broken: int
 
@@ -97,16 +97,16 @@ class LinkOwner(Protocol):
         """Return the peer's identity after the TLS handshake, or raise `HandshakeRefused`."""
         ...
 
-    def proved(self, link: Link) -> None:
+    def proved(self, link: MembershipLink) -> None:
         """Record that the link has completed its handshake and sent its queued frames."""
         ...
 
-    def ended(self, link: Link, ending: Ending, error: Exception | None) -> None:
+    def ended(self, link: MembershipLink, ending: Ending, error: Exception | None) -> None:
         """Record that the link has ended. Called once per link."""
         ...
 
 
-class Link(asyncio.Protocol):
+class MembershipLink(asyncio.Protocol):
     """A membership connection, established or still connecting.
 
     Attributes:

@@ -21,9 +21,9 @@ from ringcast.errors import HandshakeRefused
 from ...security.channels import MEMBERSHIP
 from ...security.identity import LIMITED_MAX, Identity
 from ...security.trust import Trust
-from ..messages.claims import Claim
+from ..messages.claims import MemberClaim
 from .admission import to_evict
-from .link import Ending, Link
+from .link import Ending, MembershipLink
 
 __all__ = ["Links"]
 
@@ -56,10 +56,10 @@ class Links:
         self,
         trust: Trust,
         spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
-        on_frame: Callable[[Link, bytes], bool],
+        on_frame: Callable[[MembershipLink, bytes], bool],
         on_refused: Callable[[str], None],
-        on_lost: Callable[[Link, Ending], None],
-        on_stranger: Callable[[Link, Ending], None],
+        on_lost: Callable[[MembershipLink, Ending], None],
+        on_stranger: Callable[[MembershipLink, Ending], None],
     ) -> None:
         """Create an empty pool.
 
@@ -77,13 +77,13 @@ class Links:
         self._on_refused = on_refused
         self._on_lost = on_lost
         self._on_stranger = on_stranger
-        self._links: dict[Link, None] = {}
-        self._dialling: dict[Link, None] = {}
-        self._pending: dict[Link, None] = {}
-        self._by_address: dict[str, Link] = {}
-        self._dialled: dict[str, Link] = {}
+        self._links: dict[MembershipLink, None] = {}
+        self._dialling: dict[MembershipLink, None] = {}
+        self._pending: dict[MembershipLink, None] = {}
+        self._by_address: dict[str, MembershipLink] = {}
+        self._dialled: dict[str, MembershipLink] = {}
         """The ordinary links that this node has dialled, by the dialled address."""
-        self._watches: dict[str, Link] = {}
+        self._watches: dict[str, MembershipLink] = {}
         self._no_dials = asyncio.Event()
         self._no_dials.set()
         self._no_links = asyncio.Event()
@@ -100,13 +100,13 @@ class Links:
 
     # ---- for the driver ----------------------------------------------------------------------------
 
-    def send(self, address: str, data: bytes, answering: Link | None = None) -> None:
+    def send(self, address: str, data: bytes, answering: MembershipLink | None = None) -> None:
         """Send a frame over `answering` if given, otherwise over the address's link, dialling if necessary."""
         link = answering if answering is not None else self._by_address.get(address)
         if link is None:
             if self._is_closing:
                 return
-            link = self._by_address[address] = self._dialled[address] = Link(self, address)
+            link = self._by_address[address] = self._dialled[address] = MembershipLink(self, address)
             self._dial(link, address)
         link.write(data)
 
@@ -123,7 +123,7 @@ class Links:
         if link is None:
             if self._is_closing:
                 return
-            link = self._dialled[address] = Link(self, address)
+            link = self._dialled[address] = MembershipLink(self, address)
             self._by_address.setdefault(address, link)
             self._dial(link, address)
         link.write(data)
@@ -144,16 +144,16 @@ class Links:
         if not self._is_closing:
             if (old := self._watches.pop(address, None)) is not None:
                 old.close()
-            link = self._watches[address] = Link(self, address, is_watch=True)
+            link = self._watches[address] = MembershipLink(self, address, is_watch=True)
             self._dial(link, address)
             link.write(data)
 
-    def _dial(self, link: Link, address: str) -> None:
+    def _dial(self, link: MembershipLink, address: str) -> None:
         self._add(link, self._dialling, DIALS_MAX)
         self._no_dials.clear()
         link.dial(address)
 
-    def watching(self, address: str) -> Link | None:
+    def watching(self, address: str) -> MembershipLink | None:
         """Return the address's watch link, established or connecting, or None."""
         return self._watches.get(address)
 
@@ -162,11 +162,11 @@ class Links:
         if self._is_closing:
             connection.close()
             return
-        link = Link(self, None)
+        link = MembershipLink(self, None)
         self._add(link, self._pending, PENDING_MAX)
         link.adopt(connection)
 
-    def name(self, link: Link, sender: Claim) -> None:
+    def name(self, link: MembershipLink, sender: MemberClaim) -> None:
         """Associate the link with the sender of a message, and enforce the per-peer link limits."""
         is_first = link.speaker is None
         peer = link.identify(sender.identity, sender.address)
@@ -224,13 +224,13 @@ class Links:
             raise HandshakeRefused(f"{identity} presented a certificate signed by a key that was dropped")
         return identity
 
-    def proved(self, link: Link) -> None:
+    def proved(self, link: MembershipLink) -> None:
         """Record that the link has completed its handshake and sent its queued frames."""
         self._dialling.pop(link, None)
         if not self._dialling:
             self._no_dials.set()
 
-    def ended(self, link: Link, ending: Ending, error: Exception | None) -> None:
+    def ended(self, link: MembershipLink, ending: Ending, error: Exception | None) -> None:
         """Remove an ended link and call the matching callback."""
         for kept in (self._links, self._pending, self._dialling):
             kept.pop(link, None)
@@ -253,7 +253,7 @@ class Links:
         elif link.is_connected:
             self._on_stranger(link, ending)
 
-    def _add(self, link: Link, stage: dict[Link, None], most: int) -> None:
+    def _add(self, link: MembershipLink, stage: dict[MembershipLink, None], most: int) -> None:
         if len(stage) >= most:
             self.crowded_out += 1
             evicted = to_evict(list(stage), lambda other: other.has_begun)

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import Sequence
 
 from ..address import split_address
-from ..cluster_row import Row
+from ..cluster_row import ClusterRowContents
 from .sockets import connected, host_toward
 
 __all__ = ["accepts_connection", "reached_only_at", "reported_host", "shared_host"]
@@ -28,18 +28,18 @@ _PROBES_MAX = 16
 """The most advertised addresses, and the most others, that are tried."""
 
 
-def shared_host(row: Row) -> str | None:
+def shared_host(row: ClusterRowContents) -> str | None:
     """Return the one address of this machine from which it reaches all of the row's members, if there is one."""
     hosts = {host_toward(host) for host in {split_address(address)[0] for address in row.addresses}}
     return hosts.pop() if len(hosts) == 1 else None
 
 
-def reported_host(row: Row, own: Sequence[str]) -> str | None:
+def reported_host(row: ClusterRowContents, own: Sequence[str]) -> str | None:
     """Return the one of this machine's addresses at which the latest guest has reached it, if any."""
     return next((guest.reaches for guest in reversed(row.guests) if guest.reaches in own), None)
 
 
-async def reached_only_at(row: Row, own: Sequence[str]) -> str | None:
+async def reached_only_at(row: ClusterRowContents, own: Sequence[str]) -> str | None:
     """Return the host of a member's other address that accepts a connection, unless an advertised one does.
 
     Addresses that this machine has too are left out, because containers on different hosts often share one.

@@ -10,7 +10,7 @@ References:
 
 from __future__ import annotations
 
-__all__ = ["WINDOW_SIZE", "Window"]
+__all__ = ["WINDOW_SIZE", "ReplayWindow"]
 
 WINDOW_SIZE = 1024
 """How far a datagram may lag behind the newest one, counted in the sender's datagrams to all recipients."""
@@ -18,7 +18,7 @@ WINDOW_SIZE = 1024
 _MASK = (1 << WINDOW_SIZE) - 1
 
 
-class Window:
+class ReplayWindow:
     """The sequence numbers recently accepted from one sender."""
 
     __slots__ = ("_highest", "_marks")

@@ -10,7 +10,7 @@ A sealed datagram is a plaintext header and an AES-256-GCM ciphertext. The tag a
   gossip key changes, so no nonce is reused.
 * The recipient's id and incarnation are authenticated but not sent. No other node accepts the datagram, nor does the
   same node after a restart.
-* Within one incarnation, a replay `Window` per sender accepts each datagram once.
+* Within one incarnation, a replay `ReplayWindow` per sender accepts each datagram once.
 
 Unauthenticated data is not decoded and leaves no state. The key for an unknown start is derived and tried, and is kept
 with a new window only if it opens the datagram.
@@ -40,7 +40,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from .replay_window import Window
+from .replay_window import ReplayWindow
 
 __all__ = ["OVERHEAD_BYTES_MAX", "STARTS_MAX", "START_RANDOM_BYTES", "Seal", "Unopened", "start_of"]
 
@@ -79,7 +79,7 @@ class _Sender:
 
     def __init__(self) -> None:
         self.keys: dict[bytes, AESGCM] = {}
-        self.window = Window()
+        self.window = ReplayWindow()
 
 
 class Seal:

@@ -13,8 +13,8 @@ from ...security.audit import audit_refusal
 from ...security.private import usual_data
 from ...security.trust import Trust
 from ..messages.codec import PROTOCOL
-from ..messages.membership import Refused
-from .link import Ending, Link
+from ..messages.membership import WrongCluster
+from .link import Ending, MembershipLink
 
 __all__ = ["StrangerLog"]
 
@@ -50,7 +50,7 @@ class StrangerLog:
         self._on_refusal = on_refusal
         self._logged: dict[str, None] = {}
 
-    def ended(self, link: Link, ending: Ending) -> None:
+    def ended(self, link: MembershipLink, ending: Ending) -> None:
         """Report a connection that ended before its first valid message."""
         address = link.dialled
         if link.objection is None:
@@ -77,7 +77,7 @@ class StrangerLog:
             f"{', '.join(self._trust.accepted)}. {advice}",
         )
 
-    def refused(self, link: Link, refusal: Refused) -> None:
+    def refused(self, link: MembershipLink, refusal: WrongCluster) -> None:
         """Report that the peer has another cluster name or protocol version."""
         if link.dialled is not None:
             self._refuse(

@@ -60,7 +60,7 @@ class Ends(NamedTuple):
     pipes: Sequence[int]
 
 
-class Starter(Protocol):
+class WorkerStarter(Protocol):
     """Starts workers with one environment. It may be created, asked whether it lives, and killed on any thread."""
 
     def start(self, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> Child:

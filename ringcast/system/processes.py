@@ -1,6 +1,6 @@
 """Starts worker processes, interrupts them, and ends them together with their descendants.
 
-A `Starter` makes workers. Its process holds a `Child` for each, and the worker holds a `Parent`; see `child`.
+A `WorkerStarter` makes workers. Its process holds a `Child` for each, and the worker holds a `Parent`; see `child`.
 
 ======= ======================== ================== =========================================
 System  A worker is              It is interrupted  When the starter's process is killed
@@ -16,9 +16,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 
-from .child import Child, Entry, Exit, Parent, Starter
+from .child import Child, Entry, Exit, Parent, WorkerStarter
 
-__all__ = ["Child", "Entry", "Exit", "Parent", "Starter", "new_starter"]
+__all__ = ["Child", "Entry", "Exit", "Parent", "WorkerStarter", "new_starter"]
 
 FORKS = sys.platform not in ("darwin", "win32")
 """Whether workers are forked. On macOS, the system's libraries may crash in a child that has not called ``exec``."""
@@ -26,13 +26,13 @@ FORKS = sys.platform not in ("darwin", "win32")
 if sys.platform == "win32":
     from .worker_jobs import Jobs
 
-    def new_starter(entry: Entry, environment: Mapping[str, str]) -> Starter:
+    def new_starter(entry: Entry, environment: Mapping[str, str]) -> WorkerStarter:
         """Return a starter whose workers begin with this environment, or raise `OSError`."""
         return Jobs(entry, environment)
 
 else:
-    from .worker_server import Server
+    from .worker_server import WorkerServer
 
-    def new_starter(entry: Entry, environment: Mapping[str, str]) -> Starter:
+    def new_starter(entry: Entry, environment: Mapping[str, str]) -> WorkerStarter:
         """Return a starter whose workers begin with this environment, or raise `OSError`."""
-        return Server(entry, environment, forks=FORKS)
+        return WorkerServer(entry, environment, forks=FORKS)

@@ -43,7 +43,7 @@ _PR_SET_PDEATHSIG = 1
 _HANDLED = (signal.SIGCHLD, signal.SIGTERM)
 
 
-class Server:
+class WorkerServer:
     """The parent's handle to a server."""
 
     def __init__(self, entry: Entry, environment: Mapping[str, str], *, forks: bool) -> None:
@@ -114,7 +114,7 @@ class Server:
 
 
 class _Served(Child):
-    def __init__(self, server: Server, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> None:
+    def __init__(self, server: WorkerServer, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> None:
         self._server, self._pid = server, 0
         self._detached: set[int] = set()
         super().__init__(folder, shared_bytes, on_exit)

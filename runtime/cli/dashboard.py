@@ -46,7 +46,7 @@ async def _serve(options: QueryOptions, address: str, token_file: str | None, op
 
     from starlette.applications import Starlette
 
-    from ..http.access import Access
+    from ..http.access import DashboardAccess
     from ..http.dashboard import dashboard_routes
     from ..http.ports import listen
     from ..http.server import Server
@@ -58,7 +58,7 @@ async def _serve(options: QueryOptions, address: str, token_file: str | None, op
         raise ConfigError(f"--http {address} is open to other machines, so it needs --http-token FILE")
     inquiry = options.inquiry()
     await inquiry.roster()  # fail here if there is no such cluster
-    access = Access(token, is_public=not is_loopback(host))
+    access = DashboardAccess(token, is_public=not is_loopback(host))
     stopping = asyncio.Event()
     on_stop(stopping.set)
     server = Server(Starlette(routes=dashboard_routes(Observer(inquiry), access)), listen(host, port))

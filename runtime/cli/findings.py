@@ -27,7 +27,7 @@ from ..reports.throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
 from ..transport.frames import PROTOCOL
 from .inquiry import Answer
 from .network_interfaces import Interface, interfaces, multicast_fails
-from .probes import Datagrams, Examined, ProbeFailure, examine, try_datagrams
+from .probes import DatagramResult, Examined, ProbeFailure, examine, try_datagrams
 from .survival import statements
 
 SKEW_WARNS = 1.0
@@ -72,7 +72,7 @@ _PATHS = frozenset(
 )
 """Variables that take a path or URL, but may be set to a secret by mistake."""
 
-_Probed = tuple[Examined | ProbeFailure, Datagrams | str | None]
+_Probed = tuple[Examined | ProbeFailure, DatagramResult | str | None]
 
 
 class Level(enum.StrEnum):
@@ -288,7 +288,7 @@ def about_announcements(announced: Collection[Announced], tags: Collection[str],
 
 
 def about_node(
-    trust: Trust, address: str, what: Examined | ProbeFailure, datagrams: Datagrams | str | None
+    trust: Trust, address: str, what: Examined | ProbeFailure, datagrams: DatagramResult | str | None
 ) -> Iterator[Finding]:
     """Report on one node, listing problems in the order in which they must be fixed."""
     about = f"node {address}"
@@ -317,7 +317,7 @@ def about_node(
     yield from _about_address(about, address, status)
 
 
-def _about_datagrams(about: str, datagrams: Datagrams | str | None) -> Iterator[Finding]:
+def _about_datagrams(about: str, datagrams: DatagramResult | str | None) -> Iterator[Finding]:
     if datagrams is None:
         return
     if isinstance(datagrams, str):

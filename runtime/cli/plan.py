@@ -14,7 +14,7 @@ from ...discovery.storage.archive import Archive
 from ...discovery.storage.disk import Folder
 from ..reports.cluster import ask_all
 from ..reports.planning import RATE_FACTOR_MAX, TURNS_LEAST, Observed, Plan, PlannedNode, make_plan
-from ..reports.shapes import Report
+from ..reports.shapes import NodeReport
 from ..reports.wording import counted, percent
 from .inquiry import Inquiry, NoAnswerError
 from .options import Number, QueryOptions, print_json, query_options, run
@@ -76,11 +76,11 @@ def _node_id(options: QueryOptions, data_dir: str) -> str:
 
 async def _observe(inquiry: Inquiry, seconds: float) -> Observed:
     members = await inquiry.roster()
-    observed = [(member, list[Report]()) for member in members]
+    observed = [(member, list[NodeReport]()) for member in members]
     steps = min(math.floor(seconds), REPORTS_MAX)
     for step in range(steps + 1):
         await asyncio.sleep(seconds / steps if step else 0)
-        answers = await ask_all(inquiry, members, Report, "report")
+        answers = await ask_all(inquiry, members, NodeReport, "report")
         for (member, answer), (_, reports) in zip(answers, observed, strict=True):
             if isinstance(answer, NoAnswerError):
                 raise NoAnswerError(f"a plan needs all members, but node {member['id']} gave no report: {answer}")

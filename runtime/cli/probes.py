@@ -43,7 +43,7 @@ class ProbeFailure:
 
 
 @dataclass(frozen=True, slots=True)
-class Datagrams:
+class DatagramResult:
     """The result of the UDP test: whether datagrams arrive at the node (`there`) and from the node (`back`)."""
 
     there: bool
@@ -176,7 +176,7 @@ async def _claimed_identity(address: str, limit: float) -> str:
     return f"; it says that it is {who}" + ("" if who.signed_by is None else f", signed by key {who.signed_by}")
 
 
-async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float) -> Datagrams:
+async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float) -> DatagramResult:
     """Test UDP by sending probe datagrams to a node and asking it to send some back.
 
     Args:
@@ -221,7 +221,7 @@ async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float
         finally:
             receiving.cancel()
             await asyncio.wait({receiving})
-    return Datagrams(there, back)
+    return DatagramResult(there, back)
 
 
 async def _receive_probe(sock: socket.socket, seal: Seal, token: bytes) -> None:

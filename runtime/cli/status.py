@@ -13,7 +13,7 @@ from ..reports import attention
 from ..reports.cluster import ask_all
 from ..reports.decider import Decider, decider_of
 from ..reports.rates import Load
-from ..reports.shapes import MemberRow, Report
+from ..reports.shapes import MemberRow, NodeReport
 from .inquiry import Answer, Inquiry, NoAnswerError, answered
 from .options import QueryOptions, print_json, query_options, run
 from .survival import statements
@@ -59,7 +59,7 @@ def status(options: QueryOptions) -> None:
 async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer:
     """Apply the overview's rules. Silence and agreement are judged by `replies`: a report may be a second old."""
     members = [(cast("MemberRow", member), answer) for member, answer in replies]
-    reports = await ask_all(inquiry, [one for one, answer in members if isinstance(answer, dict)], Report, "report")
+    reports = await ask_all(inquiry, [one for one, answer in members if isinstance(answer, dict)], NodeReport, "report")
     answers: list[tuple[MemberRow, Load | NoAnswerError]] = []
     answers += [(member, answer) for member, answer in members if isinstance(answer, NoAnswerError)]
     answers += [(member, Load(one, one)) for member, one in reports if not isinstance(one, NoAnswerError)]

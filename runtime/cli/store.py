@@ -20,7 +20,7 @@ from ..logs.printable import on_lines
 from ..node.options import store_option
 from ..stores.address import redis_url
 from ..stores.backup_file import BackupSource, BackupTarget
-from ..stores.transfer import Source, Tally, Target, refusal, transfer
+from ..stores.transfer import RecordTally, Target, TransferSource, refusal, transfer
 from .options import AS_JSON, Option, cluster_option, print_json
 from .tables import print_line
 
@@ -139,14 +139,14 @@ def _store_at(address: str | None, cluster: str = "") -> SQLiteTransfer | Postgr
     return RedisTransfer(redis_url(address.strip()), name)
 
 
-def _is_open(end: Source | Target) -> bool:
+def _is_open(end: TransferSource | Target) -> bool:
     """Return whether a node is known to have an SQLite store open."""
     with contextlib.suppress(OSError):
         return end.name.startswith(_SQLITE) and is_used(Path(end.name.removeprefix(_SQLITE)))
     return False
 
 
-def _run(source: Source, target: Target, as_json: bool) -> bool:
+def _run(source: TransferSource, target: Target, as_json: bool) -> bool:
     """Transfer, print the result, and return whether the source has changed meanwhile."""
     if _is_open(target):  # on a server, the change of the store's id stops such nodes
         raise refusal(target.name, "is in use, and nothing was written to it: stop its nodes, and name an empty store")
@@ -170,7 +170,7 @@ class _ProgressLine:
         self._step = ""
         self._next = 0.0
 
-    def show(self, step: str, done: Tally) -> None:
+    def show(self, step: str, done: RecordTally) -> None:
         if step == self._step and monotonic() < self._next:
             return
         self._step, self._next = step, monotonic() + (_ON_TERMINAL if self._is_terminal else _IN_LOG)

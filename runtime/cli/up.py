@@ -53,7 +53,7 @@ from .options import (
     raised_as,
 )
 from .systemd import Systemd
-from .workers import READY, Workers
+from .workers import READY, WorkerProcesses
 
 HTTP_TOKEN = http_token_option(
     "File with the token that the dashboard asks for. Beyond the loopback, the dashboard is off without one."
@@ -319,7 +319,7 @@ def _supervise(settings: Up, count: int) -> int:
         given = {} if path is None else {"RINGCAST_SECRET_FILE": str(path)}
         together = {"RINGCAST_GROUP": uuid.uuid4().hex}  # lets the workers share a store even with --alone
         systemd = Systemd(os.environ)
-        return asyncio.run(Workers(command, count, together | dict(os.environ) | given, systemd).run())
+        return asyncio.run(WorkerProcesses(command, count, together | dict(os.environ) | given, systemd).run())
 
 
 async def serve(

@@ -33,7 +33,7 @@ STEADY = 30.0
 """Seconds that a ready worker must have run for its restart delay to be reset."""
 
 
-class Workers:
+class WorkerProcesses:
     """Keeps `count` processes of one Python program running."""
 
     def __init__(self, program: Sequence[str], count: int, environment: Mapping[str, str], systemd: Systemd) -> None:

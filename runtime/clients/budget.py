@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Callable, Hashable
 from contextlib import asynccontextmanager
 
 from ..config import NodeConfig
-from ..flow.in_flight import Account, InFlight
+from ..flow.in_flight import InFlight, PeerAccount
 from .pace import TimeQuota
 
 
@@ -96,11 +96,11 @@ class Budget:
         return not self.links and not self.calls and not self._lines and self.quota.is_full(now)
 
 
-class ClientAccount(Account):
+class ClientAccount(PeerAccount):
     """The account of one client connection. Every change also applies to the shared `Budget`."""
 
     def __init__(self, budget: Budget, total: InFlight, limit: int, hold: Callable[[bool], None]) -> None:
-        """Create an empty account within `budget`; see `Account`."""
+        """Create an empty account within `budget`; see `PeerAccount`."""
         self._budget = budget
         super().__init__(total, limit, hold)
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from ...actors.indexes import Index
     from ..codec.codec import Codec
     from ..durable.indexes.finder import Hit
-    from ..durable.indexes.keys import Bounds
+    from ..durable.indexes.keys import KeyBounds
     from ..routing.router import Router
 
 _WAITING = 0.8
@@ -46,7 +46,7 @@ class ClientSource:
         self,
         actor: ActorType,
         index: Index[Any, Any],
-        within: Bounds,
+        within: KeyBounds,
         limit: int,
         *,
         reverse: bool,
@@ -58,7 +58,7 @@ class ClientSource:
         return hits, last
 
     def opened(
-        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: Bounds, stale_ok: bool
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: KeyBounds, stale_ok: bool
     ) -> tuple[Any, Any] | None:
         """See `Source`. The node has compared the entry with the state."""
         try:
@@ -70,7 +70,9 @@ class ClientSource:
             return index.function(state), state
         return next((one for one in values_of(index, state) if hit[0].startswith(value_part(one))), None), state
 
-    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds, *, stale_ok: bool = False) -> int:
+    async def count(
+        self, actor: ActorType, index: Index[Any, Any], within: KeyBounds, *, stale_ok: bool = False
+    ) -> int:
         """See `Source`."""
         asked = self._timeout, index.name, index.version, *within
         return int(await self._query(actor, "count", asked, stale_ok=stale_ok))

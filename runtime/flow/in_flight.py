@@ -1,8 +1,8 @@
 """Backpressure by bytes: counts each peer's queued messages, and asks the peer to hold back above a limit.
 
 A mailbox limits the number of messages for one actor, but not their size or the total for all actors. So each link has
-an `Account` of its bytes in mailboxes and in announced large messages, and `InFlight` sums them for the node. Replies,
-and messages whose turn starts immediately, are not counted.
+an `PeerAccount` of its bytes in mailboxes and in announced large messages, and `InFlight` sums them for the node.
+Replies, and messages whose turn starts immediately, are not counted.
 
 Above a limit the peer is sent HOLD, and at three quarters of the limit it is released. Meanwhile its messages wait in
 its routes, as if the mailboxes were full. Reading never pauses, because that would block replies too: two nodes whose
@@ -44,7 +44,7 @@ GRANT_EVERY: Final = 128
 
 @dataclass(slots=True, eq=False)
 class Weight:
-    """The charge for a peer's message while it waits. All small messages of a peer share `Account.light`.
+    """The charge for a peer's message while it waits. All small messages of a peer share `PeerAccount.light`.
 
     Attributes:
         account: The peer's account.
@@ -53,7 +53,7 @@ class Weight:
         repay: Returns the message's credit, if that is due when the message leaves the mailbox.
     """
 
-    account: Account
+    account: PeerAccount
     bytes: int
     is_light: bool
     repay: Callable[[], None] | None = None
@@ -65,7 +65,7 @@ class Weight:
             repay()
 
 
-class Account:
+class PeerAccount:
     """The bytes that one peer's messages occupy on this node."""
 
     def __init__(self, total: InFlight, limit: int, hold: Callable[[bool], None]) -> None:
@@ -178,7 +178,7 @@ class InFlight:
             limit: Bytes above which every peer with a non-empty account is held.
         """
         self.limit = limit
-        self.accounts = weakref.WeakKeyDictionary[Account, None]()  # ordered, so that simulations replay
+        self.accounts = weakref.WeakKeyDictionary[PeerAccount, None]()  # ordered, so that simulations replay
         self.held = 0
         """How many times a peer was asked to hold back."""
         self.is_flooded = False

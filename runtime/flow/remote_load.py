@@ -36,7 +36,7 @@ TELLS: Final = ""
 """The name of the handler that all tells count under."""
 
 
-class PendingCall(Protocol):
+class MeasuredCall(Protocol):
     """The future of a call whose completion is measured."""
 
     @property
@@ -138,7 +138,7 @@ class RemoteLoad:
         """Return whether to stop measuring: nothing is pending, or nothing was late for a while."""
         return now >= self._until or all(share.is_idle(now) for share in self._shares.values())
 
-    def count(self, call: PendingCall, handler: str, deadline: float, now: float) -> None:
+    def count(self, call: MeasuredCall, handler: str, deadline: float, now: float) -> None:
         """Count a call as pending until it is done."""
         self._share(handler, now).pending += 1
         call.add_done_callback(partial(self._done, handler, deadline - now, deadline))
@@ -160,12 +160,12 @@ class RemoteLoad:
         is_served = not taken.cancelled() and taken.exception() is None
         self._end(TELLS, limit, is_served=is_served, is_missed=self._is_refused(taken))
 
-    def _done(self, handler: str, limit: float, deadline: float, call: PendingCall) -> None:
+    def _done(self, handler: str, limit: float, deadline: float, call: MeasuredCall) -> None:
         self._end(
             handler, limit, is_served=call.is_answered, is_missed=monotonic() >= deadline or self._is_refused(call)
         )
 
-    def _is_refused(self, call: PendingCall | Future[None]) -> bool:
+    def _is_refused(self, call: MeasuredCall | Future[None]) -> bool:
         """Return whether this actor had no room. Its handler may also pass on the refusal of another."""
         error = None if call.cancelled() else call.exception()
         return isinstance(error, MailboxFull) and error.actor == self._actor

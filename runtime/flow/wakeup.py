@@ -43,7 +43,7 @@ class Signal:
                 timer.cancel()
 
 
-class Line:
+class WaitingLine:
     """Tasks that wait for the same thing, of which only the first watches it. Each has a signal of its own."""
 
     def __init__(self) -> None:

@@ -43,7 +43,7 @@ def _is_remote(host: str) -> bool:
         return False
 
 
-class Access:
+class DashboardAccess:
     """Checks requests for the page and its data."""
 
     def __init__(self, token: str | None, *, is_public: bool, node: Callable[[], str | None] = lambda: None) -> None:

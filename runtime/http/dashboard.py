@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 from ringcast.clock import monotonic
 
 from ..reports.errors import NoAnswerError, RefusedError
-from .access import Access
+from .access import DashboardAccess
 from .page import page
 
 EVERY = 2.0
@@ -28,7 +28,7 @@ _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 Endpoint = Callable[[Request], Awaitable[Response]]
 
 
-class Source(Protocol):
+class DocumentSource(Protocol):
     """Where the documents come from: an `Observer`, or a node's `LoopBridge`."""
 
     async def overview(self) -> Mapping[str, object]:
@@ -63,7 +63,7 @@ class _EventStream(StreamingResponse):
             await self.stream_response(send)
 
 
-def dashboard_routes(source: Source, access: Access, stream_seconds: float = math.inf) -> list[Route]:
+def dashboard_routes(source: DocumentSource, access: DashboardAccess, stream_seconds: float = math.inf) -> list[Route]:
     """Return the routes. An event stream ends after `stream_seconds`, and the browser then opens another."""
 
     async def index(request: Request) -> Response:
@@ -98,7 +98,7 @@ def dashboard_routes(source: Source, access: Access, stream_seconds: float = mat
     ]
 
 
-def _guarded(endpoint: Endpoint, access: Access) -> Endpoint:
+def _guarded(endpoint: Endpoint, access: DashboardAccess) -> Endpoint:
     async def guarded(request: Request) -> Response:
         response = access.refusal(request)
         if response is None:
@@ -119,7 +119,7 @@ async def _document(answer: Awaitable[Mapping[str, object]]) -> tuple[str, int]:
         return json.dumps({"error": str(error)}), status
 
 
-async def _events(source: Source, seconds: float) -> AsyncIterator[str]:
+async def _events(source: DocumentSource, seconds: float) -> AsyncIterator[str]:
     end = monotonic() + seconds
     while (began := monotonic()) < end:
         text, status = await _document(source.overview())

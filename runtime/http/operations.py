@@ -12,7 +12,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from .access import Access
+from .access import DashboardAccess
 from .bridge import LoopBridge
 from .dashboard import dashboard_routes
 from .mounts import own_path
@@ -25,7 +25,7 @@ MOUNTED_STREAM = 10.0
 
 def operations_app(
     vitals: Callable[[], Vitals],
-    access: Access,
+    access: DashboardAccess,
     *,
     port_identity: str | None = None,
     stream_seconds: float = math.inf,

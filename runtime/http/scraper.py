@@ -15,7 +15,7 @@ from ringcast.version import __version__
 
 from ..reports.errors import NoAnswerError
 from ..reports.rates import Load
-from ..reports.shapes import Report
+from ..reports.shapes import NodeReport
 from ..reports.validation import validator
 from ..transport import rpc
 from .application_metrics import Family, application_families
@@ -39,7 +39,7 @@ class Scraper:
         self.reports = vitals().reports
         self._vitals, self._port_identity = vitals, port_identity
         self._classes = ClassSeries()
-        self._report: Report | None = None
+        self._report: NodeReport | None = None
         self._latest: list[Series] = []
         if port_identity is not None:
             vitals().calls.serve(rpc.METRICS, self._own)
@@ -97,7 +97,7 @@ async def _application() -> list[Family]:
 
 
 async def _of_worker(
-    vitals: Vitals, node: str, request: rpc.Request[Sequence[object]], shape: type[list[T]]
+    vitals: Vitals, node: str, request: rpc.RpcRequest[Sequence[object]], shape: type[list[T]]
 ) -> list[T]:
     try:
         async with asyncio.timeout(WORKER_TIMEOUT):

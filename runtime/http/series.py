@@ -9,7 +9,7 @@ from typing import TypedDict
 
 from ..reports.attention import OWN_RULES, of_own_report
 from ..reports.rates import Load
-from ..reports.shapes import ClassReport, Histogram, Report
+from ..reports.shapes import ClassReport, Histogram, NodeReport
 
 CLASSES_MAX, METHODS_MAX = 50, 200
 OTHER, BY_VALUE = "other", "by value"
@@ -35,7 +35,7 @@ def series(name: str, *values: float, **labels: str) -> Series:
     return {"name": f"ringcast_{name}", "labels": labels, "values": [float(value) for value in values]}
 
 
-def node_series(report: Report) -> Iterator[Series]:
+def node_series(report: NodeReport) -> Iterator[Series]:
     """Yield the series that have no class."""
     yield series("view_number", report["view"]["number"])
     yield series("lease_remaining_seconds", report["lease_seconds"])
@@ -75,7 +75,7 @@ def finding_series(load: Load) -> Iterator[Series]:
     return (series("findings", found[rule], rule=rule) for rule in OWN_RULES if rule != "blocked")
 
 
-def usage_series(report: Report) -> Iterator[Series]:
+def usage_series(report: NodeReport) -> Iterator[Series]:
     """Yield the series of tasks and shared objects. Names of topics and locks often hold keys, so they are summed."""
     usage = report["usage"]
     for kind, metric, label in (("tasks", "tasks", "function"), ("queues", "queue_items", "queue")):

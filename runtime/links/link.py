@@ -41,7 +41,7 @@ from ..activation.cell import NOT_NOW, SUSPENDED, Cell
 from ..activation.messages.envelope import Envelope
 from ..activation.tasks.runner import SLICE
 from ..codec.codec import Codec
-from ..flow.in_flight import SMALL_BATCH, Account, Weight
+from ..flow.in_flight import SMALL_BATCH, PeerAccount, Weight
 from ..flow.refusals import not_held_back
 from ..flow.slices import TASK, Job
 from ..flow.trickle import Trickle
@@ -130,7 +130,7 @@ class PeerLink(LinkWriter):
         self.messages: dict[int, tuple[HostedClass, Message]] = {}
         self.cancelled: OrderedDict[int, float] = OrderedDict()
         self.received = 0
-        self.account = Account(router.in_flight, router.link_in_flight_bytes, self._ask_to_hold)
+        self.account = PeerAccount(router.in_flight, router.link_in_flight_bytes, self._ask_to_hold)
         self.is_held = False
         self.trickle = Trickle()
         self.is_silent = False

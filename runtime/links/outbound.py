@@ -40,10 +40,10 @@ from ..codec.buffers import OUT_OF_BAND
 from ..codec.codec import Codec
 from ..codec.columns import CompactFrame
 from ..codec.exceptions import error_to_wire
-from ..flow.in_flight import Account
+from ..flow.in_flight import PeerAccount
 from ..transport import frames as wire
 from ..transport.frames import REPLY, REQUEST  # a module global is faster to look up, and each call needs them
-from ..transport.turn_effects import Answer, Effect, Request, Told, effect_in, outline
+from ..transport.turn_effects import Effect, HeldAsk, HeldReply, HeldTell, effect_in, outline
 from .calls import (
     PLAIN,
     BacklogMessage,
@@ -113,7 +113,7 @@ class LinkWriter:
         account: Counts the bytes of the peer's messages that are queued on this node.
     """
 
-    account: Account
+    account: PeerAccount
 
     # Slots keep a link's dict below 30 attributes, above which CPython looks up methods slowly.
     __slots__ = (
@@ -428,7 +428,7 @@ class LinkWriter:
             self._define(outbound.message)
         effect: Effect | None = None
         if outbound.is_nested:  # a turn has sent it, so it needs the lease
-            effect = Request(outbound.number) if outbound.number else Told(outbound.frame)
+            effect = HeldAsk(outbound.number) if outbound.number else HeldTell(outbound.frame)
         relayed_tell = outbound if isinstance(outbound, BacklogMessage) and outbound.is_relayed_tell else None
         self._send_in_pieces(outbound.frame, outbound.buffers or [], route, then, may_be_held, effect, relayed_tell)
 
@@ -536,40 +536,40 @@ class LinkWriter:
         batch = self._batch
         self._batch = []
         effects = [effect_in(frame) for frame in batch]
-        if any(isinstance(effect, Request | Told) for effect in effects):
+        if any(isinstance(effect, HeldAsk | HeldTell) for effect in effects):
             self._renew_credit_soon()
         failed_calls: set[int] = set()
         for frame, effect in zip(batch, effects, strict=True):
             match effect:
-                case Answer(number):
+                case HeldReply(number):
                     if number not in failed_calls:  # a stream may have many items here, and gets one error
                         failed_calls.add(number)
                         self._batch.append(self._error_instead_of_reply(number))
-                case Request(number):
+                case HeldAsk(number):
                     call = self.router.calls.pop(number, None)
                     error = self.lease_watch.suppressed(NOT_SENT)  # which counts the effect, with or without a caller
                     if call is not None:
                         call.fail(call.blamed(error))
-                case Told():
+                case HeldTell():
                     self._record_dead_letter(frame, self._defined, self.lease_watch.suppressed(NOT_SENT))
                 case None:
                     self._batch.append(frame)
 
     def dropped(self, effect: Effect) -> None:
         """Report a turn's large message, which the connection has dropped unsent because the lease is lost."""
-        if not isinstance(effect, Answer):
+        if not isinstance(effect, HeldReply):
             self._renew_credit_soon()
         match effect:
-            case Answer(number):
+            case HeldReply(number):
                 self._queued_answers.pop(number, None)
                 self._batch.append(self._error_instead_of_reply(number))
                 if not self._batching:
                     self._batch_until_end_of_iteration()
-            case Request(number):
+            case HeldAsk(number):
                 call = self.router.calls.pop(number, None)
                 if call is not None:
                     call.fail(call.blamed(self.lease_watch.suppressed(NOT_SENT)))
-            case Told(frame):
+            case HeldTell(frame):
                 self._record_dead_letter(frame, self._defined, self.lease_watch.suppressed(NOT_SENT))
 
     def _renew_credit_soon(self) -> None:
@@ -684,7 +684,7 @@ class LinkWriter:
             too_large = self.too_large(size_of(frame, buffers))
             if too_large is not None:
                 raise too_large
-            self._send_in_pieces(frame, buffers, None, effect=Answer(number))
+            self._send_in_pieces(frame, buffers, None, effect=HeldReply(number))
         else:
             self._batch.append(frame)
             if not self._batching:
@@ -699,7 +699,7 @@ class LinkWriter:
             self._send_answer(number, frame, buffers)
         else:
             self._queued_answers[number] = deque()
-            effect = Answer(number) if is_effect else None
+            effect = HeldReply(number) if is_effect else None
             self._send_in_pieces(frame, buffers, None, partial(self._send_queued_answers, number), effect=effect)
 
     def _send_queued_answers(self, number: int) -> None:

@@ -59,7 +59,7 @@ def gateway(
         ConfigError: If an option is invalid, or pydantic cannot read a handler's type hints.
     """
     require_extra("gateway", "the HTTP gateway")
-    from ..http.gateway.access import Access
+    from ..http.gateway.access import GatewayAccess
     from ..http.gateway.app import GatewayApp
     from ..http.gateway.client_backend import ClientBackend
     from ..http.gateway.endpoints import read_endpoints
@@ -73,7 +73,7 @@ def gateway(
         backend: ClientBackend | NodeBackend = ClientBackend(node)
     else:
         backend = NodeBackend(lambda: node._parts.gateway, lambda: node._run.reports.responses)
-    access = Access(authenticate, authorize, backend.name, authorize_once=authorize_once)
+    access = GatewayAccess(authenticate, authorize, backend.name, authorize_once=authorize_once)
     endpoints = read_endpoints(classes, keys or {})
     security = security_scheme if callable(authenticate) else None
     return GatewayApp(backend, endpoints, access, dict(errors or {}), max_body, security)

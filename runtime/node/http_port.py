@@ -16,7 +16,7 @@ from ..http.vitals import Vitals
 
 if TYPE_CHECKING:
     from ..http.server import Server
-    from .run import Run
+    from .run import NodeInstance
 
 _NOT_RUNNING = {
     "new": "the node has not started",
@@ -30,7 +30,7 @@ _FOR_PATH = "the node stands by, because it cannot connect to a member: `ringcas
 _FOR_STORE = "the node waits until its store lets it serve: `ringcast status` says why"
 
 
-def vitals_of(run: Run) -> Vitals:
+def vitals_of(run: NodeInstance) -> Vitals:
     """Read the state of a node's run. Thread-safe."""
     state, is_alive = run.state, run.has_membership and not run.watchdog.has_given_up
     reasons = [] if is_alive else ["the node has given itself up"]
@@ -75,14 +75,14 @@ class HttpPort:
         """The bound address, while the port is open."""
         return None if self._server is None else self._server.address
 
-    def open(self, run: Run) -> None:
+    def open(self, run: NodeInstance) -> None:
         """Start serving, or raise `ConfigError` if the port is in use."""
-        from ..http.access import Access
+        from ..http.access import DashboardAccess
         from ..http.operations import operations_app
         from ..http.server import Server
 
         option = self._option
-        access = Access(option.token, is_public=not is_loopback(option.host), node=lambda: run.id)
+        access = DashboardAccess(option.token, is_public=not is_loopback(option.host), node=lambda: run.id)
         app = operations_app(partial(vitals_of, run), access, port_identity=option.features.get(FEATURE))
         if is_shared := option.port != 0 and is_worker():
             self._reservation.enter_context(reserved(option.host, option.port, run.options.cluster))

@@ -1,7 +1,7 @@
 """`Node`: one member of a cluster, as the application sees it.
 
-A node is its `Options` and one `Run`, which has all that changes between start and end. Only what the application may
-hold on to outlives a run: refs, handles of shared objects, and dead letters.
+A node is its `Options` and one `NodeInstance`, which has all that changes between start and end. Only what the
+application may hold on to outlives a run: refs, handles of shared objects, and dead letters.
 
 Actors and links run on the application's event loop. Membership runs on its own thread, and passes views, events and
 accepted sockets to that loop in order.
@@ -57,7 +57,7 @@ from ..tasks.dispatcher import Dispatcher
 from .assembly import Parts, new_router
 from .options import Options, options
 from .rerun import renewed
-from .run import Run
+from .run import NodeInstance
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -193,7 +193,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         self.dead_letters = DeadLetters(settings.config.dead_letters, settings.trust.node_id)
         self._router = new_router(settings.config)
         self._shared = Shared()
-        self._run = Run(self, settings, self._router, self._shared, self.dead_letters)
+        self._run = NodeInstance(self, settings, self._router, self._shared, self.dead_letters)
         notify_after_fork(self)
 
     @property
@@ -209,7 +209,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
 
     def _replace_run(self, settings: Options) -> None:
         self._run.reports.stop()
-        self._run = Run(self, settings, self._router, self._shared, self.dead_letters)
+        self._run = NodeInstance(self, settings, self._router, self._shared, self.dead_letters)
 
     @property
     def _options(self) -> Options:

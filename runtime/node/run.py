@@ -1,4 +1,4 @@
-"""`Run`: one life of a node, from before it joins until it has left.
+"""`NodeInstance`: one life of a node, from before it joins until it has left.
 
 A run starts once. A node that starts again, in another `lifespan` or in a forked child, makes a new one, so nothing
 here is ever reset. The order of the steps in `_join`, `_hand_over` and `_end` matters.
@@ -77,7 +77,7 @@ def _nothing() -> None:
     """Do nothing. Stands in for a callback that is not set."""
 
 
-class Run:
+class NodeInstance:
     """The parts and the state of one life of a node.
 
     Attributes:

@@ -16,7 +16,7 @@ import re
 from dataclasses import dataclass
 
 from ...discovery.member import Identity
-from .rows import Row
+from .rows import RegistryRow
 
 _SUFFIXES = {None: "", True: " ends", False: " stays"}
 _UNNAMED_CHILD = re.compile(r"(.+) ([0-9a-f]+) [0-9a-f]+( ends| stays)?", re.DOTALL)
@@ -48,7 +48,7 @@ def new_claim_id(spawner: Identity, number: int, *, ends_with_parent: bool | Non
     return f"{node} {incarnation:x} {number:x}{_SUFFIXES[ends_with_parent]}"
 
 
-def parent_activation_of(row: Row) -> ParentActivation | None:
+def parent_activation_of(row: RegistryRow) -> ParentActivation | None:
     """Return the activation that spawned an unnamed child of a spawned actor; None for any other row."""
     if row.is_named or row.parent_id is None:
         return None

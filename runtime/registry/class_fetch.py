@@ -10,7 +10,7 @@ from ringcast.errors import (
 )
 
 from ..transport import rpc
-from .rows import Row
+from .rows import RegistryRow
 
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
@@ -35,7 +35,7 @@ class ClassFetcher:
     def _is_missing(self, name: str) -> bool:
         return "@" in name and not self._host.kinds.named(name).is_here
 
-    def prefetch(self, rows: Iterable[Row], sender: str) -> None:
+    def prefetch(self, rows: Iterable[RegistryRow], sender: str) -> None:
         """Fetch the missing classes of these rows in the background, so the classes outlive their spawners."""
         for row in rows:
             name, _ = row.id

@@ -6,18 +6,18 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from ...discovery.member import Identity
-from .replicas import RowsLost, Send
-from .rows import Row, RowId
+from .replicas import RowsLost, SendToMember
+from .rows import RegistryRow, RowId
 
 LEAVES = "the node leaves"
 """The reason that a leaving node gives for refusing a start. Placement is retried, and the spawner sees no error."""
 
 
 @dataclass(frozen=True, slots=True)
-class Claimed:
+class SpawnReply:
     """Reply to a spawn, with the actor's row. `is_new` is false if the actor already existed."""
 
-    row: Row
+    row: RegistryRow
     is_new: bool
 
 
@@ -52,11 +52,11 @@ class Moved:
     """Reply: look up the leader and retry, for example because this member does not lead the row."""
 
 
-Reply = Claimed | Located | Gone | Unplaced | Noted | Moved
+Reply = SpawnReply | Located | Gone | Unplaced | Noted | Moved
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class ReplyEffect:
     """Effect: reply to the request that `token` identifies."""
 
     token: int
@@ -64,10 +64,10 @@ class Answer:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ChooseHost:
     """Effect: choose a host for a row, then call `Leader.placed`. `is_new` marks the first attempt."""
 
-    row: Row
+    row: RegistryRow
     is_new: bool
 
 
@@ -84,8 +84,8 @@ class Begin:
     """
 
     host: Identity
-    rows: tuple[Row, ...]
-    children: Mapping[RowId, Iterator[Row]]
+    rows: tuple[RegistryRow, ...]
+    children: Mapping[RowId, Iterator[RegistryRow]]
     held: frozenset[RowId]
     is_restart: bool
 
@@ -94,7 +94,7 @@ class Begin:
 class Stopping:
     """Effect: tell an actor's host to stop the actor permanently."""
 
-    row: Row
+    row: RegistryRow
 
 
-Effect = Send | Answer | Place | Begin | Stopping | RowsLost
+Effect = SendToMember | ReplyEffect | ChooseHost | Begin | Stopping | RowsLost

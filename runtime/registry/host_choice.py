@@ -17,7 +17,7 @@ from ...discovery.partitions.ring import key_hash, partition_of
 from ..transport import rpc
 from .decisions import Effect
 from .leader import Leader
-from .rows import Row
+from .rows import RegistryRow
 
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
@@ -42,14 +42,14 @@ class HostChoice:
         self._execute = execute
         self._locate = locate
 
-    def place(self, row: Row, is_new: bool) -> None:
+    def place(self, row: RegistryRow, is_new: bool) -> None:
         """Choose a host for a row and report the result to the leader, now or later."""
         if (host := self.on_ring(row)) is None:
             self._host.background(self._place_later(row, is_new))
         else:
             self._execute(self._leader.placed(row.id, host, f"node {host[0]} has left", monotonic()))
 
-    def on_ring(self, row: Row) -> Identity | None:
+    def on_ring(self, row: RegistryRow) -> Identity | None:
         """Return the host of a row in the common case: the ring decides, and no other node has to be asked."""
         kinds, (name, path) = self._host.kinds, row.id
         owners = kinds.owners(kinds.named(name))
@@ -63,7 +63,7 @@ class HostChoice:
             return None
         return member.identity if member.id == self._host.node_id or member.has_secret else None
 
-    def _placement(self, row: Row) -> Placement | None:
+    def _placement(self, row: RegistryRow) -> Placement | None:
         """Decode a row's placement.
 
         Raises:
@@ -76,7 +76,7 @@ class HostChoice:
             what = f"the placement of {actor} cannot be decoded on node {self._host.node_id}: {error}"
             raise Unreachable(what, certainty=NOT_SENT, actor=actor) from None
 
-    async def _place_later(self, row: Row, is_new: bool) -> None:
+    async def _place_later(self, row: RegistryRow, is_new: bool) -> None:
         try:
             host = await self._choose(row)
         except CallError as error:
@@ -90,7 +90,7 @@ class HostChoice:
         identity = None if member is None else member.identity
         self._execute(self._leader.placed(row.id, identity, f"node {host} has left", monotonic()))
 
-    async def _choose(self, row: Row) -> str:
+    async def _choose(self, row: RegistryRow) -> str:
         """Return the id of the node that should run an actor.
 
         Raises:

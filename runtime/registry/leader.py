@@ -39,22 +39,22 @@ from ...discovery.member import Identity, View
 from .claim_ids import parent_activation_of
 from .decisions import (
     LEAVES,
-    Answer,
     Begin,
-    Claimed,
+    ChooseHost,
     Effect,
     Gone,
     Located,
     Moved,
     Noted,
-    Place,
     Reply,
+    ReplyEffect,
+    SpawnReply,
     Stopping,
     Unplaced,
 )
 from .messages import Message
 from .replicas import BATCH, NEVER, Acquired, Committed, ReplicaEffect, Replicas
-from .rows import Notes, Row, RowId, partition_of_path
+from .rows import Notes, RegistryRow, RowId, partition_of_path
 
 PLACE_AGAIN = 1.0
 """Seconds until placement is retried for a row that found no host, or whose host refused it."""
@@ -66,7 +66,7 @@ SCAN = 25
 Steps = Iterator[list[Effect]]
 
 
-class Phase(enum.Enum):
+class RowPhase(enum.Enum):
     """The pending step of a row that this member leads. A running, fully replicated actor has no phase."""
 
     WAITING = "its supervisor is not there yet"
@@ -88,7 +88,7 @@ class Leader:
         self.restarts = 0
         """The number of rows that were placed again because their host was lost or left."""
         self._runs: frozenset[Identity] = frozenset()
-        self._phases: dict[RowId, Phase] = {}
+        self._phases: dict[RowId, RowPhase] = {}
         self._led: set[int] = set()
         """The partitions whose rows have all been checked since this member began to lead them."""
         self._serving: set[int] = set()
@@ -134,7 +134,7 @@ class Leader:
         self._starting.clear()
         self._again_at.clear()
         self.why.clear()
-        return [Answer(token, Moved()) for token in sorted(tokens)]
+        return [ReplyEffect(token, Moved()) for token in sorted(tokens)]
 
     def install(self, view: View, now: float) -> list[Effect]:
         """Apply a new view. Pending requests get `Moved`, so their callers retry."""
@@ -225,29 +225,29 @@ class Leader:
         del self._queued[partition]
         self._serving.add(partition)
 
-    def _reconcile(self, row: Row, was_led: bool, now: float) -> list[Effect]:
+    def _reconcile(self, row: RegistryRow, was_led: bool, now: float) -> list[Effect]:
         if row.ended is not None:
-            self._phases[row.id] = Phase.ENDING
+            self._phases[row.id] = RowPhase.ENDING
             return self._write(row, now)
         phase = self._phases.get(row.id)
         if row.host is None:
             return self._place(row, now)
         if row.host not in self._runs:
             return self._place(row, now) if self._must_relocate(row) else self._end(row, "lost", now)
-        if not was_led or phase is Phase.STARTING:
+        if not was_led or phase is RowPhase.STARTING:
             self._start(row)
-        elif phase in (Phase.WRITING, Phase.NOTING):
+        elif phase in (RowPhase.WRITING, RowPhase.NOTING):
             return self._write(row, now)
         elif phase is not None:
             return self._place(row, now)
         return []
 
-    def _must_relocate(self, row: Row) -> bool:
+    def _must_relocate(self, row: RegistryRow) -> bool:
         """Return whether an actor's host has left the view, and the actor continues elsewhere."""
         is_lost = row.ended is None and row.host is not None and row.host not in self._runs
         return is_lost and row.restart is not TEMPORARY and not row.is_local
 
-    def _is_abandoned(self, row: Row) -> bool:
+    def _is_abandoned(self, row: RegistryRow) -> bool:
         """Return whether an actor is an unnamed child that must end, because its parent's activation was lost."""
         activation = parent_activation_of(row)
         if activation is None or activation.host in self._runs or row.ended is not None:
@@ -258,7 +258,7 @@ class Leader:
         parent = None if row.parent_id is None else self.replicas.row(row.parent_id)
         return parent is not None and parent.restart is not TEMPORARY and not parent.is_local
 
-    def _take_down_children(self, parent: Row, now: float, *, named_too: bool) -> Steps:
+    def _take_down_children(self, parent: RegistryRow, now: float, *, named_too: bool) -> Steps:
         """Stop children of a lost parent, and their descendants."""
         replica = self.replicas.partitions[parent.partition]
         for seen in _snapshot(replica.children.get(parent.id, {})):
@@ -280,7 +280,7 @@ class Leader:
         """Redirect a request whose partition is not served here, or `ask` again once it is."""
         partition = partition_of_path(row_id[1])
         if not self.replicas.leads(partition):
-            return [Answer(token, Moved())]
+            return [ReplyEffect(token, Moved())]
         effects = self._apply(self.replicas.lead(partition), now)
         if partition in self._serving:
             return [*effects, *ask(now)]
@@ -288,7 +288,7 @@ class Leader:
         return effects
 
     def claim(
-        self, token: int, requested: Row, now: float, *, is_held: bool = False, host: Identity | None = None
+        self, token: int, requested: RegistryRow, now: float, *, is_held: bool = False, host: Identity | None = None
     ) -> list[Effect]:
         """Create a row or find the existing one. Reply once the actor is on its host, or has to wait for a host.
 
@@ -297,13 +297,13 @@ class Leader:
             requested: The row that the spawner proposes. Only a node-local actor has its host set.
             now: Monotonic seconds.
             is_held: Whether the actor starts only on its supervisor's request.
-            host: The host for a new row, if it is already chosen. That saves the `Place` effect.
+            host: The host for a new row, if it is already chosen. That saves the `ChooseHost` effect.
         """
         if not self._serves(requested.id):
             return self._defer(requested.id, token, lambda now: self.claim(token, requested, now, is_held=is_held), now)
         row = self.replicas.row(requested.id)
         if row is not None and row.ended is not None:
-            return [Answer(token, Moved())]  # the name is about to become free
+            return [ReplyEffect(token, Moved())]  # the name is about to become free
         self._claims.setdefault(requested.id, {})[token] = requested.claim
         if row is not None:
             if is_held and not requested.is_local and requested.spec != row.spec and self._awaits_host(row.id):
@@ -319,8 +319,8 @@ class Leader:
             return self._write(self._next(requested, host=requested.host or host), now)
         row = self._next(requested, host=None)
         self.replicas.partitions[row.partition].put(row)
-        self._phases[row.id] = Phase.PLACING
-        return [Place(row, is_new=True)]
+        self._phases[row.id] = RowPhase.PLACING
+        return [ChooseHost(row, is_new=True)]
 
     def where(self, token: int, row_id: RowId, now: float, *, or_end: bool = False) -> list[Effect]:
         """Reply with an actor's host once it has one. With `or_end`, end an actor that has no host."""
@@ -328,10 +328,10 @@ class Leader:
             return self._defer(row_id, token, lambda now: self.where(token, row_id, now, or_end=or_end), now)
         row = self.replicas.row(row_id)
         if row is None:
-            return [Answer(token, Gone(None))]
+            return [ReplyEffect(token, Gone(None))]
         if not self._is_pending(row_id):
             assert row.host is not None, "a running actor has a host"
-            return [Answer(token, Located(row.host))]
+            return [ReplyEffect(token, Located(row.host))]
         self._waiters.setdefault(row_id, {})[token] = None
         if or_end and self._awaits_host(row_id) and (row.host not in self._runs or row_id in self.why):
             below = [] if row.parent is None else self._add_job(self._take_down_children(row, now, named_too=True))
@@ -344,7 +344,7 @@ class Leader:
             return self._defer(row_id, token, lambda now: self.ended(token, row_id, host, reason, now), now)
         row = self.replicas.row(row_id)
         if row is None or (row.ended is None and row.host != host):
-            return [Answer(token, Gone(None))]
+            return [ReplyEffect(token, Gone(None))]
         self._ends.setdefault(row_id, []).append(token)
         return self._end(row, reason, now) if row.ended is None else []
 
@@ -354,10 +354,10 @@ class Leader:
             return self._defer(row_id, token, lambda now: self.released(token, row_id, host, now), now)
         row = self.replicas.row(row_id)
         if row is None or row.ended is not None:
-            return [Answer(token, Gone(None))]
+            return [ReplyEffect(token, Gone(None))]
         if row.host != host and not self._is_pending(row_id):
             assert row.host is not None, "a running actor has a host"
-            return [Answer(token, Located(row.host))]
+            return [ReplyEffect(token, Located(row.host))]
         self._releases.setdefault(row_id, {})[token] = None
         if row.host != host or self._awaits_host(row_id):
             return []
@@ -381,9 +381,9 @@ class Leader:
             return self._defer(row_id, token, lambda now: self.noted(token, row_id, host, notes, now, declared), now)
         row = self.replicas.row(row_id)
         if row is None or row.ended is not None or row.host != host:
-            return [Answer(token, Gone(None))]
+            return [ReplyEffect(token, Gone(None))]
         self._note_writes.setdefault(row_id, {})[token] = None
-        self._phases.setdefault(row_id, Phase.NOTING)  # a pending placement or start keeps its phase
+        self._phases.setdefault(row_id, RowPhase.NOTING)  # a pending placement or start keeps its phase
         spec, restart = declared or (row.spec, row.restart)
         row = replace(self._next(row, host=host), notes=notes, spec=spec, restart=restart)
         return self._apply(self.replicas.write(row), now)
@@ -397,9 +397,9 @@ class Leader:
     # ---- results of effects ----------------------------------------------------------------------
 
     def placed(self, row_id: RowId, host: Identity | None, why: str, now: float) -> list[Effect]:
-        """Handle the result of `Place`. If no node is suitable, `host` is None and `why` has the reason."""
+        """Handle the result of `ChooseHost`. If no node is suitable, `host` is None and `why` has the reason."""
         row = self.replicas.row(row_id)
-        if row is None or self._phases.get(row_id) is not Phase.PLACING:
+        if row is None or self._phases.get(row_id) is not RowPhase.PLACING:
             return []
         if host is not None and host in self._runs:
             self.why.pop(row_id, None)
@@ -410,7 +410,7 @@ class Leader:
         return [*leaving, *(self._write(self._next(row, host=None), now) if self._claims.get(row_id) else [])]
 
     def _place_later(self, row_id: RowId, why: str, now: float) -> None:
-        self._phases[row_id] = Phase.PLACING
+        self._phases[row_id] = RowPhase.PLACING
         self.why[row_id] = why
         self._again_at.pop(row_id, None)  # keeps the dict in the order of its times
         self._again_at[row_id] = now + PLACE_AGAIN
@@ -428,7 +428,7 @@ class Leader:
         effects: list[Effect] = []
         for row_id, why in outcomes.items():
             row = self.replicas.row(row_id)
-            if row is None or row.host != host or self._phases.get(row_id) is not Phase.STARTING:
+            if row is None or row.host != host or self._phases.get(row_id) is not RowPhase.STARTING:
                 continue
             if why is None:
                 effects += self._runs_now(row, now)
@@ -443,12 +443,12 @@ class Leader:
         for row in self.still_to_start(self._starting.pop(host, frozenset()), host):
             self._start(row)
 
-    def still_to_start(self, row_ids: Iterable[RowId], host: Identity) -> list[Row]:
+    def still_to_start(self, row_ids: Iterable[RowId], host: Identity) -> list[RegistryRow]:
         """Return those of the rows that still wait for `host` to start their actors."""
-        rows = [self.replicas.row(row_id) for row_id in row_ids if self._phases.get(row_id) is Phase.STARTING]
+        rows = [self.replicas.row(row_id) for row_id in row_ids if self._phases.get(row_id) is RowPhase.STARTING]
         return sorted((row for row in rows if row is not None and row.host == host), key=lambda row: row.version)
 
-    def _runs_now(self, row: Row, now: float) -> list[Effect]:
+    def _runs_now(self, row: RegistryRow, now: float) -> list[Effect]:
         assert row.host is not None, "a running actor has a host"
         del self._phases[row.id]
         self._fresh.discard(row.id)
@@ -458,47 +458,47 @@ class Leader:
             effects.append(Stopping(row))  # an earlier order may have reached its node before the actor did
         return effects + self._release_children(row, now)
 
-    def _answer_claims(self, row: Row) -> list[Effect]:
+    def _answer_claims(self, row: RegistryRow) -> list[Effect]:
         claims = self._claims.pop(row.id, {})
-        return [Answer(token, Claimed(row, claim == row.claim)) for token, claim in claims.items()]
+        return [ReplyEffect(token, SpawnReply(row, claim == row.claim)) for token, claim in claims.items()]
 
-    def _release_children(self, parent: Row, now: float) -> list[Effect]:
+    def _release_children(self, parent: RegistryRow, now: float) -> list[Effect]:
         """Place the lost children of a supervisor that is now running or has ended."""
         children = self.replicas.partitions[parent.partition].children.get(parent.id)
         return [] if children is None else self._add_job(self._place_waiting(children, now))
 
-    def _place_waiting(self, children: dict[RowId, Row], now: float) -> Steps:
+    def _place_waiting(self, children: dict[RowId, RegistryRow], now: float) -> Steps:
         for seen in _snapshot(children):
             row = children.get(seen.id)
-            yield self._place(row, now) if row and self._phases.get(row.id) is Phase.WAITING else []
+            yield self._place(row, now) if row and self._phases.get(row.id) is RowPhase.WAITING else []
 
     # ---- phase transitions -----------------------------------------------------------------------
 
     def _is_pending(self, row_id: RowId) -> bool:
         """Return whether an actor is being placed, started or ended."""
-        return self._phases.get(row_id, Phase.NOTING) is not Phase.NOTING
+        return self._phases.get(row_id, RowPhase.NOTING) is not RowPhase.NOTING
 
     def _awaits_host(self, row_id: RowId) -> bool:
-        return self._phases.get(row_id) in (Phase.PLACING, Phase.WAITING)
+        return self._phases.get(row_id) in (RowPhase.PLACING, RowPhase.WAITING)
 
-    def _next(self, row: Row, *, host: Identity | None, ended: str | None = None) -> Row:
+    def _next(self, row: RegistryRow, *, host: Identity | None, ended: str | None = None) -> RegistryRow:
         assert self.replicas.view is not None, "nothing is written without a view"
         self._count += 1
         return row.updated(host, (self.replicas.view.number, self._count), ended)
 
-    def _write(self, row: Row, now: float) -> list[Effect]:
-        self._phases[row.id] = Phase.WRITING if row.ended is None else Phase.ENDING
+    def _write(self, row: RegistryRow, now: float) -> list[Effect]:
+        self._phases[row.id] = RowPhase.WRITING if row.ended is None else RowPhase.ENDING
         return self._apply(self.replicas.write(row), now)
 
-    def _place(self, row: Row, now: float) -> list[Effect]:
+    def _place(self, row: RegistryRow, now: float) -> list[Effect]:
         """Request a host for a row, unless the row has to wait for its supervisor."""
         parent = None if row.parent_id is None else self.replicas.row(row.parent_id)
         if parent is not None and parent.ended is None and self._is_pending(parent.id):
-            self._phases[row.id] = Phase.WAITING
+            self._phases[row.id] = RowPhase.WAITING
             return []
-        self._phases[row.id] = Phase.PLACING
+        self._phases[row.id] = RowPhase.PLACING
         self.restarts += row.host is not None
-        return [Place(row, is_new=False)]
+        return [ChooseHost(row, is_new=False)]
 
     def _on_committed(self, committed: Committed, now: float) -> list[Effect]:
         """Advance a row to its next phase now that all replicas have it."""
@@ -508,23 +508,23 @@ class Leader:
             return self._delete(row, now)
         noted = _answer(row.id, Noted(), self._note_writes)
         phase = self._phases.get(row.id)
-        if phase is Phase.NOTING:
+        if phase is RowPhase.NOTING:
             del self._phases[row.id]
-        if phase is not Phase.WRITING:
+        if phase is not RowPhase.WRITING:
             return noted
         if row.host is None:
-            self._phases[row.id] = Phase.PLACING
+            self._phases[row.id] = RowPhase.PLACING
             self._held.discard(row.id)  # its siblings do not wait for it
             return [*noted, *self._answer_claims(row)]
         self._start(row)
         return noted
 
-    def _start(self, row: Row) -> None:
+    def _start(self, row: RegistryRow) -> None:
         assert row.host is not None, "a row is placed before it starts"
-        self._phases[row.id] = Phase.STARTING
+        self._phases[row.id] = RowPhase.STARTING
         self._to_start.setdefault(row.host, {})[row.id] = None
 
-    def _end(self, row: Row, reason: str, now: float) -> list[Effect]:
+    def _end(self, row: RegistryRow, reason: str, now: float) -> list[Effect]:
         """Write that an actor has ended. Pending spawns of its name get `Moved` and retry."""
         self._fresh.discard(row.id)
         self._held.discard(row.id)
@@ -532,7 +532,7 @@ class Leader:
         self._again_at.pop(row.id, None)
         return _answer(row.id, Moved(), self._claims) + self._write(self._next(row, host=row.host, ended=reason), now)
 
-    def _delete(self, row: Row, now: float) -> list[Effect]:
+    def _delete(self, row: RegistryRow, now: float) -> list[Effect]:
         """Delete an ended row that all replicas have acknowledged, and reply to the pending requests."""
         answers = _answer(row.id, Gone(row.ended), self._ends, self._waiters, self._releases, self._note_writes)
         self.replicas.forget(row)
@@ -553,7 +553,7 @@ class Leader:
         effects = self._run_jobs()
         effects += self.replicas.flush()
         for host in sorted(self._to_start.keys() - self._starting.keys()):
-            waiting, rows = self._to_start[host], list[Row]()
+            waiting, rows = self._to_start[host], list[RegistryRow]()
             while waiting and not rows:
                 batch = list(islice(waiting, BATCH))
                 for row_id in batch:
@@ -569,7 +569,7 @@ class Leader:
                 effects.append(Begin(host, tuple(rows), children, held, is_restart))
         return effects
 
-    def _named_children(self, row: Row) -> Iterator[Row] | None:
+    def _named_children(self, row: RegistryRow) -> Iterator[RegistryRow] | None:
         children = self.replicas.partitions[row.partition].children.get(row.id)
         if children is None:
             return None
@@ -581,8 +581,8 @@ class Leader:
         due = sorted(row_id for row_id, at in islice(self._again_at.items(), BATCH) if at <= now)
         for row_id in due:
             del self._again_at[row_id]
-        rows = [self.replicas.row(row_id) for row_id in due if self._phases.get(row_id) is Phase.PLACING]
-        return [*effects, *(Place(row, is_new=False) for row in rows if row is not None)]
+        rows = [self.replicas.row(row_id) for row_id in due if self._phases.get(row_id) is RowPhase.PLACING]
+        return [*effects, *(ChooseHost(row, is_new=False) for row in rows if row is not None)]
 
     def next_deadline(self) -> float:
         """Return the latest time for the next call of `tick`."""
@@ -593,23 +593,23 @@ class Leader:
     def awaited(self, row_id: RowId) -> tuple[tuple[str, ...], str]:
         """Return the members that a row is waiting for, and a phrase that describes their role."""
         row = self.replicas.row(row_id)
-        if row is not None and row.host is not None and self._phases.get(row_id) is Phase.STARTING:
+        if row is not None and row.host is not None and self._phases.get(row_id) is RowPhase.STARTING:
             return (row.host[0],), "is to start it"
         return self.replicas.awaited(row_id), "holds a replica of its registry row"
 
-    def waiting(self) -> list[tuple[Row, str]]:
+    def waiting(self) -> list[tuple[RegistryRow, str]]:
         """Return the rows that this member leads and that wait for a host, each with the reason."""
-        waiting = [row_id for row_id, phase in self._phases.items() if phase in (Phase.PLACING, Phase.WAITING)]
+        waiting = [row_id for row_id, phase in self._phases.items() if phase in (RowPhase.PLACING, RowPhase.WAITING)]
         rows = [row for row_id in waiting if (row := self.replicas.row(row_id)) is not None]
         return [(row, self.why.get(row.id, self._phases[row.id].value)) for row in rows]
 
 
 def _answer(row_id: RowId, reply: Reply, *tables: dict[RowId, Any]) -> list[Effect]:
     """Reply to the requests that wait for a row in these tables, and take them out."""
-    return [Answer(token, reply) for table in tables for token in table.pop(row_id, ())]
+    return [ReplyEffect(token, reply) for table in tables for token in table.pop(row_id, ())]
 
 
-def _snapshot(rows: dict[RowId, Row]) -> Iterator[Row]:
+def _snapshot(rows: dict[RowId, RegistryRow]) -> Iterator[RegistryRow]:
     """Iterate over the present rows. Each is released as it is returned, so that they are not all freed at the end."""
     queue = deque(rows.values())
     return (queue.popleft() for _ in range(len(queue)))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, cast
 
-from .rows import Row, RowId, Version, rows_from_wire, rows_to_wire
+from .rows import RegistryRow, RowId, Version, rows_from_wire, rows_to_wire
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +52,7 @@ class Digests:
 
 
 @dataclass(frozen=True, slots=True)
-class Fetch:
+class FetchRows:
     """Requests all rows of these partitions."""
 
     view: int
@@ -61,12 +61,12 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """Answers `Fetch` with the rows of one partition. In a part, `before` and `after` count the other rows."""
+    """Answers `FetchRows` with the rows of one partition. In a part, `before` and `after` count the other rows."""
 
     view: int
     seq: int
     partition: int
-    rows: tuple[Row, ...]
+    rows: tuple[RegistryRow, ...]
     before: int = 0
     after: int = 0
 
@@ -78,7 +78,7 @@ class Rows:
 
 
 @dataclass(frozen=True, slots=True)
-class FetchRunning(Fetch):
+class FetchRunning(FetchRows):
     """Requests the rows of the actors that the receiver runs, because no replica of these partitions is left.
 
     It is sent only to a member whose `Offer` has listed them as running, so never to one of an earlier release.
@@ -104,7 +104,7 @@ class Put:
 
     view: int
     seq: int
-    rows: tuple[Row, ...]
+    rows: tuple[RegistryRow, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,14 +123,14 @@ class Forget:
     rows: tuple[tuple[RowId, Version], ...]
 
 
-Message = Offer | OfferAck | Safe | Digests | Fetch | Rows | InSync | Put | PutAck | Forget
+Message = Offer | OfferAck | Safe | Digests | FetchRows | Rows | InSync | Put | PutAck | Forget
 
 _KINDS: tuple[type[Message], ...] = (
     Offer,
     OfferAck,
     Safe,
     Digests,
-    Fetch,
+    FetchRows,
     Rows,
     InSync,
     Put,
@@ -153,7 +153,7 @@ def to_wire(message: Message, as_table: bool = False) -> list[Any]:
             return [code, view]
         case Digests(view, digests):
             return [code, view, {**digests}]
-        case Safe(view, partitions) | Fetch(view, partitions) | InSync(view, partitions):
+        case Safe(view, partitions) | FetchRows(view, partitions) | InSync(view, partitions):
             return [code, view, [*partitions]]
         case Rows(view, seq, partition, rows, before, after):
             return [code, view, seq, partition, rows_to_wire(rows, as_table), before, after]

@@ -36,20 +36,20 @@ from ..routing.locations import LocationCache
 from ..transport import rpc
 from .class_fetch import ClassFetcher
 from .decisions import (
-    Answer,
     Begin,
+    ChooseHost,
     Effect,
-    Place,
+    ReplyEffect,
     Stopping,
 )
 from .host_choice import HostChoice
 from .leader import Leader
 from .messages import Forget, Message, Put, PutAck, Rows, from_wire, to_wire
-from .replicas import BATCH, RowsLost, Send
+from .replicas import BATCH, RowsLost, SendToMember
 from .requests import Requests
-from .rows import Row, RowId, partition_of_path
+from .rows import RegistryRow, RowId, partition_of_path
 from .running import RunningActors
-from .serving import Server
+from .serving import RegistryServer
 from .starting import Starts
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ class Registry:
         self._host = host
         self._system = system
         self._leader = Leader(host.node_id)
-        self.on_fenced: Callable[[View, Iterable[Row]], None] = lambda view, rows: None
+        self.on_fenced: Callable[[View, Iterable[RegistryRow]], None] = lambda view, rows: None
         """Gets the last view and this node's rows just before a fence drops them."""
         self.on_rows_lost: Callable[[Iterable[int], bool], None] = lambda partitions, is_certain: None
         """Gets the partitions whose holders are all gone, and whether it is certain that no new copy was made."""
@@ -101,7 +101,7 @@ class Registry:
         self._classes = ClassFetcher(host, system)
         self.hosts = HostChoice(host, system, self._leader, self._execute, self.locate)
         self.starts = Starts(host, system, self._leader, self._execute, self._classes)
-        self._server = Server(host, system, self._leader, self._execute, self._classes, self.hosts)
+        self._server = RegistryServer(host, system, self._leader, self._execute, self._classes, self.hosts)
         self.requests = Requests(host, system, self._leader.replicas, self._server)
         system.serve(rpc.REGISTER, self._on_messages)
 
@@ -199,7 +199,7 @@ class Registry:
         """Whether this node has no replica left to hand over."""
         return not self.has_view or self._is_limited or self._leader.replicas.is_clear
 
-    def waiting(self) -> list[tuple[Row, str]]:
+    def waiting(self) -> list[tuple[RegistryRow, str]]:
         """Return the rows that this node leads and that wait for a host, each with the reason."""
         return self._leader.waiting()
 
@@ -220,11 +220,11 @@ class Registry:
     def _execute(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
             match effect:
-                case Answer():
+                case ReplyEffect():
                     self._server.answer(effect.token, effect.reply)
-                case Send(to, message):
+                case SendToMember(to, message):
                     self._outbox.setdefault(to, deque()).append(self._parts(message, to))
-                case Place(row, is_new):
+                case ChooseHost(row, is_new):
                     self.hosts.place(row, is_new)
                 case Begin():
                     self._host.background(self.starts.send(effect))
@@ -238,7 +238,7 @@ class Registry:
             self._flush_scheduled = True
             self._host.loop.call_soon(self._flush)
 
-    def _is_running(self, row: Row) -> bool:
+    def _is_running(self, row: RegistryRow) -> bool:
         """Return whether a row's actor may still run: it is not known to have ended, or to have a successor."""
         known = self._leader.replicas.row(row.id)
         return known is not None and known.claim == row.claim and known.ended is None
@@ -318,7 +318,7 @@ class Registry:
 
     # ---- outgoing requests -----------------------------------------------------------------------
 
-    async def claim(self, requested: Row, *, is_held: bool) -> tuple[Identity | None, bool]:
+    async def claim(self, requested: RegistryRow, *, is_held: bool) -> tuple[Identity | None, bool]:
         """Create an actor or find the existing one of that name; return its host, if any, and whether it is new.
 
         Raises:
@@ -428,7 +428,7 @@ class Registry:
         if reply is not None and reply[0] == "located":
             self._learn(row_id, (reply[1], reply[2]))
 
-    async def noted(self, row: Row, host: Identity, *, is_redeclared: bool) -> None:
+    async def noted(self, row: RegistryRow, host: Identity, *, is_redeclared: bool) -> None:
         """Store the notes of a local actor's row, and perhaps its spec and policy, unless `host` may no longer."""
         row_id, notes = [*row.id], row.notes.to_wire()
         if is_redeclared:
@@ -436,7 +436,7 @@ class Registry:
         else:
             await self._update(row.id, rpc.ROW_NOTED(row_id, [*host], notes))
 
-    async def _update(self, row_id: RowId, update: rpc.Request[rpc.WireReply]) -> list[Any] | None:
+    async def _update(self, row_id: RowId, update: rpc.RpcRequest[rpc.WireReply]) -> list[Any] | None:
         """Send an update to a row's leader and return its reply. Other members accept none from a limited node."""
         if self._is_limited and self.holders(partition_of_path(row_id[1]))[:1] != (self._host.node_id,):
             return None

@@ -35,11 +35,11 @@ from dataclasses import dataclass, field
 
 from ...discovery.agreement.spread import Domains, domains_of, far_apart
 from ...discovery.member import MACHINE, View
-from ...discovery.partitions.ring import Ring
+from ...discovery.partitions.ring import HashRing
 from ...discovery.partitions.table import PARTITIONS
 from .messages import (
     Digests,
-    Fetch,
+    FetchRows,
     FetchRunning,
     Forget,
     InSync,
@@ -52,7 +52,7 @@ from .messages import (
     RunningRows,
     Safe,
 )
-from .rows import Row, RowId, Version, partition_of_path
+from .rows import RegistryRow, RowId, Version, partition_of_path
 from .running import RunningActors
 
 REPLICAS = 3
@@ -74,7 +74,7 @@ NEVER = float("inf")
 
 
 @dataclass(frozen=True, slots=True)
-class Send:
+class SendToMember:
     """Effect: send a message to a member."""
 
     to: str
@@ -103,7 +103,7 @@ class RowsLost:
     partitions: tuple[int, ...]
 
 
-ReplicaEffect = Send | Acquired | Committed | RowsLost
+ReplicaEffect = SendToMember | Acquired | Committed | RowsLost
 
 
 @dataclass(slots=True)
@@ -118,11 +118,11 @@ class Replica:
     """
 
     complete_in: int = -1
-    rows: dict[RowId, Row] = field(default_factory=dict[RowId, Row])
-    children: dict[RowId, dict[RowId, Row]] = field(default_factory=dict[RowId, dict[RowId, Row]])
+    rows: dict[RowId, RegistryRow] = field(default_factory=dict[RowId, RegistryRow])
+    children: dict[RowId, dict[RowId, RegistryRow]] = field(default_factory=dict[RowId, dict[RowId, RegistryRow]])
     digest: int = 0
 
-    def put(self, row: Row) -> None:
+    def put(self, row: RegistryRow) -> None:
         """Insert or update a row. An update keeps the row's position among its siblings."""
         old = self.rows.get(row.id)
         if old is not None and old.parent_id == row.parent_id:
@@ -138,7 +138,7 @@ class Replica:
         """Delete a row."""
         self.unlink(self.rows.pop(row_id))
 
-    def unlink(self, row: Row) -> None:
+    def unlink(self, row: RegistryRow) -> None:
         """Take a row that has left `rows` out of the digest and of its parent's children."""
         self.digest ^= row.digest
         parent = row.parent_id
@@ -164,11 +164,11 @@ class _Lead:
 
     Each has the sequence number of the `RunningRows` that is arriving in parts, and the number of its rows so far.
     """
-    rebuilt: dict[RowId, Row] | None = None
+    rebuilt: dict[RowId, RegistryRow] | None = None
     """The rows that a rebuild has collected; None unless one is in progress."""
 
 
-def _holders_on(ring: Ring, domains: Mapping[str, Domains], partition: int) -> tuple[str, ...]:
+def _holders_on(ring: HashRing, domains: Mapping[str, Domains], partition: int) -> tuple[str, ...]:
     lined_up = ring.successors(partition, len(ring.nodes))
     return tuple(far_apart(lined_up, domains, REPLICAS) if domains else lined_up[:REPLICAS])
 
@@ -179,7 +179,7 @@ class _BeforeLoss:
 
     at: float
     view: View
-    ring: Ring
+    ring: HashRing
     domains: Mapping[str, Domains]
 
     def without_holders(self, view: View, latest: set[str]) -> list[int]:
@@ -215,7 +215,7 @@ class Replicas:
         self.view: View | None = None
         self._discarded += self.partitions.values()
         self.partitions = {}
-        self._ring: Ring | None = None
+        self._ring: HashRing | None = None
         self._domains: dict[str, Domains] = {}
         """Where each member runs. Empty beside a node of 0.3 or earlier, which takes the next two as followers."""
         self._losses: list[_BeforeLoss] = []
@@ -279,7 +279,7 @@ class Replicas:
         lead = self._leads.get(partition)
         return lead is not None and lead.is_acquired
 
-    def row(self, row_id: RowId) -> Row | None:
+    def row(self, row_id: RowId) -> RegistryRow | None:
         """Return the row of an actor, if this member has it."""
         replica = self.partitions.get(partition_of_path(row_id[1]))
         return None if replica is None else replica.rows.get(row_id)
@@ -312,7 +312,7 @@ class Replicas:
         trusted = [member for member in hosting if member.has_secret] or [one for one in view.members if one.has_secret]
         eligible = trusted or hosting
         ids = sorted({member.id for member in (*hosting, *eligible)})
-        self._ring = Ring([member.id for member in eligible if not member.leaving] or [one.id for one in eligible])
+        self._ring = HashRing([member.id for member in eligible if not member.leaving] or [one.id for one in eligible])
         are_placed = all(MACHINE in member.features for member in view.members)
         self._domains = {member.id: domains_of(member) for member in eligible} if are_placed else {}
         # Members that neither host actors nor hold replicas take no part in the protocol.
@@ -324,7 +324,7 @@ class Replicas:
         for partition in self.running.partitions():
             self._running_by_leader.setdefault(self.holders(partition)[0], []).append(partition)
         self._add_runner(self._me, self._running_by_leader.get(self._me, ()))
-        effects = [Send(node, self._offer(node)) for node in others]
+        effects = [SendToMember(node, self._offer(node)) for node in others]
         for partition in sorted(self.partitions):
             if self.leads(partition):
                 self._lead(partition)
@@ -401,7 +401,7 @@ class Replicas:
                     continue
             acquired.append(partition)
         effects: list[ReplicaEffect] = [
-            Send(node, Fetch(self._number, tuple(wanted))) for node, wanted in sorted(fetches.items())
+            SendToMember(node, FetchRows(self._number, tuple(wanted))) for node, wanted in sorted(fetches.items())
         ]
         return [*effects, *self._begin(acquired), *self._start_rebuilds(lost)]
 
@@ -416,12 +416,12 @@ class Replicas:
             for node in lead.out_of_sync:
                 digests.setdefault(node, {})[partition] = replica.digest
         return [
-            *(Send(node, Digests(self._number, found)) for node, found in sorted(digests.items())),
+            *(SendToMember(node, Digests(self._number, found)) for node, found in sorted(digests.items())),
             *self._tell_safe(partitions),
             *(Acquired(partition) for partition in partitions),
         ]
 
-    def _tell_safe(self, partitions: Iterable[int]) -> list[Send]:
+    def _tell_safe(self, partitions: Iterable[int]) -> list[SendToMember]:
         """Tell the former holders of these partitions which of them are fully replicated."""
         safe: dict[str, list[int]] = {}
         for partition in partitions:
@@ -429,7 +429,7 @@ class Replicas:
             if lead.is_acquired and not lead.out_of_sync:
                 for node in lead.offers.keys() - set(self.holders(partition)):
                     safe.setdefault(node, []).append(partition)
-        return [Send(node, Safe(self._number, tuple(found))) for node, found in sorted(safe.items())]
+        return [SendToMember(node, Safe(self._number, tuple(found))) for node, found in sorted(safe.items())]
 
     # ---- rebuilding lost partitions --------------------------------------------------------------
 
@@ -453,18 +453,20 @@ class Replicas:
         requests = [request for node in self._pending for request in self._fetch_running(node, partitions)]
         return [RowsLost(tuple(own)), *requests, *self._acquire(partitions)]
 
-    def _fetch_running(self, node: str, partitions: Iterable[int]) -> list[Send]:
+    def _fetch_running(self, node: str, partitions: Iterable[int]) -> list[SendToMember]:
         """Ask a member for the rows that the rebuilds of these partitions still need from it, if there are any."""
         leads = self._leads
         wanted = [one for one in partitions if leads[one].rebuilt is not None and node in leads[one].runners]
-        return [Send(node, FetchRunning(self._number, tuple(wanted)))] if wanted else []
+        return [SendToMember(node, FetchRunning(self._number, tuple(wanted)))] if wanted else []
 
     def _send_running(self, partitions: tuple[int, ...], leader: str) -> list[ReplicaEffect]:
         """Answer `FetchRunning` with the rows of this member's actors."""
         effects: list[ReplicaEffect] = [RowsLost(partitions)]
         for partition in partitions:
             self._seq += 1
-            effects.append(Send(leader, RunningRows(self._number, self._seq, partition, self.running.rows(partition))))
+            effects.append(
+                SendToMember(leader, RunningRows(self._number, self._seq, partition, self.running.rows(partition)))
+            )
         return effects
 
     def _collect(self, message: RunningRows, sender: str) -> list[ReplicaEffect]:
@@ -481,7 +483,7 @@ class Replicas:
         del lead.runners[sender]
         return self._acquire([message.partition])
 
-    def _finish_rebuild(self, partition: int, rows: Mapping[RowId, Row]) -> None:
+    def _finish_rebuild(self, partition: int, rows: Mapping[RowId, RegistryRow]) -> None:
         """Make the collected rows this member's replica. Siblings are put in the order in which they were written."""
         self._leads[partition].rebuilt = None
         self._discard(partition)
@@ -519,7 +521,7 @@ class Replicas:
                 return self._send_running(partitions, sender)
             case RunningRows():
                 return self._collect(message, sender)
-            case Fetch(_, partitions):
+            case FetchRows(_, partitions):
                 return [self._snapshot(partition, sender) for partition in partitions if partition in self.partitions]
             case Rows():
                 return self._replace(message, sender)
@@ -547,11 +549,13 @@ class Replicas:
         for partition in led:
             self._lead(partition).offers[sender] = message.replicas[partition]
         safe = [send for send in self._tell_safe(led) if send.to == sender]
-        return [Send(sender, OfferAck(message.view)), *safe, *self._acquire_all()]
+        return [SendToMember(sender, OfferAck(message.view)), *safe, *self._acquire_all()]
 
-    def _snapshot(self, partition: int, node: str) -> Send:
+    def _snapshot(self, partition: int, node: str) -> SendToMember:
         self._seq += 1
-        return Send(node, Rows(self._number, self._seq, partition, tuple(self.partitions[partition].rows.values())))
+        return SendToMember(
+            node, Rows(self._number, self._seq, partition, tuple(self.partitions[partition].rows.values()))
+        )
 
     def _compare(self, message: Digests, sender: str) -> list[ReplicaEffect]:
         """Compare the leader's digests with the local replicas, and fetch the partitions that differ."""
@@ -568,9 +572,9 @@ class Replicas:
                 other.append(partition)
         effects: list[ReplicaEffect] = []
         if same:
-            effects.append(Send(sender, InSync(message.view, tuple(same))))
+            effects.append(SendToMember(sender, InSync(message.view, tuple(same))))
         if other:
-            effects.append(Send(sender, Fetch(message.view, tuple(other))))
+            effects.append(SendToMember(sender, FetchRows(message.view, tuple(other))))
         return effects
 
     def _replace(self, message: Rows, sender: str) -> list[ReplicaEffect]:
@@ -599,7 +603,7 @@ class Replicas:
             lead.fetching = None
             return self._begin([partition])
         replica.complete_in = message.view
-        return [Send(sender, InSync(message.view, (partition,)))]
+        return [SendToMember(sender, InSync(message.view, (partition,)))]
 
     def _on_in_sync(self, partitions: Iterable[int], sender: str) -> list[ReplicaEffect]:
         """Record that a follower is in sync, and queue the pending writes for it."""
@@ -616,7 +620,7 @@ class Replicas:
 
     # ---- writing ---------------------------------------------------------------------------------
 
-    def write(self, row: Row) -> list[ReplicaEffect]:
+    def write(self, row: RegistryRow) -> list[ReplicaEffect]:
         """Write a row as its leader. `flush` sends the row, and `Committed` follows once all replicas have it."""
         partition = row.partition
         lead = self._leads[partition]
@@ -631,7 +635,7 @@ class Replicas:
                 self._unsent[node].append(row.id)
         return [] if others else [Committed(row.id, row.version)]
 
-    def forget(self, row: Row) -> None:
+    def forget(self, row: RegistryRow) -> None:
         """Delete an ended row from all replicas. Its end must be committed."""
         self.partitions[row.partition].drop(row.id)
         for node in self._followers(row.partition):
@@ -650,20 +654,20 @@ class Replicas:
                 return
             replica.unlink(replica.rows.popitem()[1])
 
-    def flush(self) -> list[Send]:
+    def flush(self) -> list[SendToMember]:
         """Return the messages for the deletions since the last flush, and one batch of writes for each member."""
         if self._discarded:
             self._free_some()
-        effects: list[Send] = []
+        effects: list[SendToMember] = []
         for node, unsent in self._unsent.items():
             if unsent:
                 batch = dict.fromkeys([unsent.popleft() for _ in range(min(len(unsent), BATCH))])
                 found = [self.row(row_id) for row_id in batch if row_id in self._pending[node]]
                 if rows := [row for row in found if row and node not in self._leads[row.partition].out_of_sync]:
                     self._seq += 1
-                    effects.append(Send(node, Put(self._number, self._seq, tuple(rows))))
+                    effects.append(SendToMember(node, Put(self._number, self._seq, tuple(rows))))
             if self._forgotten[node]:
-                effects.append(Send(node, Forget(self._number, tuple(self._forgotten[node]))))
+                effects.append(SendToMember(node, Forget(self._number, tuple(self._forgotten[node]))))
                 self._forgotten[node] = []
         return effects
 
@@ -682,7 +686,7 @@ class Replicas:
                 known = row
             if known is not None and known.version >= row.version:
                 stored.append((row.id, known.version))
-        return [Send(sender, PutAck(message.view, tuple(stored)))] if stored else []
+        return [SendToMember(sender, PutAck(message.view, tuple(stored)))] if stored else []
 
     def _on_put_ack(self, rows: Iterable[tuple[RowId, Version]], sender: str) -> list[ReplicaEffect]:
         pending = self._pending[sender]
@@ -716,15 +720,15 @@ class Replicas:
             offer = self._offer(node)
             is_needed = any(self._me not in self.holders(partition) for partition in offer.replicas)
             if node in self._unacked_offers or is_needed:
-                effects.append(Send(node, offer))
+                effects.append(SendToMember(node, offer))
             fetching = [partition for partition, lead in sorted(self._leads.items()) if lead.fetching == node]
             if fetching:
-                effects.append(Send(node, Fetch(self._number, tuple(fetching))))
+                effects.append(SendToMember(node, FetchRows(self._number, tuple(fetching))))
             effects += self._fetch_running(node, sorted(self._leads))
             out_of_sync = [partition for partition, lead in sorted(self._leads.items()) if node in lead.out_of_sync]
             if out_of_sync:
                 digests = {partition: self.partitions[partition].digest for partition in out_of_sync}
-                effects.append(Send(node, Digests(self._number, digests)))
+                effects.append(SendToMember(node, Digests(self._number, digests)))
             self._unsent[node] = deque(self._pending[node])
         return [*effects, *self.flush()]
 

@@ -21,8 +21,8 @@ from ..stores.interfaces import complete_future
 from ..transport import rpc
 from ..transport.rpc import WireReply
 from .replicas import Replicas
-from .rows import Row, RowId, partition_of_path, row_from_wire, rows_to_wire
-from .serving import Server
+from .rows import RegistryRow, RowId, partition_of_path, row_from_wire, rows_to_wire
+from .serving import RegistryServer
 from .starting import RETRY
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ Request = tuple[str, RowId, list[Any], asyncio.Future[list[Any]]]
 class Requests:
     """The pending registry requests of one node."""
 
-    def __init__(self, host: HostServices, system: NodeCalls, replicas: Replicas, server: Server) -> None:
+    def __init__(self, host: HostServices, system: NodeCalls, replicas: Replicas, server: RegistryServer) -> None:
         """Install the handler for early replies. `server` takes the requests for rows that this node leads."""
         self._host = host
         self._system = system
@@ -60,7 +60,7 @@ class Requests:
         self._wakeups = host.work_queue()
         system.serve(rpc.ROW_REPLIES, self._on_early_replies)
 
-    async def ask(self, row_id: RowId, request: rpc.Request[WireReply]) -> list[Any]:
+    async def ask(self, row_id: RowId, request: rpc.RpcRequest[WireReply]) -> list[Any]:
         """Return the reply of a row's leader.
 
         Raises:
@@ -69,7 +69,7 @@ class Requests:
         """
         return await self._ask(request.method, row_id, [*request.args])
 
-    async def claim(self, row: Row, *, is_held: bool) -> list[Any]:
+    async def claim(self, row: RegistryRow, *, is_held: bool) -> list[Any]:
         """Like `ask`, for a row that is encoded only when it is sent. Raise `TimeoutError` after the ask timeout."""
         return await self._ask(rpc.CLAIM.name, row.id, [row, is_held])
 
@@ -175,7 +175,7 @@ class Requests:
             reply = await self._system.call(leader, rpc.CLAIM(self._host.node_id, args[0].to_wire(), args[1]))
         else:
             known = args[:3]  # release 0.1 takes `ROW_REDECLARED` only as `ROW_NOTED`
-            reply = await self._system.call(leader, rpc.Request[WireReply](method, tuple(known)))
+            reply = await self._system.call(leader, rpc.RpcRequest[WireReply](method, tuple(known)))
         if reply and reply[0] == "claimed":
             reply = ["claimed", reply[2], *(row_from_wire(reply[1]).host or ())]
         return [reply]

@@ -50,7 +50,7 @@ NONE = Notes()
 
 
 @dataclass(slots=True)
-class Row:
+class RegistryRow:
     """The registry's record of one spawned actor. Never modified; it is not frozen only because that is slow.
 
     Attributes:
@@ -85,10 +85,10 @@ class Row:
         """Derive the partition."""
         self.partition = partition_of_path(self.id[1])
 
-    def updated(self, host: Identity | None, version: Version, ended: str | None) -> Row:
+    def updated(self, host: Identity | None, version: Version, ended: str | None) -> RegistryRow:
         """Return another version of this row."""
         fixed = self.id, self.spec, self.restart, self.parent, self.is_named, self.is_local, self.claim
-        return Row(*fixed, host, version, ended, self.notes)
+        return RegistryRow(*fixed, host, version, ended, self.notes)
 
     @property
     def type_name(self) -> str:
@@ -131,10 +131,10 @@ class Row:
         return [*self.id, self.spec, self.restart.value, *rest]
 
 
-def row_from_wire(parts: Sequence[Any]) -> Row:
+def row_from_wire(parts: Sequence[Any]) -> RegistryRow:
     """Decode a row from plain values."""
     name, path, spec, restart, parent, flags, claim, host, version, ended, notes = parts
-    return Row(
+    return RegistryRow(
         (name, path),
         spec,
         Restart(restart),
@@ -149,7 +149,7 @@ def row_from_wire(parts: Sequence[Any]) -> Row:
     )
 
 
-def rows_to_wire(rows: Sequence[Row], as_table: bool) -> Any:
+def rows_to_wire(rows: Sequence[RegistryRow], as_table: bool) -> Any:
     """Encode rows as a list, which release 0.1 reads, or as a table, which has the fields that siblings share once."""
     if not as_table:
         return [row.to_wire() for row in rows]
@@ -168,16 +168,16 @@ def rows_to_wire(rows: Sequence[Row], as_table: bool) -> Any:
     return {"shared": shared, "cells": cells, "specs": specs}
 
 
-def rows_from_wire(parts: Any) -> list[Row]:
+def rows_from_wire(parts: Any) -> list[RegistryRow]:
     """Decode either form of `rows_to_wire`."""
     if "shared" not in parts:
         return [row_from_wire(row) for row in parts]
     shared, cells = [row_from_wire(row) for row in parts["shared"]], iter(parts["cells"])
-    rows: list[Row] = []
+    rows: list[RegistryRow] = []
     for spec, number, path, claim, view, count in zip(parts["specs"], cells, cells, cells, cells, cells, strict=True):
         like = shared[int(number)]
         fixed = (like.id[0], path), spec, like.restart, like.parent, like.is_named, like.is_local, claim
-        rows.append(Row(*fixed, like.host, (view, count), like.ended, like.notes))
+        rows.append(RegistryRow(*fixed, like.host, (view, count), like.ended, like.notes))
     return rows
 
 

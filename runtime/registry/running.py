@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from .rows import Row, RowId
+from .rows import RegistryRow, RowId
 
 
 class RowOwner(Protocol):
     """The state of a running actor, which holds the latest version of its row."""
 
     @property
-    def row(self) -> Row | None:
+    def row(self) -> RegistryRow | None:
         """The actor's row; None if it needs none."""
         ...
 
@@ -48,7 +48,7 @@ class RunningActors:
         """Return, in ascending order, the partitions of which this node runs at least one actor."""
         return sorted(self._by_partition)
 
-    def rows(self, partition: int) -> tuple[Row, ...]:
+    def rows(self, partition: int) -> tuple[RegistryRow, ...]:
         """Return the rows of this node's actors in a partition."""
         actors = self._by_partition.get(partition, {})
         return tuple(actor.row for actor in actors.values() if actor.row is not None)

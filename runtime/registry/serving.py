@@ -21,7 +21,7 @@ from ..stores.interfaces import complete_future
 from ..transport import rpc
 from ..transport.rpc import WireReply
 from .class_fetch import ClassFetcher
-from .decisions import Claimed, Effect, Gone, Located, Moved, Noted, Reply, Unplaced
+from .decisions import Effect, Gone, Located, Moved, Noted, Reply, SpawnReply, Unplaced
 from .host_choice import HostChoice
 from .leader import Leader
 from .rows import RowId, notes_from_wire, row_from_wire, rows_from_wire
@@ -47,7 +47,7 @@ class _Batch:
     linger: asyncio.TimerHandle | None = None
 
 
-class Server:
+class RegistryServer:
     """Serves the requests about the rows that one node leads."""
 
     def __init__(
@@ -161,7 +161,7 @@ class Server:
 
 def _to_wire(reply: Reply) -> WireReply:
     match reply:
-        case Claimed():
+        case SpawnReply():
             return ["claimed", reply.is_new, *(reply.row.host or ())]
         case Located(host):
             return ["located", *host]

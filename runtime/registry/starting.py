@@ -31,7 +31,7 @@ from .decisions import (
 )
 from .leader import Leader
 from .replicas import BATCH
-from .rows import Row, RowId, rows_from_wire, rows_to_wire
+from .rows import RegistryRow, RowId, rows_from_wire, rows_to_wire
 
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
@@ -54,11 +54,13 @@ STARTS_MIN = 50
 class Starter(Protocol):
     """Starts and stops spawned actors on this node, as the registry orders."""
 
-    def confirm(self, row: Row) -> bool:
+    def confirm(self, row: RegistryRow) -> bool:
         """Return whether this node already has the actor of a row, or is reporting its end."""
         ...
 
-    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool, is_restart: bool) -> None:
+    async def begin(
+        self, row: RegistryRow, children: Iterable[RegistryRow] | None, *, is_held: bool, is_restart: bool
+    ) -> None:
         """Create the cell of a spawned actor at the request of its row's leader."""
         ...
 
@@ -121,7 +123,7 @@ class Starts:
         done = {(name, path): why for name, path, why in outcomes}
         self._execute(self._leader.begun(order.host, done, monotonic()))
 
-    async def _encode(self, children: Iterator[Row], as_table: bool) -> Any:
+    async def _encode(self, children: Iterator[RegistryRow], as_table: bool) -> Any:
         """Encode an actor's children. Tables are packed one batch at a time, so that no loop iteration handles all."""
         brief = (replace(child, spec=b"", claim="") for child in children)
         if not as_table:
@@ -133,7 +135,7 @@ class Starts:
             await asyncio.sleep(0)
         return {"packed": packed, "offsets": offsets}
 
-    def _decode(self, children: Any) -> Iterator[Row]:
+    def _decode(self, children: Any) -> Iterator[RegistryRow]:
         if "packed" not in children:
             yield from rows_from_wire(children)
             return
@@ -151,8 +153,8 @@ class Starts:
         self,
         sender: str,
         view: int,
-        rows: Sequence[Row],
-        children: Mapping[RowId, Iterator[Row]],
+        rows: Sequence[RegistryRow],
+        children: Mapping[RowId, Iterator[RegistryRow]],
         held: Container[RowId],
         is_restart: bool,
     ) -> list[list[Any]]:
@@ -161,7 +163,7 @@ class Starts:
         if known is None or view < known.number:
             raise CallError(f"node {self._host.node_id} has another view", certainty=NOT_SENT)
         outcomes: list[list[Any]] = []
-        new: list[Row] = []
+        new: list[RegistryRow] = []
         for row in rows:  # before any wait: an actor that ends meanwhile must not start again
             if self.starter.confirm(row):
                 outcomes.append([*row.id, None])

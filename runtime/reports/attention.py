@@ -9,7 +9,7 @@ from typing import TypedDict
 from .errors import BlockedError, NoAnswerError, RefusedError
 from .rates import Load, notable
 from .rows import is_near_limit
-from .shapes import ActorRow, MemberRow, OutboxReport, Report
+from .shapes import ActorRow, MemberRow, NodeReport, OutboxReport
 from .throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
 from .wording import clipped, counted, duration, messages_wait
 
@@ -103,7 +103,7 @@ def disagreement() -> Attention:
     return finding("disagree", "The nodes disagree about who is a member", detail, grave=True)
 
 
-def of_node(node: str, address: str, report: Report, *, is_leaving: bool) -> Iterator[Attention]:
+def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) -> Iterator[Attention]:
     """Apply the rules about a node and its store."""
     if not report["ready"] and not is_leaving:
         detail = f"It serves no calls, and waits for {clipped(report['waits_for']) or 'a lease'}."

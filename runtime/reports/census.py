@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from ..supervision.spawn_state import require_spawn_state
 from ..supervision.trees.child_side import supervisor_of
 from . import rows
-from .shapes import QUEUES_MAX, SIBLINGS_MAX, ActorRow, ClassReport, Siblings
+from .shapes import QUEUES_MAX, SIBLINGS_MAX, ActorRow, ClassReport, SiblingGroup
 from .walk import Slices
 from .wording import clipped
 
@@ -48,7 +48,7 @@ class Census:
     def __init__(self, lifecycle: ActorLifecycle, tree_rows: int) -> None:
         """Start a walk that keeps up to `tree_rows` rows of the supervision tree."""
         self.slices = Slices()
-        self.supervised: dict[object, Siblings] = {}
+        self.supervised: dict[object, SiblingGroup] = {}
         self._lifecycle = lifecycle
         self._tree_rows = tree_rows
         self._queues, self._failing, self._slow = (Largest["Cell"](QUEUES_MAX) for _ in range(3))
@@ -124,7 +124,7 @@ class Census:
             siblings["listed"].append(_bounded(rows.describe_cell(cell, self._lifecycle)))
 
 
-def _siblings(supervisor: str | None, class_name: str) -> Siblings:
+def _siblings(supervisor: str | None, class_name: str) -> SiblingGroup:
     name = clipped(supervisor or "root")
     return {"supervisor": name, "class_name": class_name, "count": 0, "restarts": 0, "inactive": 0, "listed": []}
 

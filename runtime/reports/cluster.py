@@ -1,4 +1,4 @@
-"""`Cluster`: how an observer reaches the members. A node uses its links (`Reports`), a command the control channel."""
+"""`ReportSource`: how an observer reaches the members. A node uses its links (`Reports`), a command the control channel."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _UNKNOWN_REQUEST = ("does not support the operation", "the request is wrong: it 
 """How release 0.1 refuses these requests, on a link and on the control channel."""
 
 
-class Cluster(Protocol):
+class ReportSource(Protocol):
     """Sends the requests that `reports` lists."""
 
     async def roster(self) -> list[MemberRow]:
@@ -28,7 +28,7 @@ class Cluster(Protocol):
         ...
 
 
-async def ask(cluster: Cluster, member: MemberRow, shape: type[T], what: str, **details: Any) -> T | NoAnswerError:
+async def ask(cluster: ReportSource, member: MemberRow, shape: type[T], what: str, **details: Any) -> T | NoAnswerError:
     """Return a member's answer if it has the expected shape, and otherwise the error."""
     try:
         answer = await cluster.request(member, what, details)
@@ -39,7 +39,7 @@ async def ask(cluster: Cluster, member: MemberRow, shape: type[T], what: str, **
 
 
 async def ask_all(
-    cluster: Cluster, members: Sequence[MemberRow], shape: type[T], what: str, **details: Any
+    cluster: ReportSource, members: Sequence[MemberRow], shape: type[T], what: str, **details: Any
 ) -> list[tuple[MemberRow, T | NoAnswerError]]:
     """Ask several members concurrently; see `ask`."""
     answers = await asyncio.gather(*(ask(cluster, member, shape, what, **details) for member in members))

@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from ringcast.clock import monotonic
 
 from .attention import RECENT
-from .cluster import Cluster, ask_all
+from .cluster import ReportSource, ask_all
 from .errors import NoAnswerError
 from .overview import Overview, build_overview
 from .rates import Load
 from .run_search import RunSearch
-from .shapes import MemberRow, Report
+from .shapes import MemberRow, NodeReport
 from .shared_result import SharedResult
 from .why import Why, explain
 
@@ -27,11 +27,11 @@ RUNS_LISTED = 20
 class Observer:
     """A view of a cluster: ``node._reports.observer`` inside a node, ``Observer(inquiry)`` in a command."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ReportSource) -> None:
         """Start with no history."""
         self._cluster = cluster
         self._overview = SharedResult(self._build)
-        self._earlier: dict[tuple[str, int], deque[Report]] = {}
+        self._earlier: dict[tuple[str, int], deque[NodeReport]] = {}
         self._seen: dict[str, tuple[MemberRow, float]] = {}
         self._totals: deque[dict[str, float]] = deque(maxlen=HISTORY)
         self._looked = monotonic()
@@ -59,7 +59,7 @@ class Observer:
         return {"classes": list(hosts), "runs": found[:RUNS_LISTED], "after": after}
 
     async def _build(self) -> Overview:
-        answers = await ask_all(self._cluster, await self._cluster.roster(), Report, "report")
+        answers = await ask_all(self._cluster, await self._cluster.roster(), NodeReport, "report")
         now = monotonic()
         if now - self._looked > RECENT:  # the nodes have stopped measuring meanwhile
             self._earlier.clear()
@@ -82,7 +82,7 @@ class Observer:
         return overview
 
 
-def _load(earlier: deque[Report], report: Report) -> Load:
+def _load(earlier: deque[NodeReport], report: NodeReport) -> Load:
     earlier.append(report)
     while len(earlier) > 2 and report["clock"] - earlier[1]["clock"] >= RATE_SPAN:
         earlier.popleft()

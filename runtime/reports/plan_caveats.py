@@ -9,7 +9,7 @@ from .wording import counted, percent
 
 if TYPE_CHECKING:
     from .planning import Plan, PlannedTasks
-    from .shapes import Report
+    from .shapes import NodeReport
 
 NOTABLE_CHANGE = 0.02
 """A smaller rise in the fraction of remote messages is ignored."""
@@ -17,7 +17,7 @@ NOTABLE_CHANGE = 0.02
 _REMOTE_PRICE = "A remote call costs several times as much as a local one"
 
 
-def caveats_of(plan: Plan, reports: Mapping[str, Report]) -> Iterator[str]:
+def caveats_of(plan: Plan, reports: Mapping[str, NodeReport]) -> Iterator[str]:
     """Yield the caveats of a plan. `reports` has the last report of each node, by its id."""
     if plan["moves"] is not None:
         yield from _about_remote_calls(plan)

@@ -22,7 +22,7 @@ from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.table import PARTITIONS
 from .plan_caveats import NOTABLE_CHANGE, caveats_of
 from .rates import SPAN_LEAST, Load
-from .shapes import BusyActor, MemberRow, Report
+from .shapes import BusyActor, MemberRow, NodeReport
 from .usage import cluster_usage
 
 TURNS_LEAST = 1000
@@ -35,7 +35,7 @@ REMOTE_LEAST = 0.2
 TRIALS = 20
 """A new node's partitions depend on its random id, so additions are averaged over this many ids."""
 
-Observed = Sequence[tuple[MemberRow, Sequence[Report]]]
+Observed = Sequence[tuple[MemberRow, Sequence[NodeReport]]]
 """Each member with its reports, oldest first."""
 
 
@@ -100,7 +100,7 @@ class Plan(TypedDict):
 
 
 @dataclass(slots=True)
-class Outcome:
+class Prediction:
     """The prediction for one set of node ids; see `Moves` and `PlannedNode`."""
 
     keys: float = 0.0
@@ -175,10 +175,10 @@ def _remote_fraction(loads: Collection[Load]) -> float | None:
     return sum(load.remote_rate or 0.0 for load in loads) / rate
 
 
-def _remote_fraction_after(remote: float, now: Outcome, outcomes: Sequence[Outcome]) -> float:
+def _remote_fraction_after(remote: float, now: Prediction, outcomes: Sequence[Prediction]) -> float:
     """Predict the fraction of remote messages, assuming that the callers are spread over the nodes as the keys are."""
 
-    def chance_of_local(outcome: Outcome) -> float:
+    def chance_of_local(outcome: Prediction) -> float:
         return sum(share**2 for share in outcome.share.values())
 
     change = fmean(map(chance_of_local, outcomes)) / (chance_of_local(now) or 1.0)
@@ -224,7 +224,7 @@ def _planned_tasks(loads: dict[str, Load], added: int, remove: Collection[str]) 
     return tasks
 
 
-def _new_node(name: str, trials: list[tuple[Outcome, str]]) -> PlannedNode:
+def _new_node(name: str, trials: list[tuple[Prediction, str]]) -> PlannedNode:
     """Average the outcomes of a new node. Each comes with the id that the node has in it."""
     share, busy = fmean(one.share[node] for one, node in trials), fmean(one.busy[node] for one, node in trials)
     return {
@@ -238,9 +238,11 @@ def _new_node(name: str, trials: list[tuple[Outcome, str]]) -> PlannedNode:
     }
 
 
-def predict(members: Sequence[MemberRow], loads: dict[str, Load], add: list[str], remove: Collection[str]) -> Outcome:
+def predict(
+    members: Sequence[MemberRow], loads: dict[str, Load], add: list[str], remove: Collection[str]
+) -> Prediction:
     """Predict the effect of adding and removing the nodes with these ids. New nodes host every class."""
-    outcome = Outcome()
+    outcome = Prediction()
     rings: Counter[tuple[str, ...]] = Counter()
     total = sum(one["actors"] for load in loads.values() for one in load.report["classes"])
     staying = sorted((member for member in members if not member["leaving"]), key=lambda member: member["id"])
@@ -286,7 +288,7 @@ def _heirs(before: tuple[str, ...], after: tuple[str, ...]) -> dict[str, dict[st
     return heirs
 
 
-def saturated(node: str, reports: Sequence[Report]) -> list[Saturated]:
+def saturated(node: str, reports: Sequence[NodeReport]) -> list[Saturated]:
     """Find the actors whose turns fill most of the time, or that had a running turn and a queue in every report."""
     samples: dict[str, list[tuple[float, BusyActor]]] = {}
     for report in reports:

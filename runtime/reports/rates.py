@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from .shapes import ActorRow, ClassReport, MemberRow, Report
+from .shapes import ActorRow, ClassReport, MemberRow, NodeReport
 
 SPAN_LEAST = 0.001
 
@@ -30,7 +30,7 @@ class ClassLoad:
 class Load:
     """One node's activity between two reports. If both are the same report, all rates are zero."""
 
-    def __init__(self, before: Report, after: Report) -> None:
+    def __init__(self, before: NodeReport, after: NodeReport) -> None:
         """Compare the reports."""
         span = after["clock"] - before["clock"]
         per_second = 1 / span if span >= SPAN_LEAST else 0.0
@@ -57,7 +57,9 @@ class Load:
         return self.classes[class_name].turn_seconds if class_name in self.classes else None
 
 
-def _remote_rate(before: Report, after: Report, classes: dict[str, ClassLoad], per_second: float) -> float | None:
+def _remote_rate(
+    before: NodeReport, after: NodeReport, classes: dict[str, ClassLoad], per_second: float
+) -> float | None:
     earlier = {one["name"]: one.get("remote_messages", 0) for one in before["classes"]}
     rate = 0.0
     for one in after["classes"]:

@@ -21,7 +21,7 @@ from .detail import describe
 from .listing import list_actors
 from .meter import SAVE, Meter
 from .reports import MAX_LISTED, REQUESTS, Reports
-from .shapes import QUEUES_MAX, ClassReport, DeadLetterRow, OutboxReport, Report, StoreReport, WarningRow
+from .shapes import QUEUES_MAX, ClassReport, DeadLetterRow, NodeReport, OutboxReport, StoreReport, WarningRow
 from .shared_result import SharedResult
 from .usage import node_usage
 from .wording import clipped
@@ -69,7 +69,7 @@ class Reporter:
     def _kinds(self) -> list[HostedClass]:
         return [kind for kind in self._host.kinds.by_name.values() if kind.name != SYSTEM]
 
-    async def _report(self) -> Report:
+    async def _report(self) -> NodeReport:
         parts, node = self._parts, self._parts.node
         self.meter.keep_on()
         stats, clock, cpu_seconds = node.stats(), monotonic(), time.thread_time()

@@ -2,7 +2,7 @@
 
 The same requests arrive on the control channel and, as the RPC method ``observe``, from other members:
 
-    report   the node's `Report`
+    report   the node's `NodeReport`
     actor    the `ActorDetail` of the actor called ``name``
     actors   a listing by ``class``, ``state``, ``waiting``, ``sort`` and ``limit``; with ``count``, totals by class
     tree     the supervised actors, more of them than a report holds
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from ..tasks.service import TaskService
     from .observer import Observer
     from .reporter import Reporter
-    from .shapes import MemberRow, Report
+    from .shapes import MemberRow, NodeReport
 
 REQUESTS: Final = ("report", "actor", "actors", "tree", "runs", "run")
 MAX_LISTED: Final = 10_000
@@ -137,7 +137,7 @@ class Reports:
         self._reporter: Reporter | None = None
         parts.system.serve(rpc.OBSERVE, self.answer)
 
-    async def report(self) -> Report:
+    async def report(self) -> NodeReport:
         """Return this node's report, which is at most a second old. Callers share it, and must not change it."""
         return await self._loaded().report()
 

@@ -19,7 +19,7 @@ from .wording import clipped
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.messages.envelope import Envelope
-    from ..registry.rows import Row
+    from ..registry.rows import RegistryRow
     from ..supervision.lifecycle import ActorLifecycle
 
 REMINDERS_MAX = 5
@@ -127,7 +127,7 @@ def failure(cell: Cell) -> Failing:
     return {"why": clipped(why or "see the log of its node"), "starts_in": pause if 0 < pause < math.inf else None}
 
 
-def describe_row(row: Row, why: str) -> ActorRow:
+def describe_row(row: RegistryRow, why: str) -> ActorRow:
     """Describe a spawned actor that has a registry row but is not running on any node."""
     (class_name, path), parent = row.id, row.parent
     return {

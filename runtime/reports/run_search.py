@@ -11,7 +11,7 @@ from typing import Any
 
 from ringcast.errors import RingcastError
 
-from .cluster import Cluster
+from .cluster import ReportSource
 from .errors import NoAnswerError, RefusedError
 from .names import full_name
 from .shapes import MemberRow
@@ -22,7 +22,7 @@ Row = dict[str, Any]
 class RunSearch:
     """One look at the runs of a cluster. Its methods raise `NoAnswerError`, or `RefusedError` with a node's reason."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: ReportSource) -> None:
         """Ask nothing yet."""
         self._cluster = cluster
 

@@ -88,7 +88,7 @@ class ActorRow(_OfClass):
     keeps_running: NotRequired[bool]
 
 
-class Siblings(TypedDict):
+class SiblingGroup(TypedDict):
     """The children of one class under one supervisor. `listed` holds at most `SIBLINGS_MAX` of them."""
 
     supervisor: str
@@ -203,7 +203,7 @@ class OutboxReport(TypedDict):
     undelivered: list[UndeliveredRow]
 
 
-class Report(TypedDict):
+class NodeReport(TypedDict):
     """Everything that one node says about itself."""
 
     id: str
@@ -245,7 +245,7 @@ class Report(TypedDict):
     actors: list[ActorRow]
     """Notable actors: the longest queues, and those that keep failing, near a time limit or have no node."""
     busiest: list[BusyActor]
-    supervised: list[Siblings]
+    supervised: list[SiblingGroup]
     warnings: list[WarningRow]
     dead_letters: list[DeadLetterRow]
     usage: dict[str, list[Usage]]

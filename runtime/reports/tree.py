@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
-from .shapes import SIBLINGS_MAX, Siblings
+from .shapes import SIBLINGS_MAX, SiblingGroup
 
 
 class TreeRow(TypedDict):
@@ -24,12 +24,12 @@ class TreePart(TypedDict):
     """A node's answer to ``tree``."""
 
     total: int
-    supervised: list[Siblings]
+    supervised: list[SiblingGroup]
 
 
-def build_tree(supervised: Mapping[str, Sequence[Siblings]]) -> list[TreeRow]:
+def build_tree(supervised: Mapping[str, Sequence[SiblingGroup]]) -> list[TreeRow]:
     """Return the tree, given each node's part. Keyed supervisors, and those of silent nodes, are further roots."""
-    families: dict[tuple[str, str], list[tuple[str, Siblings]]] = {}
+    families: dict[tuple[str, str], list[tuple[str, SiblingGroup]]] = {}
     for node, parts in supervised.items():
         for part in parts:
             families.setdefault((part["supervisor"], part["class_name"]), []).append((node, part))
@@ -51,7 +51,7 @@ def build_tree(supervised: Mapping[str, Sequence[Siblings]]) -> list[TreeRow]:
     return tree
 
 
-def _lines(class_name: str, family: list[tuple[str, Siblings]]) -> list[TreeRow]:
+def _lines(class_name: str, family: list[tuple[str, SiblingGroup]]) -> list[TreeRow]:
     count = sum(part["count"] for _, part in family)
     listed = sorted(((row, node) for node, part in family for row in part["listed"]), key=lambda one: one[0]["actor"])
     if count > min(SIBLINGS_MAX, len(listed)):

@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from .shapes import QUEUES_MAX, Report, Usage
+from .shapes import QUEUES_MAX, NodeReport, Usage
 from .wording import clipped
 
 COUNTS: Final = {
@@ -29,7 +29,7 @@ def node_usage(tasks: Rows, shared: Mapping[str, Rows]) -> dict[str, list[Usage]
     return {kind: _summed(kind, snapshots.get(kind, ()), QUEUES_MAX) for kind in COUNTS}
 
 
-def cluster_usage(kind: str, reports: Iterable[Report]) -> list[dict[str, Any]]:
+def cluster_usage(kind: str, reports: Iterable[NodeReport]) -> list[dict[str, Any]]:
     """Return a row with the ``name`` and the `COUNTS` of each object of a kind."""
     rows = [{**one["counts"], "name": one["name"]} for report in reports for one in report["usage"].get(kind, ())]
     return [{"name": one["name"], **one["counts"]} for one in _summed(kind, rows, len(rows))]

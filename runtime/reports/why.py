@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 
 from ...actors.ref import display
-from .cluster import Cluster, ask_all
+from .cluster import ReportSource, ask_all
 from .detail import unknown
 from .errors import NoAnswerError, RefusedError
 from .names import parse_actor
@@ -31,7 +31,7 @@ class Why(ActorDetail):
     """Pairs of a label and a sentence."""
 
 
-async def explain(cluster: Cluster, name: str) -> Why:
+async def explain(cluster: ReportSource, name: str) -> Why:
     """Explain the actor of this name; see `parse_actor`.
 
     Raises:
@@ -68,7 +68,7 @@ async def explain(cluster: Cluster, name: str) -> Why:
 class _Search:
     """Finds actors, and waits for each silent node only once."""
 
-    def __init__(self, cluster: Cluster, members: list[MemberRow]) -> None:
+    def __init__(self, cluster: ReportSource, members: list[MemberRow]) -> None:
         self.failed: dict[str, NoAnswerError] = {}
         self._cluster = cluster
         self._members = {member["id"]: member for member in members}

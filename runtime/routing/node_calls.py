@@ -24,7 +24,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, Unreachable
 from ...actors.messages import HandlerOptions, Message
 from ..links.calls import OutboundMessage, OutstandingCall
 from ..transport import frames as wire
-from ..transport.rpc import Request, RpcMethod
+from ..transport.rpc import RpcMethod, RpcRequest
 
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
@@ -105,7 +105,7 @@ class NodeCalls:
         """Return whether this node and another are members that both have the feature which an RPC method needs."""
         return all(method.is_offered_by(self._kinds.members.get(one)) for one in (self._node_id, node))
 
-    async def call(self, node: str, request: Request[R], *, seconds: float | None = None) -> R:
+    async def call(self, node: str, request: RpcRequest[R], *, seconds: float | None = None) -> R:
         """Run an RPC method on a node and return its result, within `seconds` or the default timeout.
 
         Raises:
@@ -196,7 +196,7 @@ class NodeCalls:
                 await pause_for(seconds)
         return None
 
-    async def call_while(self, is_due: Callable[[], bool], node: str, request: Request[R]) -> R | None:
+    async def call_while(self, is_due: Callable[[], bool], node: str, request: RpcRequest[R]) -> R | None:
         """Repeat an RPC until a member answers it, so its handler may run twice.
 
         Returns:
@@ -218,7 +218,7 @@ class NodeCalls:
     # ---- RPCs that nobody awaits -------------------------------------------------------------------
 
     def post(
-        self, node: str, request: Request[R], *, repeat_while: Callable[[], bool] | None = None
+        self, node: str, request: RpcRequest[R], *, repeat_while: Callable[[], bool] | None = None
     ) -> asyncio.Task[None] | None:
         """Run an RPC method on a node without waiting for the result. Return its task; None if this node has ended.
 

@@ -25,7 +25,7 @@ from ..routing.node_calls import TryAgain
 from ..transport import rpc
 from .catalog import built_in_class
 from .roll_call import MemberState, Rules
-from .shared import Service, Shared, shared_of
+from .shared import Shared, SharedObjectService, shared_of
 
 if TYPE_CHECKING:
     from ...actors.ref import ActorRef
@@ -131,7 +131,7 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
             rules.receive(node, run, reply, monotonic())
             self._act()
 
-    async def _call(self, node: str, request: rpc.Request[list[Any] | None]) -> list[Any]:
+    async def _call(self, node: str, request: rpc.RpcRequest[list[Any] | None]) -> list[Any]:
         async def attempt() -> list[Any] | TryAgain:
             with contextlib.suppress(RingcastError):
                 if (reply := await self._shared.call(node, type(self._service), request)) is not None:
@@ -240,7 +240,7 @@ class OwnerLink(Generic[S]):
         return kinds.owner_or_none(kinds.named(self.ref._type_name), self.ref._key)
 
 
-class OwnedService(Service, Generic[S]):
+class OwnedService(SharedObjectService, Generic[S]):
     """A service whose names have owners."""
 
     owner_class: ClassVar[str]

@@ -21,7 +21,7 @@ Entry = list[Any]
 """A request or a notice: a word, followed by plain values."""
 
 
-class Channel:
+class RollCallChannel:
     """One end of an ordered, duplicate-free exchange of entries.
 
     Attributes:
@@ -67,7 +67,7 @@ class Rules(ABC):
         self.epoch = epoch
         self.is_open = False
         """Whether the roll call is complete."""
-        self.channels: dict[str, Channel] = {}
+        self.channels: dict[str, RollCallChannel] = {}
         """The members that have answered."""
         self.notified: dict[str, None] = {}
         """The members that have new notices. The code that sends the notices clears this."""
@@ -96,7 +96,7 @@ class Rules(ABC):
         """Take the result of a member's `MemberState.answer`."""
         if self.members.get(node) == run and node not in self.channels:
             position, report = answer
-            self.channels[node] = Channel(position)
+            self.channels[node] = RollCallChannel(position)
             self._join(node, report, now)
             if self.is_open:
                 self.notified[node] = None
@@ -148,7 +148,7 @@ class MemberState(ABC):
     def __init__(self) -> None:
         """Start without an owner."""
         self.epoch = 0
-        self.channel = Channel()
+        self.channel = RollCallChannel()
 
     def answer(self, epoch: int, now: float) -> list[Any] | None:
         """Answer a roll call; return None if it comes from a former owner."""

@@ -5,7 +5,7 @@ A shared object consists of up to three pieces, all listed in `catalog` and impo
 * A *handle* is what the application holds. It keeps the `Shared`, so it works in every run of its node.
 * A *built-in actor* owns a name. It is an ordinary keyed actor, durable or not, whose class is named ``ringcast:…``.
   Members host these classes regardless of ``hosts=``; see `Groups`.
-* A `Service` holds one node's state for all objects of a kind, follows views, and answers other nodes.
+* A `SharedObjectService` holds one node's state for all objects of a kind, follows views, and answers other nodes.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed
 from ...discovery.partitions.groups import SHARED
 from ..activation.context.activation_context import cell_of
 from ..transport import rpc
-from ..transport.rpc import Request, RpcMethod
+from ..transport.rpc import RpcMethod, RpcRequest
 from .catalog import HANDLES, SERVICES, built_in_class, load
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 A = TypeVar("A")
 P = ParamSpec("P")
 R = TypeVar("R")
-S = TypeVar("S", bound="Service")
+S = TypeVar("S", bound="SharedObjectService")
 
 GUARDED_MAX = 16
 """The number of stored objects that a node guards by name against other clusters. On a server, each costs a poll."""
@@ -46,7 +46,7 @@ _WARNED_MAX = 1000
 """The number of subjects that a node remembers having warned about."""
 
 
-class Service:
+class SharedObjectService:
     """One node's state for a kind of shared object, for one run of the node."""
 
     name: ClassVar[str]
@@ -92,7 +92,7 @@ class Shared:
         self.exposed: dict[str, Any] = {}
         """The topics that this node has opened to clients, by name."""
         self.exposed_queues: dict[str, Any] = {}
-        self._services: dict[str, Service] = {}
+        self._services: dict[str, SharedObjectService] = {}
         self._warned: set[tuple[object, ...]] = set()
 
     def attach(self, host: Host, router: Router, system: NodeCalls, durable: DurableLayer) -> None:
@@ -185,7 +185,7 @@ class Shared:
             )
         return me
 
-    async def call(self, node: str, service: type[Service], request: Request[R]) -> R:
+    async def call(self, node: str, service: type[SharedObjectService], request: RpcRequest[R]) -> R:
         """Run an RPC method of a service on a member, which may be this node; see `NodeCalls.call`.
 
         Raises:
@@ -198,7 +198,7 @@ class Shared:
             raise NotAllowed(f"node {node} is limited, and may not take part in shared objects")
         return reply
 
-    def post(self, node: str, service: type[Service], request: Request[R]) -> None:
+    def post(self, node: str, service: type[SharedObjectService], request: RpcRequest[R]) -> None:
         """Like `call`, without waiting for the result; see `NodeCalls.post`."""
         self.system.post(node, rpc.SHARED(service.name, request.method, *request.args))
 

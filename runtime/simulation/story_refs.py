@@ -23,7 +23,7 @@ T = TypeVar("T")
 _COLLECTIONS: dict[object, Callable[[list[Any]], Any]] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
 
 
-class Answer(asyncio.Future[Any]):
+class RemoteFuture(asyncio.Future[Any]):
     """The future of a call that runs in another process; cancelling it cancels the call."""
 
     number = 0
@@ -39,7 +39,7 @@ class ForwardingCaller:
 
     # ---- Caller --------------------------------------------------------------------------------------
 
-    def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Answer:
+    def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> RemoteFuture:
         """See `Caller`."""
         method = getattr(self.own(ref), message.name)
 
@@ -49,7 +49,7 @@ class ForwardingCaller:
         return self.do(ask)
 
     def abandon(self, number: int) -> None:
-        """Do nothing: cancelling the `Answer` has already cancelled the call."""
+        """Do nothing: cancelling the `RemoteFuture` has already cancelled the call."""
 
     def stream(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -79,9 +79,9 @@ class ForwardingCaller:
 
     # ---- forwarding ----------------------------------------------------------------------------------
 
-    def do(self, work: Callable[[], Any]) -> Answer:
+    def do(self, work: Callable[[], Any]) -> RemoteFuture:
         """Call and await `work` in the node's process."""
-        answer = Answer(loop=asyncio.get_running_loop())
+        answer = RemoteFuture(loop=asyncio.get_running_loop())
         self._process.ask(work, answer)
         return answer
 

@@ -12,7 +12,7 @@ has the rewrite and all earlier commits.
 A server can return with an empty disk, or be replaced by a standby that lacks the latest writes. Claims and writes
 therefore check the store's id. A row whose version has decreased reveals a rollback.
 
-A lost connection, or no response for `TIMEOUT` seconds, leaves a write's outcome unknown. `Verdict` classifies the
+A lost connection, or no response for `TIMEOUT` seconds, leaves a write's outcome unknown. `ErrorMeaning` classifies the
 errors that the server reports, and transient ones are retried.
 
 References:
@@ -63,11 +63,11 @@ from .postgresql_compression import should_use_lz4
 from .postgresql_enqueued import VERSIONS_AND_WAITING, PostgreSQLEnqueued
 from .postgresql_floor import guard_floor, renew_guard
 from .postgresql_register import PostgreSQLRegister
-from .postgresql_server import FAILURES, TIMEOUT, PostgreSQLServer, Verdict, qualified_in, verdict
+from .postgresql_server import FAILURES, TIMEOUT, ErrorMeaning, PostgreSQLServer, qualified_in, verdict
 from .postgresql_tables import prepare, prepare_items, require_visible, warnings
 from .postgresql_views import create_view
 from .transactions import OpenTransaction, RowVersion, idle_milliseconds
-from .versions import Versions
+from .versions import RowVersions
 
 __all__ = ["PostgreSQLStore"]
 
@@ -151,7 +151,7 @@ class PostgreSQLStore:
         self._item_checks = Batcher(self._check_items, at_once=1, most=GROUP_MAX)
         self._log = get_logger("ringcast").bind(store=self.name)
         self.is_new = False
-        self.versions = Versions(self._read_versions)
+        self.versions = RowVersions(self._read_versions)
 
     async def open(self) -> str:
         """See `Store`.
@@ -529,7 +529,7 @@ class PostgreSQLStore:
         self._has_items = self._may_remove = False
         self._schema = ""
         self._versions.clear()
-        self.versions = Versions(self._read_versions)  # the store may be opened again on another loop
+        self.versions = RowVersions(self._read_versions)  # the store may be opened again on another loop
         if connections is not None:
             try:
                 async with asyncio.timeout(TIMEOUT):
@@ -569,17 +569,17 @@ class PostgreSQLStore:
                     done = await work(connection)
             except FAILURES as error:
                 kind = verdict(error)
-                if kind in (Verdict.LOST, Verdict.ELSEWHERE):
+                if kind in (ErrorMeaning.LOST, ErrorMeaning.ELSEWHERE):
                     connections.expire()
                     if isinstance(error, TimeoutError):
                         self._server.skip_host(connection)
                     if getattr(error, "sqlstate", None) in ("26000", "42P05"):
                         self._server.disable_cache()
                 connections.release(connection)
-                if kind is Verdict.LOST:
+                if kind is ErrorMeaning.LOST:
                     raise _OutcomeUnknown(self._describe(error)) from error
-                is_last = number == TRIES - 1 or clock() > end or (kind is Verdict.ELSEWHERE and number > 0)
-                if kind is Verdict.REFUSED or is_last:
+                is_last = number == TRIES - 1 or clock() > end or (kind is ErrorMeaning.ELSEWHERE and number > 0)
+                if kind is ErrorMeaning.REFUSED or is_last:
                     raise self._refusal(error) from error
             except BaseException:  # cancelled: the next statement must not read this statement's response
                 connections.drop(connection)
@@ -592,7 +592,7 @@ class PostgreSQLStore:
                 raise _OutcomeUnknown(
                     f"{self.name}: the commit was cancelled while it waited for the synchronous standby"
                 )
-            if kind is Verdict.AGAIN:  # jitter keeps conflicting transactions from retrying together
+            if kind is ErrorMeaning.AGAIN:  # jitter keeps conflicting transactions from retrying together
                 pauses = pauses or delays(0.003, 0.18, self._rng)
                 await asyncio.sleep(next(pauses))
         raise AssertionError("a last try ends in an answer or an error")

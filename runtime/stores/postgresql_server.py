@@ -35,7 +35,7 @@ from ringcast.errors import ConfigError
 
 from .postgresql_address import PostgreSQLAddress
 
-__all__ = ["FAILURES", "TIMEOUT", "PostgreSQLServer", "Verdict", "qualified_in", "verdict"]
+__all__ = ["FAILURES", "TIMEOUT", "ErrorMeaning", "PostgreSQLServer", "qualified_in", "verdict"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 ServerError: type[Exception] = _asyncpg.PostgresError
@@ -89,7 +89,7 @@ _TYPES = "SELECT $1::text[], $2::bytea[], $3::bigint[], $4::integer[], $5::float
 _TABLE = re.compile(r'(?<![\w."])ringcast_(?:state|reply|store|item)(?![\w."])')
 
 
-class Verdict(enum.Enum):
+class ErrorMeaning(enum.Enum):
     """The meaning of an error for a single-statement transaction."""
 
     REFUSED = "refused"
@@ -102,23 +102,23 @@ class Verdict(enum.Enum):
     """The outcome is unknown, and the connection is unusable."""
 
 
-def verdict(error: Exception) -> Verdict:
+def verdict(error: Exception) -> ErrorMeaning:
     """Classify the error that a statement failed with."""
     if isinstance(error, ValueError):  # raised by the driver before sending
-        return Verdict.REFUSED
+        return ErrorMeaning.REFUSED
     if not isinstance(error, ServerError):
-        return Verdict.LOST
+        return ErrorMeaning.LOST
     reported: Any = error
     state = str(reported.sqlstate)
     # read-only; missing or duplicate prepared statement; aborted transaction
     if state in ("25006", "26000", "42P05", "25P02"):
-        return Verdict.ELSEWHERE
+        return ErrorMeaning.ELSEWHERE
     if state in ("40001", "40P01", "55P03", "57014"):  # serialization; deadlock; lock timeout; statement timeout
-        return Verdict.AGAIN
+        return ErrorMeaning.AGAIN
     # A server that shuts down may report an error for a committed statement. 40003 is "completion unknown".
     if state[:2] in ("57", "08") or state == "40003" or reported.severity_en in ("FATAL", "PANIC"):
-        return Verdict.LOST
-    return Verdict.REFUSED
+        return ErrorMeaning.LOST
+    return ErrorMeaning.REFUSED
 
 
 class _Connection(asyncpg.Connection):  # type: ignore[misc]

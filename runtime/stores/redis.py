@@ -75,7 +75,7 @@ from .redis_server import (
     why_unusable,
 )
 from .redis_shared import SharedConnection
-from .versions import Versions
+from .versions import RowVersions
 
 __all__ = ["RedisStore"]
 
@@ -146,7 +146,7 @@ class RedisStore:
         self._risks = ""  # the last message logged about the settings
         self._log = get_logger("ringcast").bind(store=self.name)
         self.is_new = False
-        self.versions = Versions(self._read_versions)
+        self.versions = RowVersions(self._read_versions)
 
     async def open(self) -> str:
         """See `Store`."""
@@ -460,7 +460,7 @@ class RedisStore:
         self._is_open = False
         self._id = self._rollback = ""
         self._seen = 0
-        self.versions = Versions(self._read_versions)  # the store may be opened again on another loop
+        self.versions = RowVersions(self._read_versions)  # the store may be opened again on another loop
         await (self._pool.aclose() if self._shared is None else self._shared.close(self))
 
     # ---- commands ----------------------------------------------------------------------------------

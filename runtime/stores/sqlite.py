@@ -32,7 +32,7 @@ from .sqlite_jobs import (
     PRUNE_SLICE,
     PRUNE_SLICE_IDLE,
     Answer,
-    Job,
+    SQLiteJob,
     claiming,
     count_entries,
     due,
@@ -84,9 +84,9 @@ class SQLiteStore:
         self.name = f"sqlite:///{path}"
         self._path = path
         self._file = SQLiteFile(path, self.name, busy)
-        self._pending: list[Job] = []
+        self._pending: list[SQLiteJob] = []
         """The jobs of this tick."""
-        self._jobs: queue.SimpleQueue[list[Job] | None] = queue.SimpleQueue()
+        self._jobs: queue.SimpleQueue[list[SQLiteJob] | None] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
         self._loop: asyncio.AbstractEventLoop
         self._ended: asyncio.Future[None]
@@ -232,9 +232,9 @@ class SQLiteStore:
             thread.join()  # the thread is already exiting, so this returns promptly
 
     async def _do(self, work: Callable[[sqlite3.Connection], T], *, pages: int = 0) -> T:
-        """Run a function as a `Job` that writes about `pages` pages."""
+        """Run a function as a `SQLiteJob` that writes about `pages` pages."""
         done: asyncio.Future[T] = self._future()
-        self._submit(Job(work, partial(complete_future, done), pages))
+        self._submit(SQLiteJob(work, partial(complete_future, done), pages))
         return await done
 
     def _future(self) -> asyncio.Future[Any]:
@@ -245,7 +245,7 @@ class SQLiteStore:
     def _closed(self) -> StoreError:
         return StoreError(f"{self.name} is not open", certainty=NOT_SENT)
 
-    def _submit(self, job: Job) -> None:
+    def _submit(self, job: SQLiteJob) -> None:
         """Schedule a job for the end of the tick."""
         if not self._pending:
             self._loop.call_soon(self._hand_over)
@@ -280,7 +280,7 @@ class SQLiteStore:
                 group = following = None  # or the idle thread keeps their actors in memory
         self._call_on_loop(complete_future, self._ended, None, None)
 
-    def _carry_out(self, group: list[Job]) -> None:
+    def _carry_out(self, group: list[SQLiteJob]) -> None:
         answers = self._file.run(group)
         if len(group) == 1 and min(group[0].pages, self._file.pages) >= CHECKPOINT:
             self._file.checkpoint()  # a bulk job waits for the checkpoint that it causes, so its next step does not

@@ -36,7 +36,7 @@ from ringcast.system.files import read_at
 
 from .interfaces import Write, Written
 from .sqlite_errors import advice
-from .sqlite_jobs import TABLES, Answer, Job, guard_floor, write_row
+from .sqlite_jobs import TABLES, Answer, SQLiteJob, guard_floor, write_row
 from .sqlite_location import FileChanged, FileGuard, LogLost
 from .sqlite_mark import is_mark_cleared, mark, why_incomplete
 
@@ -163,7 +163,7 @@ class SQLiteFile:
             return False
         return is_mark_cleared(self._connection, self.path, self._retry_busy)
 
-    def run(self, group: list[Job]) -> list[Answer]:
+    def run(self, group: list[SQLiteJob]) -> list[Answer]:
         """Run a group in one transaction, or job by job if that fails. Wait for other processes' locks."""
         answers = self._together(group)
         if answers is None:
@@ -189,7 +189,7 @@ class SQLiteFile:
             self.pages = max(self.pages, CHECKPOINT)  # force a checkpoint, since the WAL may have filled the disk
         return self.refusal(str(error) if isinstance(error, FileChanged) else f"refused: {advice(error, self.path)}")
 
-    def _together(self, group: list[Job]) -> list[Answer] | None:
+    def _together(self, group: list[SQLiteJob]) -> list[Answer] | None:
         """Run a group in one transaction. Return None if nothing was done and the caller must retry."""
         connection = self._connection
         if len(group) == 1 and type(row := group[0].request) is Write and not (row.replies or row.items):
@@ -223,7 +223,7 @@ class SQLiteFile:
             self.pages = SHORT_LOG if is_overestimated else self.pages + pages
         return answers
 
-    def _alone(self, job: Job, row: Write) -> list[Answer]:
+    def _alone(self, job: SQLiteJob, row: Write) -> list[Answer]:
         """Write one row with an autocommit statement."""
         began = self.last = 0.0
 
@@ -245,7 +245,7 @@ class SQLiteFile:
         self.last = perf_counter() - began
         return [(job.callback, written, None)]
 
-    def _answers(self, group: list[Job]) -> list[Answer]:
+    def _answers(self, group: list[SQLiteJob]) -> list[Answer]:
         """Run a group's jobs in order, combining consecutive writes and consecutive claims."""
         connection = self._connection
         answers: list[Answer] = []
@@ -276,7 +276,7 @@ class SQLiteFile:
             if self._connection.in_transaction:
                 self._connection.execute("ROLLBACK")
 
-    def _unknown(self, job: Job, why: str) -> Answer:
+    def _unknown(self, job: SQLiteJob, why: str) -> Answer:
         if job.if_unknown is None:
             return job.callback, None, self.refusal(why)
         return job.callback, job.if_unknown(why), None

@@ -40,7 +40,7 @@ __all__ = [
     "PRUNE_SLICE_IDLE",
     "TABLES",
     "Answer",
-    "Job",
+    "SQLiteJob",
     "claiming",
     "count_entries",
     "due",
@@ -142,7 +142,7 @@ _ROW = "(?,?,?,?,?,?,'',-1,'')"
 
 
 @dataclass(slots=True)
-class Job:
+class SQLiteJob:
     """One operation on the database."""
 
     work: Callable[..., Any]
@@ -165,9 +165,9 @@ def store_id(connection: sqlite3.Connection) -> str:
     return cast("str", connection.execute("SELECT id FROM ringcast_store").fetchone()[0])
 
 
-def claiming(claim: Claim, callback: Told[Claimed | None]) -> Job:
+def claiming(claim: Claim, callback: Told[Claimed | None]) -> SQLiteJob:
     """Return a job that claims a row."""
-    return Job(_claim_rows, callback, 2, request=claim)
+    return SQLiteJob(_claim_rows, callback, 2, request=claim)
 
 
 def _claim_rows(connection: sqlite3.Connection, claims: list[Claim]) -> list[Claimed | None]:
@@ -179,7 +179,7 @@ def _claim_rows(connection: sqlite3.Connection, claims: list[Claim]) -> list[Cla
     return [found.get((claim.id, claim.lineage, claim.view)) for claim in claims]  # a refused row has another view
 
 
-def writing(write: Write, callback: Told[Written]) -> Job:
+def writing(write: Write, callback: Told[Written]) -> SQLiteJob:
     """Return a job that writes a row."""
     # Count the row's page, its overflow pages, the reminder index, and each reply with its indexes.
     pages = 1 + len(write.payload or b"") // _PAGE
@@ -188,7 +188,7 @@ def writing(write: Write, callback: Told[Written]) -> Job:
     if write.items:
         size = sum(len(write.id) + len(key) + len(value or b"") for key, value in write.items)
         pages += min(len(write.items), 4) + 2 * size // _PAGE  # the keys of a large write are mostly adjacent
-    return Job(_write_rows, callback, pages + 3 * len(write.replies) + len(write.entries), _is_unknown, write)
+    return SQLiteJob(_write_rows, callback, pages + 3 * len(write.replies) + len(write.entries), _is_unknown, write)
 
 
 def reply(id: str, key: str, now: float, connection: sqlite3.Connection) -> bytes | None:

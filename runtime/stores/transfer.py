@@ -1,9 +1,9 @@
 """Copy everything that one store or backup file holds into another, and verify the result.
 
 The contents are three tables of plain tuples, the *records*, which travel in batches of bounded size and in no
-particular order. A `Source` reads them from one snapshot. A `Target` is marked as unfinished before its first record,
-and nodes refuse it in that state. When all records are written they are read back, and only if their `Tally` equals the
-source's is the mark removed.
+particular order. A `TransferSource` reads them from one snapshot. A `Target` is marked as unfinished before its first
+record, and nodes refuse it in that state. When all records are written they are read back, and only if their
+`RecordTally` equals the source's is the mark removed.
 
 Registers are left out, because what they say is true only of the nodes that run on the source.
 
@@ -36,10 +36,10 @@ __all__ = [
     "Batch",
     "Progress",
     "Record",
-    "Source",
+    "RecordTally",
     "Table",
-    "Tally",
     "Target",
+    "TransferSource",
     "in_batches",
     "no_store",
     "not_empty",
@@ -90,7 +90,7 @@ class Batch(NamedTuple):
     records: Sequence[Record]
 
 
-class Tally:
+class RecordTally:
     """The number of records in each table, and a digest of them that does not depend on their order."""
 
     def __init__(self) -> None:
@@ -108,7 +108,7 @@ class Tally:
         return ", ".join(f"{name}: {count:,}" for name, count in self.counts.items())
 
 
-class Source(Protocol):
+class TransferSource(Protocol):
     """A store or backup file to read. Every method but `aclose` raises `StoreError` if it fails."""
 
     name: str
@@ -158,17 +158,17 @@ class Target(Protocol):
         ...
 
 
-Progress = Callable[[str, Tally], None]
+Progress = Callable[[str, RecordTally], None]
 """Called after each batch with the step, "copying" or "verifying", and the records of that step so far."""
 
 
-async def transfer(source: Source, target: Target, progress: Progress) -> tuple[Tally, bool]:
+async def transfer(source: TransferSource, target: Target, progress: Progress) -> tuple[RecordTally, bool]:
     """Copy a source into an empty target. Return what was copied, and whether the source has changed meanwhile.
 
     Raises:
         StoreError: If either is unfit or fails. The target is then as it was, or marked as unfinished.
     """
-    copied, found = Tally(), Tally()
+    copied, found = RecordTally(), RecordTally()
     async with aclosing(source), aclosing(target):
         with heeding_cancellation() as check_cancelled:
             await source.open()
@@ -197,7 +197,7 @@ async def transfer(source: Source, target: Target, progress: Progress) -> tuple[
     return copied, has_changed
 
 
-async def _without_registers(end: Source | Target) -> AsyncGenerator[Batch]:
+async def _without_registers(end: TransferSource | Target) -> AsyncGenerator[Batch]:
     async with aclosing(end.read()) as batches:
         async for table, records in batches:
             if kept := [record for record in records if not record[0].startswith(ROW_PREFIX)]:

@@ -17,7 +17,7 @@ from ringcast.errors import StoreError
 
 from .opting_in import not_own
 
-__all__ = ["INTERVAL", "Versions", "versions_of"]
+__all__ = ["INTERVAL", "RowVersions", "versions_of"]
 
 INTERVAL = 1.0
 """The least seconds between two requests, and the greatest age of a version when it is asked for."""
@@ -26,7 +26,7 @@ FORGET = 30.0
 """Seconds after which a row that nobody has asked for is left out of the requests."""
 
 
-class Versions:
+class RowVersions:
     """The recent versions of the rows that one store's users keep asking for."""
 
     def __init__(self, read: Callable[[list[str]], Awaitable[Mapping[str, int]]]) -> None:
@@ -54,7 +54,7 @@ class Versions:
             return self._found.get(row)
 
 
-def versions_of(store: object) -> Versions | None:
-    """Return a store's `Versions`, which only the stores on servers have. They read rows as `read_rows` does."""
+def versions_of(store: object) -> RowVersions | None:
+    """Return a store's `RowVersions`, which only the stores on servers have. They read rows as `read_rows` does."""
     found = None if not_own(store, ["read_rows"]) else getattr(store, "versions", None)
-    return found if isinstance(found, Versions) else None
+    return found if isinstance(found, RowVersions) else None

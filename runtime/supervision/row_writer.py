@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ...actors.supervision import TEMPORARY
-from ..registry.rows import Row, RowId
+from ..registry.rows import RegistryRow, RowId
 from .notes_format import options_in
 from .spawn_state import SpawnState
 
@@ -48,7 +48,7 @@ class RowWriter:
                 self._writes[row.id] = task
             await asyncio.wait([task])
 
-    async def _write_once(self, state: SpawnState, row: Row) -> None:
+    async def _write_once(self, state: SpawnState, row: RegistryRow) -> None:
         """Send the actor's present notes, spec and restart policy to the leader of its row."""
         notes = state.notes
         spec = state.spec
@@ -67,7 +67,7 @@ class RowWriter:
             del self._writes[row.id]
 
 
-def _outdated_row(state: SpawnState) -> Row | None:
+def _outdated_row(state: SpawnState) -> RegistryRow | None:
     """Return the actor's row if a change still has to be written there, and otherwise None."""
     row = state.row
     if row is None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ...actors.ref import ActorRef
 from ...actors.supervision import TEMPORARY, Restart
-from ..registry.rows import Notes, Row
+from ..registry.rows import Notes, RegistryRow
 from . import notes_format
 from .actor_ids import ActorId
 from .child_events import ChildEvent
@@ -76,7 +76,7 @@ class SpawnState:
     is_failing: bool = False
     has_failed_task: bool = False
     started_at: float = 0.0
-    row: Row | None = None
+    row: RegistryRow | None = None
     is_declaring: bool = False
     declared: dict[str, ChildDeclaration] | None = None
     skipped: SkippedChildren = NOTHING_SKIPPED

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..registry.registry import Registry
-    from ..registry.rows import Row
+    from ..registry.rows import RegistryRow
 
 RETRY_DELAY = 0.5
 """Seconds until a registry request is repeated, or a supervisor that was still starting is checked again."""
@@ -74,7 +74,7 @@ class SurvivorRepair:
         if self._repairs:
             await asyncio.wait(list(self._repairs.values()))
 
-    async def _repair(self, cell: Cell, row: Row) -> None:
+    async def _repair(self, cell: Cell, row: RegistryRow) -> None:
         """Find out whether an actor's row was lost. If so, register the actor, and stop or restart it as needed."""
         me = self._registry.me
         is_here = partial(self._is_still_here, cell, me)
@@ -105,7 +105,7 @@ class SurvivorRepair:
         """Return whether an actor is neither ending nor moving, and this node is still the incarnation `me`."""
         return cell.is_registered and not cell.life.is_ending_permanently and self._registry.me == me
 
-    def _has_lost_its_parent(self, row: Row) -> bool:
+    def _has_lost_its_parent(self, row: RegistryRow) -> bool:
         """Return whether a row is that of an unnamed child which must end, because its parent's node is gone."""
         # Only the row of an unnamed child of a spawned actor names its parent's node. `ends_child` is False if the
         # parent is temporary or node-local, and None if an earlier release has spawned the child.

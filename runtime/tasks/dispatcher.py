@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.interpreter.event_loop import running_loop
 
-from .jobs import Classes, Group, Job, Payload, Sink, Span, TaskOptions
+from .jobs import Classes, Group, Job, OutcomeSink, Payload, Span, TaskOptions
 from .kept import Kept
 
 if TYPE_CHECKING:
@@ -21,7 +21,9 @@ Argument = tuple[Payload, int, tuple[object, ...], str | None]
 class Packing(Protocol):
     """Serializes for a dispatcher. The methods may be called from any thread, and raise `CodecError`."""
 
-    def call(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: Sink) -> Span:
+    def call(
+        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
+    ) -> Span:
         """Pack one `submit`."""
         ...
 
@@ -81,7 +83,7 @@ class Dispatcher(Protocol):
     def add(self, span: Span) -> None:
         """Queue tasks. Unless it is cancelled, their sink gets exactly one outcome for each."""
 
-    def cancel(self, sink: Sink) -> None:
+    def cancel(self, sink: OutcomeSink) -> None:
         """Cancel the tasks of a sink."""
 
     def disband(self, group: Group) -> None:

@@ -98,7 +98,7 @@ class Failed:
     error: BaseException
 
 
-class Sink(Protocol):
+class OutcomeSink(Protocol):
     """Receives the outcomes of one `submit` or `map`."""
 
     is_cancelled: bool
@@ -179,7 +179,7 @@ class Span:
     """
 
     job: Job
-    sink: Sink
+    sink: OutcomeSink
     index: int
     payloads: list[Payload]
     task_bytes: int = PAYLOAD_BYTES

@@ -17,7 +17,7 @@ from collections.abc import Callable, Generator, Iterable
 from contextvars import ContextVar
 from typing import Any
 
-from .output import LINE_BYTES, RECORDS, STDERR, STDOUT, Allowance, record_line
+from .output import LINE_BYTES, RECORDS, STDERR, STDOUT, OutputAllowance, record_line
 
 _output: ContextVar[_Output | None] = ContextVar("ringcast_task_output", default=None)
 
@@ -27,7 +27,7 @@ _undo = contextlib.ExitStack()
 
 
 @contextlib.contextmanager
-def captured(deliver: Callable[[str, str], None], allowance: Allowance) -> Generator[None]:
+def captured(deliver: Callable[[str, str], None], allowance: OutputAllowance) -> Generator[None]:
     """Deliver the output of the running task, and of the tasks and threads that inherit its context."""
     output = _Output(deliver, allowance)
     with _lock:  # a process may have nodes on several loops
@@ -48,7 +48,7 @@ def captured(deliver: Callable[[str, str], None], allowance: Allowance) -> Gener
 class _Output:
     """The output of one task, which is delivered in whole lines."""
 
-    def __init__(self, deliver: Callable[[str, str], None], allowance: Allowance) -> None:
+    def __init__(self, deliver: Callable[[str, str], None], allowance: OutputAllowance) -> None:
         self._deliver, self._allowance = deliver, allowance
         self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
         self._written: deque[tuple[str, str]] = deque()

@@ -12,7 +12,7 @@ from .dask_pool import BATCH, DiskShuffles
 from .dispatcher import Argument
 from .execution import Order
 from .functions import captured, digest_of
-from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, Sink, Span, TaskOptions
+from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, OutcomeSink, Span, TaskOptions
 from .kept import Kept
 from .options import declaration_of, is_async, name_of, unwrapped
 from .packing import Packer
@@ -32,7 +32,9 @@ class Orders:
         self._packer, self._transfers, self._shuffles = packer, transfers, shuffles
         self._jobs: dict[tuple[object, ...], tuple[Job, object]] = {}
 
-    def call(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: Sink) -> Span:
+    def call(
+        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
+    ) -> Span:
         """Pack one `submit`. Calls of the same function share a job, and can therefore share a chunk."""
         fn, bound, keywords = unwrapped(fn)
         if bound or keywords:

@@ -79,7 +79,7 @@ def record_line(record: logging.LogRecord) -> str:
     return json.dumps({name: it[:LINE_BYTES] if type(it) is str else it for name, it in plain.items()})
 
 
-class Allowance:
+class OutputAllowance:
     """Bounds the output that goes to another node."""
 
     def __init__(self) -> None:
@@ -113,7 +113,7 @@ class Pipes:
         self._streams = dict(zip(descriptors, STREAMS, strict=True))
         self._decoders = {stream: codecs.getincrementaldecoder("utf-8")("replace") for stream in STREAMS}
         self._unfinished: dict[str, bytes] = {}
-        self._allowance = Allowance()
+        self._allowance = OutputAllowance()
         self._reader = PipeReader(descriptors, self._on_data)
 
     def drain(self) -> None:
@@ -147,7 +147,7 @@ class Pipes:
             self.deliver(stream, text)
 
 
-class Outlet(logging.Handler):
+class FallbackHandler(logging.Handler):
     """The handler of the records that the worker has no other handler for."""
 
     def __init__(self, pipe: int) -> None:

@@ -213,7 +213,7 @@ class Packer:
         return handle
 
 
-class Call(NamedTuple):
+class CallOnLoad(NamedTuple):
     """Is loaded as the result of a call."""
 
     function: Callable[..., object]
@@ -224,12 +224,12 @@ class Call(NamedTuple):
         return self.function, self.args
 
 
-def cached_load(payload: Payload, serial: int) -> Call:
+def cached_load(payload: Payload, serial: int) -> CallOnLoad:
     """Return a value that is loaded as the value of another payload, once for each `serial`."""
     body = payload[0] if payload.__class__ is list else payload
     if type(body) is str:
-        body = pickle.dumps(Call(_kept, (body,)), 5)
-    return Call(_class, (serial, body))
+        body = pickle.dumps(CallOnLoad(_kept, (body,)), 5)
+    return CallOnLoad(_class, (serial, body))
 
 
 def _pickled(value: object, stamper: Stamper | None = None) -> bytes:

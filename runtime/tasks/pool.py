@@ -15,7 +15,7 @@ import threading
 import zlib
 from collections.abc import Callable
 
-from ringcast.system.processes import Entry, Starter, new_starter
+from ringcast.system.processes import Entry, WorkerStarter, new_starter
 from ringcast.system.shared_files import MEMORY_FOLDER
 
 from .execution import Scope, Worker
@@ -56,7 +56,7 @@ class WorkerPool:
         self._folder_locks: list[int] = []
         self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.generation)))
         self._lock = threading.Lock()
-        self._servers: dict[int, Starter] = {}
+        self._servers: dict[int, WorkerStarter] = {}
         self._workers: set[ProcessWorker] = set()
         self._idle: dict[ProcessWorker, asyncio.TimerHandle] = {}
         self._is_stopped = False
@@ -155,7 +155,7 @@ class WorkerPool:
             for seed in self._servers.keys() - used:
                 self._servers.pop(seed).kill()
 
-    def _serving(self, seed: int) -> Starter:
+    def _serving(self, seed: int) -> WorkerStarter:
         """Return the starter for a seed, creating it if need be. May be called from any thread."""
         with self._lock:
             if self._is_stopped:

@@ -10,7 +10,7 @@ import re
 import sys
 from typing import Any, cast
 
-from ringcast.system.processes import Exit, Starter
+from ringcast.system.processes import Exit, WorkerStarter
 
 from .execution import Death, Event, Order, Program, Report, Scope
 from .importer import Sent
@@ -42,7 +42,7 @@ class ProcessWorker:
         ended: Completes with a description of how the process ended.
     """
 
-    def __init__(self, starter: Starter, folder: str, slots: int, seed: int) -> None:
+    def __init__(self, starter: WorkerStarter, folder: str, slots: int, seed: int) -> None:
         """Start the process. `connect` must be awaited next."""
         self.slots, self.seed = slots, seed
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()

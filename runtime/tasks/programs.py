@@ -20,7 +20,7 @@ from .installed_apps import InstalledApp
 from .jobs import Payload, handles_in
 from .kept import Kept
 from .output import log_levels
-from .packing import Call, Packer, cached_load
+from .packing import CallOnLoad, Packer, cached_load
 from .roster import Roster
 from .sources import Sources
 from .transfers import Transfers
@@ -138,11 +138,11 @@ class Programs:
             return function
         if self._installer is None or self._installer[0] is not modules:
             text = f"{inspect.getsource(importer)}\nstand_in().update(modules)"
-            installer = Call(exec, (text, {"__name__": "ringcast_importer", "modules": modules}))
+            installer = CallOnLoad(exec, (text, {"__name__": "ringcast_importer", "modules": modules}))
             self._installer = modules, self._transfers.own(self._packer.dump(installer, file_bytes=0).payload[0])
         holds.append(kept := self._installer[1])
         steps = cached_load([kept._handle], serial), function and cached_load(function, serial)
-        return [pickle.dumps(Call(operator.getitem, (steps, 1)), 5), kept._handle, *handles_in(function)]
+        return [pickle.dumps(CallOnLoad(operator.getitem, (steps, 1)), 5), kept._handle, *handles_in(function)]
 
     def _on_source(self, node: str, digest: str, piece: bytes) -> None:
         if self._roster.pickles_with(node):

@@ -16,7 +16,7 @@ from ...actors.ref import CallOptions, UnknownRef, unknown_messages
 from ..transport import rpc
 from .dispatcher import Argument, Packing
 from .exposed import TASK_KEY, not_exposed
-from .jobs import PAYLOAD_BYTES, Group, Job, Sink, Span, TaskOptions
+from .jobs import PAYLOAD_BYTES, Group, Job, OutcomeSink, Span, TaskOptions
 from .options import checked_options, declaration_of, name_of, unwrapped
 
 if TYPE_CHECKING:
@@ -40,7 +40,9 @@ class PlainPacking:
         """Use a codec without pickle that nothing else uses."""
         self._codec, self._lock = codec, threading.Lock()
 
-    def call(self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: Sink) -> Span:
+    def call(
+        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
+    ) -> Span:
         """Pack one `submit`."""
         job = self.job(fn, options)
         job.is_map = False
@@ -99,7 +101,7 @@ class Relay:
         self._queue += (span.part(index, index + 1) for index in range(len(span.payloads)))
         self._advance()
 
-    def cancel(self, sink: Sink) -> None:
+    def cancel(self, sink: OutcomeSink) -> None:
         """Cancel the tasks of a sink."""
         sink.is_cancelled = True
         for sending, span in self._sent.items():

@@ -1,4 +1,4 @@
-"""`Run`: watches one chunk while a worker runs it, and enforces its cancellation and its timeout."""
+"""`RunningChunk`: watches one chunk while a worker runs it, and enforces its cancellation and its timeout."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import asyncio
 from ringcast.clock import monotonic
 
 from .execution import Order, Worker
-from .slots import Ticket
+from .slots import SlotTicket
 
 REPORT_SECONDS = 0.1
 """After this long, a worker sends its results and gives back the tasks that it has not begun."""
@@ -16,7 +16,7 @@ GRACE_SECONDS = 1.0
 """How long an interrupted task may take to end before its worker is killed."""
 
 
-class Run:
+class RunningChunk:
     """A chunk on the node that runs it.
 
     Attributes:
@@ -25,7 +25,7 @@ class Run:
         killed_for: The position of the task for which this node has killed the worker.
     """
 
-    def __init__(self, ticket: Ticket, order: Order) -> None:
+    def __init__(self, ticket: SlotTicket, order: Order) -> None:
         """Describe a chunk that has not started."""
         self.ticket, self.order, self.submitter = ticket, order, ticket.offer.node
         self.done, self.remaining = 0, len(order.payloads)

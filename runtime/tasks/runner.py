@@ -18,14 +18,14 @@ from .execution import BEGUN, Death, Notice, Order, Refusal, Refused, Report, Sc
 from .jobs import ERROR_BYTES, Payload, handles_in
 from .loop_output import captured
 from .loop_worker import LoopWorker
-from .output import Allowance
+from .output import OutputAllowance
 from .packing import Packer
 from .plain import Plain
 from .pool import WorkerPool
 from .programs import Programs
 from .roster import Roster
-from .run import Run
-from .slots import HOLD_SECONDS, Slots, Ticket
+from .run import RunningChunk
+from .slots import HOLD_SECONDS, Slots, SlotTicket
 from .transfers import Transfers
 
 if TYPE_CHECKING:
@@ -53,12 +53,12 @@ class Runner:
         self._host, self._channels, self._roster, self._transfers = host, channels, roster, transfers
         self._packer, self._plain, self._programs, self._pool = packer, plain, programs, pool
         self.slots = Slots()
-        self.runs: dict[int, Run] = {}
+        self.runs: dict[int, RunningChunk] = {}
         self.tasks_run = self.workers_lost = 0
         self._timer: asyncio.TimerHandle | None = None
         self._changed = asyncio.Event()
         self._is_leaving = False
-        self._allowance = Allowance()
+        self._allowance = OutputAllowance()
         """Shared by the tasks that run on this node's event loop."""
         channels.handlers.update(
             offer=self._on_offer,
@@ -137,7 +137,7 @@ class Runner:
         ticket, order = self.slots.pending[number], Order(*fields)
         if ticket.offer.node != node:  # the ticket's node decides whether the order may hold pickles
             raise ValueError(f"chunk {number} was not requested from node {node}")
-        self.runs[number] = Run(ticket, order)
+        self.runs[number] = RunningChunk(ticket, order)
         self.slots.answered(ticket, monotonic(), may_fetch_ahead=order.is_chunked and node != self._roster.me)
         self.advance()
 
@@ -155,19 +155,19 @@ class Runner:
             self._give_back(ticket)
         self.advance()
 
-    def _give_back(self, ticket: Ticket) -> None:
+    def _give_back(self, ticket: SlotTicket) -> None:
         self._send(self.runs[ticket.number], "report", *_ALL_BACK)
         self._finish(ticket)
 
-    def _finish(self, ticket: Ticket) -> None:
+    def _finish(self, ticket: SlotTicket) -> None:
         self.runs.pop(ticket.number, None)
         self.slots.finish(ticket, monotonic())
 
-    def _send(self, run: Run, kind: str, *fields: Any) -> None:
+    def _send(self, run: RunningChunk, kind: str, *fields: Any) -> None:
         if not run.is_orphaned:
             self._channels.send(run.submitter, kind, run.ticket.number, *fields)
 
-    async def _run(self, run: Run) -> None:
+    async def _run(self, run: RunningChunk) -> None:
         slots = run.ticket.offer.needs.slots
         try:
             if not self._roster.pickles_with(run.submitter):
@@ -201,17 +201,17 @@ class Runner:
             self._finish(run.ticket)
             self.advance()
 
-    def _listener(self, run: Run) -> str:
+    def _listener(self, run: RunningChunk) -> str:
         """Return the node that shows a run's output and warnings. A submitter of an earlier release takes none."""
         return run.submitter if self._roster.is_current(run.submitter) else self._roster.me
 
-    def _output_of(self, run: Run) -> AbstractContextManager[None]:
+    def _output_of(self, run: RunningChunk) -> AbstractContextManager[None]:
         """Return what sends an ``async def`` task's output to its submitter, unless that is this node."""
         if (listener := self._listener(run)) == self._roster.me:
             return nullcontext()
         return captured(partial(self._channels.send, listener, "output"), self._allowance)
 
-    def _scope(self, run: Run) -> Scope:
+    def _scope(self, run: RunningChunk) -> Scope:
         listener = self._listener(run)
         is_remote = listener != self._roster.me
         is_redirected = is_remote or sys.stdout is not sys.__stdout__  # as in a notebook
@@ -220,7 +220,7 @@ class Runner:
             run.submitter, self._programs.of(run.submitter), run.order.group, is_redirected, is_remote, deliver
         )
 
-    async def _fetch(self, run: Run) -> None:
+    async def _fetch(self, run: RunningChunk) -> None:
         """Fetch the files of an order. If one is lost, shorten the order, or raise if the first task needs it."""
         order = run.order
         for handle in (*handles_in(order.initializer), *handles_in(order.function)):
@@ -235,7 +235,7 @@ class Runner:
                 run.order = order._replace(payloads=order.payloads[:position])
                 return
 
-    async def _follow(self, run: Run, worker: Worker) -> bool:
+    async def _follow(self, run: RunningChunk, worker: Worker) -> bool:
         """Run an order to its end, and return whether the worker can take another."""
         if run.cancelled or self._is_unwelcome(run.submitter):
             self._send(run, "report", *_ALL_BACK)
@@ -268,10 +268,10 @@ class Runner:
                     self._tell(run, Notice(_OTHER_CODE, {"function": run.order.name}))
         return run.killed_for is None
 
-    def _tell(self, run: Run, notice: Notice) -> None:
+    def _tell(self, run: RunningChunk, notice: Notice) -> None:
         self._channels.send(self._listener(run), "notice", *notice)
 
-    async def _died(self, run: Run, position: int, how: str) -> None:
+    async def _died(self, run: RunningChunk, position: int, how: str) -> None:
         if run.killed_for is None:
             self.workers_lost += 1
             self._host.log.warning("a worker was lost", function=run.order.name, reason=f"the worker {how}")
@@ -282,14 +282,14 @@ class Runner:
         else:
             self._send(run, "death", position - run.done, how)
 
-    def _timed_out(self, run: Run) -> Report:
+    def _timed_out(self, run: RunningChunk) -> Report:
         what = f"task {run.order.name} ran longer than timeout={run.order.timeout} s and was cancelled"
         return self._failure(CallTimeout(what, method=run.order.name, node=self._roster.me))
 
     def _failure(self, error: Exception) -> Report:
         return Report([self._packer.dump_error(error)], ERROR_BYTES, 0.0, 0)
 
-    async def _report(self, run: Run, report: Report) -> None:
+    async def _report(self, run: RunningChunk, report: Report) -> None:
         """Send results. Their files go first, so that a reported result no longer depends on this node."""
         node, results = run.submitter, report.results
         if not self._roster.pickles_with(node) or run.is_orphaned:

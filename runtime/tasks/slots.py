@@ -1,7 +1,7 @@
 """The runner's scheduling rules: whose offer to take next, and when a chunk may start. Pure.
 
-Each request has a `Ticket`, which normally reserves the resources for its chunk. Submitters are served in turn. If the
-next one's tasks need more than is free, smaller tasks wait too, because they would otherwise starve the large ones.
+Each request has a `SlotTicket`, which normally reserves the resources for its chunk. Submitters are served in turn. If
+the next one's tasks need more than is free, smaller tasks wait too, because they would otherwise starve the large ones.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ AHEAD = 1 / 20
 
 
 @dataclass(slots=True, eq=False)
-class Offer:
+class LaneOffer:
     """A lane of a submitter that has waiting tasks.
 
     Attributes:
@@ -41,11 +41,11 @@ class Offer:
 
 
 @dataclass(slots=True, eq=False)
-class Ticket:
+class SlotTicket:
     """A request, and later its chunk. `since` is when it was sent, answered or started, whichever was last."""
 
     number: int
-    offer: Offer
+    offer: LaneOffer
     since: float
     is_reserved: bool = False
     is_answered: bool = False
@@ -57,42 +57,42 @@ class Slots:
     def __init__(self) -> None:
         """Start without resources."""
         self.total = self.used = Resources()
-        self.pending: dict[int, Ticket] = {}
+        self.pending: dict[int, SlotTicket] = {}
         """The tickets whose chunks have not started."""
-        self._offers: dict[str, dict[int, Offer]] = {}
+        self._offers: dict[str, dict[int, LaneOffer]] = {}
         self._numbers = itertools.count()
 
     def offer(self, node: str, lane: int, needs: Resources) -> None:
         """Record an offer."""
-        self._offers.setdefault(node, {})[lane] = Offer(node, lane, needs)
+        self._offers.setdefault(node, {})[lane] = LaneOffer(node, lane, needs)
 
     def withdraw(self, node: str, lane: int) -> None:
         """Forget an offer."""
         self._offers.get(node, {}).pop(lane, None)
 
-    def forget(self, node: str) -> list[Ticket]:
+    def forget(self, node: str) -> list[SlotTicket]:
         """Forget a node's offers, and return its pending tickets."""
         self._offers.pop(node, None)
         return [ticket for ticket in self.pending.values() if ticket.offer.node == node]
 
-    def requests(self, now: float) -> Iterator[Ticket]:
+    def requests(self, now: float) -> Iterator[SlotTicket]:
         """Yield the requests to send."""
         while (offer := (fitting := self._next()) or self._ahead()) is not None:
             offer.credit -= 1
             lanes = self._offers[offer.node] = self._offers.pop(offer.node)  # both move to the end of their turn
             lanes[offer.lane] = lanes.pop(offer.lane)
-            ticket = Ticket(next(self._numbers), offer, now)
+            ticket = SlotTicket(next(self._numbers), offer, now)
             self.pending[ticket.number] = ticket
             self._reserve(ticket, fitting is not None)
             yield ticket
 
-    def answered(self, ticket: Ticket, now: float, *, may_fetch_ahead: bool) -> None:
+    def answered(self, ticket: SlotTicket, now: float, *, may_fetch_ahead: bool) -> None:
         """Note that a ticket's chunk has arrived."""
         ticket.offer.credit = max(ticket.offer.credit, 0) + 2
         ticket.offer.fetch_seconds = now - ticket.since if may_fetch_ahead else 0.0
         ticket.is_answered, ticket.since = True, now
 
-    def starts(self, now: float) -> Iterator[Ticket]:
+    def starts(self, now: float) -> Iterator[SlotTicket]:
         """Yield the tickets whose chunks start now."""
         for ticket in list(self.pending.values()):
             if ticket.is_answered and (ticket.is_reserved or self.total.plus(self.used, -1).covers(ticket.offer.needs)):
@@ -100,15 +100,15 @@ class Slots:
                 ticket.since = now
                 yield self.pending.pop(ticket.number)
 
-    def finish(self, ticket: Ticket, now: float) -> None:
+    def finish(self, ticket: SlotTicket, now: float) -> None:
         """Release a ticket, whether or not its chunk has run."""
         self._reserve(ticket, False)
         if self.pending.pop(ticket.number, None) is None:
             ticket.offer.run_seconds = now - ticket.since
 
-    def expire(self, now: float) -> list[Ticket]:
+    def expire(self, now: float) -> list[SlotTicket]:
         """End the reservations of unanswered requests, and return the tickets whose chunks must be given back."""
-        held: list[Ticket] = []
+        held: list[SlotTicket] = []
         for ticket in self.pending.values():
             if ticket.is_answered and now >= ticket.since + HOLD_SECONDS:
                 ticket.offer.run_seconds = float("inf")
@@ -118,11 +118,11 @@ class Slots:
                 self._reserve(ticket, False)
         return held
 
-    def _open(self) -> Iterator[Offer]:
+    def _open(self) -> Iterator[LaneOffer]:
         for lanes in self._offers.values():
             yield from (offer for offer in lanes.values() if offer.credit > 0 and self.total.covers(offer.needs))
 
-    def _next(self) -> Offer | None:
+    def _next(self) -> LaneOffer | None:
         free = self.total.plus(self.used, -1)
         for offer in self._open():
             if free.covers(offer.needs):
@@ -130,14 +130,14 @@ class Slots:
             free = free.plus(offer.needs, -1)
         return None
 
-    def _ahead(self) -> Offer | None:
+    def _ahead(self) -> LaneOffer | None:
         """Return the offer to request a chunk from although nothing is free. Competing offers rule this out."""
         offers = list(itertools.islice(self._open(), 2))
         if len(offers) != 1 or offers[0].fetch_seconds <= AHEAD * offers[0].run_seconds:
             return None
         return offers[0] if len(self.pending) < self.total.fits(offers[0].needs) else None
 
-    def _reserve(self, ticket: Ticket, is_reserved: bool) -> None:
+    def _reserve(self, ticket: SlotTicket, is_reserved: bool) -> None:
         if is_reserved != ticket.is_reserved:
             ticket.is_reserved = is_reserved
             self.used = self.used.plus(ticket.offer.needs, 1 if is_reserved else -1)

@@ -20,7 +20,7 @@ from .channels import Channels
 from .dask_pool import DiskShuffles
 from .dispatcher import Packing
 from .execution import EARLIER_FIELDS, REPLACED, Refused
-from .jobs import Failed, Group, Job, Payload, Proxy, Sink, Span, TaskOptions
+from .jobs import Failed, Group, Job, OutcomeSink, Payload, Proxy, Span, TaskOptions
 from .orders import Orders
 from .output import show
 from .packing import Packer
@@ -121,7 +121,7 @@ class Submitter:
         span.since = monotonic()
         self._queue(span, span.since)
 
-    def cancel(self, sink: Sink) -> None:
+    def cancel(self, sink: OutcomeSink) -> None:
         """Cancel the tasks of a sink."""
         sink.is_cancelled = self._has_cancels = self._needs_sweep = True
         self._advance_soon()

@@ -44,7 +44,7 @@ from .folders import leave_shuffles_to
 from .functions import differs
 from .importer import Importer, SentLoader
 from .jobs import CHUNK_BYTES, ERROR_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload
-from .output import Outlet
+from .output import FallbackHandler
 from .packing import Packer
 from .script_state import ScriptState
 from .sources import survey
@@ -93,7 +93,11 @@ class WorkerMain:
         self._shared = memoryview(mmap.mmap(shared, POSITIONS_BYTES)).cast("q")
         os.lseek(shared, POSITIONS_BYTES, os.SEEK_SET)
         faulthandler.enable(shared, all_threads=False)
-        self._outlet, self._importer, self._scripts = Outlet(parent.pipes[-1]), Importer(is_first=True), ScriptState()
+        self._outlet, self._importer, self._scripts = (
+            FallbackHandler(parent.pipes[-1]),
+            Importer(is_first=True),
+            ScriptState(),
+        )
         self._program = Program({}, {}, None)
         self._told: set[str] = set()
         """The replaced modules of which the current submitter has been told."""

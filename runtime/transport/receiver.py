@@ -6,14 +6,14 @@ from collections.abc import Iterable
 from typing import Any, Protocol
 
 from ..codec.codec import Codec
-from ..flow.in_flight import Account
+from ..flow.in_flight import PeerAccount
 from .turn_effects import Effect
 
 
 class Receiver(Protocol):
     """Consumes a connection's frames, and decides when the connection may send."""
 
-    account: Account
+    account: PeerAccount
     codec: Codec
     is_held: bool
     """Whether new messages to the peer are held back."""

@@ -1,6 +1,6 @@
 """The RPC methods: all calls that one node makes of another, each with the types of its arguments and of its result.
 
-Calling an `RpcMethod` makes a `Request`, which `NodeCalls` sends in a SYSTEM frame. `NodeCalls.serve` gives a method
+Calling an `RpcMethod` makes a `RpcRequest`, which `NodeCalls` sends in a SYSTEM frame. `NodeCalls.serve` gives a method
 its handler. So the type checkers compare both ends with the declaration here.
 
 Names and arguments are on the wire, and nodes of earlier releases share a cluster with this one: add methods, and
@@ -39,16 +39,16 @@ class RpcMethod(Generic[P, R]):
     def __init__(self, name: str, *, feature: str | None = None) -> None:
         self.name, self.feature = name, feature
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Request[R]:
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> RpcRequest[R]:
         """Return the request with these arguments. A declaration names none, so they go by position."""
-        return Request(self.name, args)
+        return RpcRequest(self.name, args)
 
     def is_offered_by(self, member: Member | None) -> bool:
         """Return whether there is a member, and it has the feature that the RPC method needs."""
         return member is not None and (self.feature is None or self.feature in member.features)
 
 
-class Request(Generic[R_co]):
+class RpcRequest(Generic[R_co]):
     """An RPC method's name with its arguments. It may be sent any number of times."""
 
     __slots__ = ("args", "method")

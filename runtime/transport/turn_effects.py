@@ -18,27 +18,27 @@ from .frames import END, ITEM, REPLY, REQUEST_X, TELL_X
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class HeldReply:
     """A reply, stream item or stream end for the peer's call `number`."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class HeldAsk:
     """An ask made by a turn, identified by its call number."""
 
     number: int
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class HeldTell:
     """A tell sent by a turn, as it was packed."""
 
     frame: bytes
 
 
-Effect = Answer | Request | Told
+Effect = HeldReply | HeldAsk | HeldTell
 
 
 def effect_in(frame: bytes) -> Effect | None:
@@ -46,13 +46,13 @@ def effect_in(frame: bytes) -> Effect | None:
     parts = outline(frame)
     match parts[0]:
         case code if code in (REPLY, ITEM, END):
-            return Answer(parts[1])
+            return HeldReply(parts[1])
         case code if code == REQUEST_X:
             _, _, chain, trace, _, hops, _ = parts[6]
-            return Request(parts[1]) if (chain or _is_named(trace)) and not hops else None
+            return HeldAsk(parts[1]) if (chain or _is_named(trace)) and not hops else None
         case code if code == TELL_X:
             _, _, _, trace, hops = parts[4]
-            return Told(frame) if _is_named(trace) and not hops else None
+            return HeldTell(frame) if _is_named(trace) and not hops else None
         case _:
             return None
 

@@ -16,18 +16,18 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.messages.agreement import Accept, Apply, Ballot, Charter, Hello, Meet, Promised, Renew, Vote
-from ringcast.discovery.messages.claims import Claim, Status
-from ringcast.discovery.messages.codec import Codec as MembershipCodec
+from ringcast.discovery.messages.agreement import Accept, Apply, Ballot, Charter, Meet, Promised, Renew, Seeking, Vote
+from ringcast.discovery.messages.claims import MemberClaim, Status
+from ringcast.discovery.messages.codec import MembershipCodec
 from ringcast.discovery.messages.membership import (
     Ack,
-    Envelope,
     Exchange,
     Gossip,
+    MembershipPacket,
     Message,
     Ping,
     PingRequest,
-    Refused,
+    WrongCluster,
 )
 from ringcast.discovery.partitions.handoff import Drained
 from ringcast.discovery.transport.preamble import preamble
@@ -134,7 +134,7 @@ def claims() -> dict[str, bytes]:
 
 def memberships() -> dict[str, bytes]:
     """Return messages of the membership of every kind."""
-    me = Claim("me", "127.0.0.1:1", 5, 0, Status.ALIVE, "")
+    me = MemberClaim("me", "127.0.0.1:1", 5, 0, Status.ALIVE, "")
     member = Member("me", "127.0.0.1:1", {"gpu": "1"}, 5, frozenset({"m:C"}), False, key=b"k" * 32)
     view, ballot = View("l", 1, (member,)), Ballot(3, "me", 5)
     kinds: dict[str, Message] = {
@@ -143,8 +143,8 @@ def memberships() -> dict[str, bytes]:
         "relay": PingRequest(1, "you", 5, "127.0.0.1:2"),
         "gossip": Gossip(),
         "exchange": Exchange(True),
-        "refused": Refused("another", 1),
-        "hello": Hello(member, "me", True),
+        "refused": WrongCluster("another", 1),
+        "hello": Seeking(member, "me", True),
         "meet": Meet("l", 1, 1, True, False, ("127.0.0.1:1",)),
         "apply": Apply("l", 1, member, Charter("c", 5000)),
         "renew": Renew("l", 1, 7, (view,)),
@@ -153,7 +153,7 @@ def memberships() -> dict[str, bytes]:
         "drained": Drained("l", 1, 2, 1 << 1000),
     }
     codec = MembershipCodec(CLUSTER)
-    return {name: codec.encode(Envelope(me, message, (me,))) for name, message in kinds.items()}
+    return {name: codec.encode(MembershipPacket(me, message, (me,))) for name, message in kinds.items()}
 
 
 def write(target: str, files: dict[str, bytes]) -> None:

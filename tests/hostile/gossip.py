@@ -23,9 +23,9 @@ from dataclasses import asdict, dataclass
 from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.member import Event, MemberLost, MemberSuspected
 from ringcast.discovery.membership import Membership
-from ringcast.discovery.messages.claims import Claim
-from ringcast.discovery.messages.codec import Codec
-from ringcast.discovery.messages.membership import Ack, Envelope
+from ringcast.discovery.messages.claims import MemberClaim
+from ringcast.discovery.messages.codec import MembershipCodec
+from ringcast.discovery.messages.membership import Ack, MembershipPacket
 from ringcast.discovery.profile import LOCAL, Profile
 from ringcast.discovery.sources.multicast import SERVICE_TYPE, Zeroconf
 from ringcast.discovery.sources.source import Seeds, Source
@@ -185,7 +185,9 @@ async def gossip(count: int, seed: int = 0, profile: Profile = LOCAL) -> GossipF
         # A member that says nothing of importance, many times, as an eavesdropper would record it.
         member = seal_of(secret)
         sender = other.membership.me
-        said = Codec(CLUSTER).encode(Envelope(Claim(sender.id, sender.address, sender.incarnation), Ack(1 << 40)))
+        said = MembershipCodec(CLUSTER).encode(
+            MembershipPacket(MemberClaim(sender.id, sender.address, sender.incarnation), Ack(1 << 40))
+        )
         true = [member.seal(said, *me) for _ in range(count)]
         damaged = [damage(rng, rng.choice(true)) for _ in range(count)]
         await receiver.take(damaged[:BATCH])

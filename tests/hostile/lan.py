@@ -26,9 +26,9 @@ from typing import Any, cast
 from unittest import mock
 
 from ringcast import ConfigError, HandshakeRefused, Node, Seeds, Zeroconf, run
-from ringcast.discovery.messages.claims import Claim
-from ringcast.discovery.messages.codec import Codec
-from ringcast.discovery.messages.membership import Envelope, Exchange
+from ringcast.discovery.messages.claims import MemberClaim
+from ringcast.discovery.messages.codec import MembershipCodec
+from ringcast.discovery.messages.membership import Exchange, MembershipPacket
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.transport.connection import Connection
 from ringcast.security.channels import ALPN
@@ -66,11 +66,11 @@ class Found:
 async def member(secret: str, until: str) -> None:
     """Run a member. Print its views and, at the end, the senders of the data that it decoded."""
     decoded: set[str] = set()
-    decode, hello = Codec.decode, Connection._batch
+    decode, hello = MembershipCodec.decode, Connection._batch
 
-    def decoding(codec: Codec, data: bytes) -> Any:
+    def decoding(codec: MembershipCodec, data: bytes) -> Any:
         envelope = decode(codec, data)
-        decoded.add(envelope.sender.id if isinstance(envelope, Envelope) else f"undecodable: {data[:40]!r}")
+        decoded.add(envelope.sender.id if isinstance(envelope, MembershipPacket) else f"undecodable: {data[:40]!r}")
         return envelope
 
     def greeting(connection: Connection, batch: memoryview, size: int) -> None:
@@ -79,7 +79,7 @@ async def member(secret: str, until: str) -> None:
             decoded.add(cast(str, getattr(connection.identity, "name", None) or f"nobody: {begins!r}"))
         hello(connection, batch, size)
 
-    mock.patch.object(Codec, "decode", decoding).start()
+    mock.patch.object(MembershipCodec, "decode", decoding).start()
     mock.patch.object(Connection, "_batch", greeting).start()
     node = Node(cluster=CLUSTER, listen=f"0.0.0.0:{PORT}", secret=secret)
     stop = asyncio.Event()
@@ -118,8 +118,8 @@ async def stranger(secret: str, until: str) -> None:
         answer = "made"
     except ConfigError as error:
         answer = str(error)
-    claim = Claim("stranger", f"10.77.0.{MEMBERS + 2}:{PORT}", time.time_ns() // 1_000_000)
-    words = Codec(CLUSTER).encode(Envelope(claim, Exchange(True)))
+    claim = MemberClaim("stranger", f"10.77.0.{MEMBERS + 2}:{PORT}", time.time_ns() // 1_000_000)
+    words = MembershipCodec(CLUSTER).encode(MembershipPacket(claim, Exchange(True)))
     frame = len(words).to_bytes(4, "big") + words
     udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     for number in range(1, MEMBERS + 1):

@@ -20,9 +20,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from ringcast.discovery.messages.claims import Claim
-from ringcast.discovery.messages.codec import Codec
-from ringcast.discovery.messages.membership import Ack, Envelope
+from ringcast.discovery.messages.claims import MemberClaim
+from ringcast.discovery.messages.codec import MembershipCodec
+from ringcast.discovery.messages.membership import Ack, MembershipPacket
 from ringcast.discovery.transport.frames import Frames, framed
 from ringcast.discovery.transport.link import FIRST_FRAME_BYTES_MAX
 from ringcast.discovery.transport.preamble import channel_of, preamble
@@ -110,7 +110,7 @@ class Decoders:
         now = time.time_ns() // 1_000_000
         sender = Seal(self.trust.gossip_keys, start_of(now, rng.randbytes(START_RANDOM_BYTES)))
         self.seal = Seal(self.trust.gossip_keys, start_of(now, rng.randbytes(START_RANDOM_BYTES)))
-        words = Codec("hostile").encode(Envelope(Claim("peer", "127.0.0.1:7400", now), Ack(1)))
+        words = MembershipCodec("hostile").encode(MembershipPacket(MemberClaim("peer", "127.0.0.1:7400", now), Ack(1)))
         self.datagrams = [sender.seal(words, "victim", 1) for _ in range(64)]
         self.hello = _first_flight(self.trust.dialling(LINKS))
         self.frame = framed(words)

@@ -28,9 +28,9 @@ from rich.table import Table
 from ringcast import Actor, CallError, HandshakeRefused, Node, NodeConfig, Seeds, run, using
 from ringcast.discovery.address import split_address
 from ringcast.discovery.member import Member
-from ringcast.discovery.messages.claims import Claim
-from ringcast.discovery.messages.codec import Codec as MembershipCodec
-from ringcast.discovery.messages.membership import Envelope, Exchange, Refused
+from ringcast.discovery.messages.claims import MemberClaim
+from ringcast.discovery.messages.codec import MembershipCodec
+from ringcast.discovery.messages.membership import Exchange, MembershipPacket, WrongCluster
 from ringcast.discovery.transport.frames import HEAD_BYTES, framed
 from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of, preamble
 from ringcast.runtime.codec.codec import Codec
@@ -206,8 +206,8 @@ def link_request(stranger: Stranger, victim: Node) -> bytes:
 
 def membership_request(stranger: Stranger) -> bytes:
     """Return an exchange that a member would answer."""
-    sender = Claim(stranger.says.id, stranger.says.address, stranger.says.incarnation)
-    return framed(MembershipCodec(CLUSTER).encode(Envelope(sender, Exchange(wants_reply=True), ())))
+    sender = MemberClaim(stranger.says.id, stranger.says.address, stranger.says.incarnation)
+    return framed(MembershipCodec(CLUSTER).encode(MembershipPacket(sender, Exchange(wants_reply=True), ())))
 
 
 def answer_to_a_node(frame: bytes) -> tuple[bool, str]:
@@ -218,8 +218,8 @@ def answer_to_a_node(frame: bytes) -> tuple[bool, str]:
 
 def answer_to_a_membership(frame: bytes) -> tuple[bool, str]:
     envelope = MembershipCodec(CLUSTER).decode(frame)
-    assert isinstance(envelope, Envelope)
-    return isinstance(envelope.message, Refused), f"the peer was answered: {type(envelope.message).__name__}"
+    assert isinstance(envelope, MembershipPacket)
+    return isinstance(envelope.message, WrongCluster), f"the peer was answered: {type(envelope.message).__name__}"
 
 
 async def try_to_enter(stranger: Stranger, victim: Node, channel: bytes) -> Attempt:

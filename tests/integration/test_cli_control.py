@@ -18,7 +18,7 @@ from ringcast.discovery.address import split_address
 from ringcast.discovery.partitions.ring import Key
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.cli.inquiry import Inquiry, NoAnswerError
-from ringcast.runtime.cli.probes import Datagrams, try_datagrams
+from ringcast.runtime.cli.probes import DatagramResult, try_datagrams
 from ringcast.runtime.node import control
 from ringcast.runtime.node.control import MAX_REQUEST, framed, opened
 from ringcast.security.channels import ALPN, CONTROL, LINKS
@@ -232,7 +232,7 @@ async def test_a_limited_node_may_ask_with_its_credential(node: Node, tmp_path: 
 
 async def test_a_knock_is_answered_where_it_came_from(node: Node) -> None:
     found = await try_datagrams(asker(node), node.address, await status(node), 5.0)
-    assert found == Datagrams(there=True, back=True)
+    assert found == DatagramResult(there=True, back=True)
 
 
 async def test_an_unfinished_request_times_out(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,8 +17,8 @@ import structlog
 
 from ringcast.discovery.member import MemberLeft, MemberLost, View
 from ringcast.discovery.messages.agreement import Decided
-from ringcast.discovery.messages.codec import Codec
-from ringcast.discovery.messages.membership import Envelope
+from ringcast.discovery.messages.codec import MembershipCodec
+from ringcast.discovery.messages.membership import MembershipPacket
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.sources.dns import Dns
 from ringcast.discovery.sources.multicast import Zeroconf
@@ -92,14 +92,14 @@ async def test_all_started_at_once_with_the_same_seeds_are_one_cluster() -> None
 
 async def test_a_view_is_packed_once_for_all_recipients(monkeypatch: pytest.MonkeyPatch) -> None:
     packed: list[Decided] = []
-    encode = Codec.encode
+    encode = MembershipCodec.encode
 
-    def noting(codec: Codec, envelope: Envelope) -> bytes:
+    def noting(codec: MembershipCodec, envelope: MembershipPacket) -> bytes:
         if isinstance(envelope.message, Decided):
             packed.append(envelope.message)  # kept alive, so that its id() is not reused
         return encode(codec, envelope)
 
-    monkeypatch.setattr(Codec, "encode", noting)
+    monkeypatch.setattr(MembershipCodec, "encode", noting)
     first = Recorder("a")
     async with started(first):
         others = [Recorder(name, [Seeds([first.membership.address])]) for name in "bcd"]

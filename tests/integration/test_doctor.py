@@ -17,7 +17,7 @@ import pytest
 
 from ringcast import Node, Seeds, Zeroconf
 from ringcast.runtime.cli.network_interfaces import interfaces, multicast_fails
-from ringcast.runtime.cli.probes import Datagrams, Examined, ProbeFailure, examine, try_datagrams
+from ringcast.runtime.cli.probes import DatagramResult, Examined, ProbeFailure, examine, try_datagrams
 from ringcast.runtime.clients.announcements import Announced, announcements
 from ringcast.security.material import FromSecret
 from ringcast.security.private import create_private
@@ -59,7 +59,7 @@ async def test_a_healthy_node_passes(node: Node) -> None:
     assert isinstance(found, Examined)
     assert found.status["id"] == node.id
     assert abs(found.skew) < 1.0
-    assert await try_datagrams(trust(node), node.address, found.status, 5.0) == Datagrams(there=True, back=True)
+    assert await try_datagrams(trust(node), node.address, found.status, 5.0) == DatagramResult(there=True, back=True)
 
 
 @pytest.mark.parametrize("ahead", [5.0, -5.0, 5000.0])

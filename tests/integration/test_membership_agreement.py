@@ -22,7 +22,7 @@ from ringcast.discovery.sources.source import Announcement, Seeds
 from ringcast.discovery.storage.archive import Archive
 from ringcast.discovery.storage.disk import Folder
 from ringcast.discovery.storage.record import decode_record
-from ringcast.discovery.transport.link import Link
+from ringcast.discovery.transport.link import MembershipLink
 from ringcast.errors import ConfigError
 from ringcast.runtime.simulation.disk import VirtualDisk
 from tests.integration.memberships import Recorder, child, free_addresses, started, trust_of
@@ -37,7 +37,7 @@ def driver_of(recorder: Recorder) -> Driver:
     return driver
 
 
-def dialled(one: Recorder, address: str, name: str) -> Link | None:
+def dialled(one: Recorder, address: str, name: str) -> MembershipLink | None:
     """Return the link with which `one` watches that address for a death, if the node there has answered."""
     link = driver_of(one)._links.watching(address)
     return link if link is not None and link.speaker is not None and link.speaker[0] == name else None

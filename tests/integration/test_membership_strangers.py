@@ -16,10 +16,10 @@ import pytest
 import structlog
 
 from ringcast.discovery.member import Member
-from ringcast.discovery.messages.agreement import Hello
-from ringcast.discovery.messages.claims import Claim
-from ringcast.discovery.messages.codec import Codec
-from ringcast.discovery.messages.membership import Envelope, Exchange, Gossip, Message
+from ringcast.discovery.messages.agreement import Seeking
+from ringcast.discovery.messages.claims import MemberClaim
+from ringcast.discovery.messages.codec import MembershipCodec
+from ringcast.discovery.messages.membership import Exchange, Gossip, MembershipPacket, Message
 from ringcast.discovery.sources.source import Announcement, Seeds
 from ringcast.discovery.transport.frames import HEAD_BYTES, framed
 from ringcast.discovery.transport.preamble import preamble
@@ -277,7 +277,9 @@ async def test_a_reset_after_the_handshake_and_broken_records_are_survived() -> 
 
 
 def said(name: str, message: Message, incarnation: int = 1) -> bytes:
-    return framed(Codec("test").encode(Envelope(Claim(name, "127.0.0.1:9", incarnation), message)))
+    return framed(
+        MembershipCodec("test").encode(MembershipPacket(MemberClaim(name, "127.0.0.1:9", incarnation), message))
+    )
 
 
 def record(name: str, key: bytes, incarnation: int = 1) -> Member:
@@ -330,7 +332,7 @@ async def test_a_record_with_another_key_than_the_one_that_was_proved_is_refused
     async with started(one):
         trust = trust_of("two")
         async with shaken(one, trust.dialling(MEMBERSHIP)) as (reader, writer):
-            writer.write(said("two", Hello(record("two", bytes(32)), "two", True)))
+            writer.write(said("two", Seeking(record("two", bytes(32)), "two", True)))
             await hung_up(reader)
         await alive(one)
         assert one.membership.view.member("two") is None

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import AgreementMessage, Ballot, Charter, Denial, Vote
-from ringcast.discovery.messages.claims import Claim
-from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.claims import MemberClaim
+from ringcast.discovery.messages.codec import MembershipCodec
 from ringcast.discovery.messages.fields import array_of, pack_member, unpack_member
 from ringcast.discovery.messages.layouts import LAYOUTS
-from ringcast.discovery.messages.membership import DialBackSeen, Envelope
+from ringcast.discovery.messages.membership import DialBackSeen, MembershipPacket
 from ringcast.discovery.partitions.handoff import Drained, DrainedSeen
 
 numbers = st.integers(0, (1 << 63) - 1)
@@ -60,8 +60,8 @@ parts: dict[str, st.SearchStrategy[Any]] = {
 def test_messages_round_trip(kind: type[Any], data: st.DataObject) -> None:
     fields = kind.__dataclass_fields__.values()
     message = kind(*(data.draw(parts[field.type]) for field in fields))
-    envelope = Envelope(Claim("me", "me:1", 3), message)
-    codec = Codec("test")
+    envelope = MembershipPacket(MemberClaim("me", "me:1", 3), message)
+    codec = MembershipCodec("test")
     assert codec.decode(codec.encode(envelope)) == envelope
     with pytest.raises(ValueError, match="fields instead of"):
         LAYOUTS[kind].read([*array_of(LAYOUTS[kind].write(message)), 0])

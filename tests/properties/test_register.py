@@ -7,7 +7,7 @@ import random
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from ringcast.runtime.registry.decisions import Claimed, Gone
+from ringcast.runtime.registry.decisions import Gone, SpawnReply
 from ringcast.runtime.registry.replicas import REPLICAS
 from ringcast.runtime.registry.rows import RowId
 from tests.unit.runtime.registry_model import World, a_row, view
@@ -36,7 +36,7 @@ def tell_a_story(seed: int) -> None:
         if step == "claim":
             fresh += 1
             row = a_row(f"/{fresh}")
-            if isinstance(world.claim(row), Claimed):
+            if isinstance(world.claim(row), SpawnReply):
                 alive.add(row.id)
         elif step == "end" and alive:
             row_id = min(alive)

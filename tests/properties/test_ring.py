@@ -7,7 +7,7 @@ from uuid import UUID
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from ringcast.discovery.partitions.ring import Key, Ring, key_hash, partition_of
+from ringcast.discovery.partitions.ring import HashRing, Key, key_hash, partition_of
 from ringcast.discovery.partitions.table import PARTITIONS
 
 CLUSTERS = 300
@@ -28,12 +28,12 @@ def clusters(size: int) -> list[list[str]]:
 
 def test_largest_of_ten_shares_is_at_most_1_35_times_the_mean() -> None:
     for ids in clusters(10):
-        assert max(Counter(Ring(ids).owners).values()) <= 1.35 * PARTITIONS / 10
+        assert max(Counter(HashRing(ids).owners).values()) <= 1.35 * PARTITIONS / 10
 
 
 def test_join_moves_at_most_1_3_times_an_even_share() -> None:
     for ids in clusters(11):
-        before, after = Ring(ids[:-1]).owners, Ring(ids).owners
+        before, after = HashRing(ids[:-1]).owners, HashRing(ids).owners
         moved = [new for old, new in zip(before, after, strict=True) if old != new]
         assert set(moved) == {ids[-1]}
         assert len(moved) <= 1.3 * PARTITIONS / 11
@@ -49,8 +49,8 @@ def test_keys_spread_over_the_partitions() -> None:
 @settings(max_examples=50)
 @given(nodes, st.text(max_size=12))
 def test_join_takes_only_for_the_newcomer_and_leave_undoes_it(ids: set[str], newcomer: str) -> None:
-    before = Ring(sorted(ids - {newcomer}) or ["someone"]).owners
-    after = Ring(sorted({*before, newcomer})).owners
+    before = HashRing(sorted(ids - {newcomer}) or ["someone"]).owners
+    after = HashRing(sorted({*before, newcomer})).owners
     assert all(new in (old, newcomer) for old, new in zip(before, after, strict=True))
 
 
@@ -59,7 +59,7 @@ def test_join_takes_only_for_the_newcomer_and_leave_undoes_it(ids: set[str], new
 def test_leave_moves_only_what_the_leaver_had(ids: set[str], data: st.DataObject) -> None:
     ids |= {"stays"}
     leaver = data.draw(st.sampled_from(sorted(ids)))
-    before, after = Ring(sorted(ids)), Ring(sorted(ids - {leaver}) or ["stays"])
+    before, after = HashRing(sorted(ids)), HashRing(sorted(ids - {leaver}) or ["stays"])
     for partition, (old, new) in enumerate(zip(before.owners, after.owners, strict=True)):
         if old != leaver:
             assert new == old

@@ -27,7 +27,7 @@ from ringcast.discovery.member import (
     MemberSuspected,
     View,
 )
-from ringcast.discovery.messages.codec import Codec
+from ringcast.discovery.messages.codec import MembershipCodec
 from ringcast.discovery.messages.effects import (
     AddressFault,
     Check,
@@ -43,7 +43,7 @@ from ringcast.discovery.messages.effects import (
     SendUdp,
     Warn,
 )
-from ringcast.discovery.messages.membership import Envelope, Exchange
+from ringcast.discovery.messages.membership import Exchange, MembershipPacket
 from ringcast.discovery.participant import Participant
 from ringcast.discovery.partitions.handoff import Open
 from ringcast.discovery.partitions.table import PARTITIONS, Share, bits_of
@@ -154,7 +154,7 @@ class Network:
         self.refuses = True
         self.unopened: Counter[Unopened] = Counter()
         self.opened = 0
-        self._codec = Codec("test")
+        self._codec = MembershipCodec("test")
         self._decode = lru_cache(256)(self._codec.decode)  # the recipient reuses the result of the sender's check
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
@@ -290,7 +290,7 @@ class Network:
         for effect in effects:
             match effect:
                 case SendUdp(address, recipient, message, claims):
-                    plain = self._packed(Envelope(host.participant.sender, message, claims))
+                    plain = self._packed(MembershipPacket(host.participant.sender, message, claims))
                     data = host.seal.seal(plain, *recipient)
                     assert len(data) <= LOCAL.datagram_bytes
                     copies = 2 if self.rng.random() < self.udp_duplicates else 1
@@ -298,7 +298,7 @@ class Network:
                         if self.rng.random() >= self.udp_loss:
                             self._carry(host, address, data, by_tcp=False)
                 case Send(address, message, claims):
-                    data = self._packed(Envelope(host.participant.sender, message, claims))
+                    data = self._packed(MembershipPacket(host.participant.sender, message, claims))
                     self._carry(host, address, data, by_tcp=True)
                 case Check(address):
                     self._dial(host, address)
@@ -343,7 +343,7 @@ class Network:
                     pytest.fail(f"{effect} is not for the shell")
         self._check_owners(host)
 
-    def _packed(self, envelope: Envelope) -> bytes:
+    def _packed(self, envelope: MembershipPacket) -> bytes:
         data = self._codec.encode(envelope)
         assert self._decode(data) == envelope
         return data
@@ -425,7 +425,7 @@ class Network:
                 return
             data = opened
         envelope = self._decode(data)
-        assert isinstance(envelope, Envelope)
+        assert isinstance(envelope, MembershipPacket)
         objection = target.participant.objection(envelope, host.disk.key, self.now) if by_tcp else None
         if objection is not None:
             self.perform(target, objection)
@@ -449,7 +449,7 @@ class Network:
             self.perform(host, host.participant.connected(who, address_of(peer.name), self.now))
 
     def _dial(self, host: Host, address: str) -> None:
-        self._carry(host, address, self._packed(Envelope(host.participant.sender, Exchange(True))), by_tcp=True)
+        self._carry(host, address, self._packed(MembershipPacket(host.participant.sender, Exchange(True))), by_tcp=True)
 
     def _keep_in_touch(self, host: Host, is_repeated: bool = True) -> None:
         if host.is_down:

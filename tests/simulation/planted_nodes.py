@@ -28,7 +28,7 @@ from ringcast.runtime.activation.placement import ownership
 from ringcast.runtime.activation.placement.ownership import PartitionOwnership
 from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.registry.messages import Digests, InSync
-from ringcast.runtime.registry.replicas import Replica, ReplicaEffect, Replicas, Send
+from ringcast.runtime.registry.replicas import Replica, ReplicaEffect, Replicas, SendToMember
 from ringcast.runtime.routing import local_replies
 from ringcast.runtime.routing.incoming import IncomingMessages
 from ringcast.runtime.simulation.disk import VirtualFolder
@@ -163,7 +163,7 @@ def copies_not_compared(patch: Patch) -> None:
     def compare(self: Replicas, message: Digests, sender: str) -> list[ReplicaEffect]:
         for partition in message.digests:
             self.partitions.setdefault(partition, Replica()).complete_in = message.view
-        return [Send(sender, InSync(message.view, tuple(message.digests)))]
+        return [SendToMember(sender, InSync(message.view, tuple(message.digests)))]
 
     patch.setattr(Replicas, "_compare", compare)
 

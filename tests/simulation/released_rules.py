@@ -17,11 +17,12 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from ringcast.discovery.cluster_row import Row
+from ringcast.discovery.cluster_row import ClusterRowContents
 
 COMMIT = "973eae86"
 _PACKAGE = f"ringcast.discovery.agreement_of_{COMMIT}"
 _CHECKOUT = Path(__file__).parents[2]
+_RENAMED = {"Claim": "MemberClaim", "Hello": "Seeking", "Row": "ClusterRowContents", "Setup": "AgreementSetup"}
 
 
 @cache
@@ -40,15 +41,16 @@ def released_agreement() -> Any:
 
 
 def _use_todays_names(folder: Path) -> None:
-    """Write "generation" for the release's "lineage", as today's messages and rows do. Only `View` keeps that name."""
+    """Give classes their present names, and write "generation" for "lineage", which only `View` has kept."""
     for file in list(folder.glob("*.py")):
         source = file.read_text("utf-8").replace("lineage", "generation")
         file.unlink()
         source = re.sub(r"\b(view|mine|left|decided)\.generation\b", r"\1.lineage", source)
+        source = re.sub(r"\w+", lambda word: _RENAMED.get(word[0], word[0]), source)
         file.with_name(file.name.replace("lineage", "generation")).write_text(source, "utf-8")
 
 
-def as_released(row: Row | None) -> Row | None:
+def as_released(row: ClusterRowContents | None) -> ClusterRowContents | None:
     """Return a row without the fields that the release does not know."""
     return row and replace(
         row, is_announced=False, guests=(), checks_guests=False, alternatives=(), classes=frozenset()

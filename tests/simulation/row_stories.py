@@ -16,7 +16,14 @@ from functools import partial
 
 from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.cluster_row import DECIDER, ROW, WITHOUT_STORE, Row, follows_row, is_decided_by_store
+from ringcast.discovery.cluster_row import (
+    DECIDER,
+    ROW,
+    WITHOUT_STORE,
+    ClusterRowContents,
+    follows_row,
+    is_decided_by_store,
+)
 from ringcast.discovery.member import CALLER, HOST, ROLE, Identity, View
 from ringcast.discovery.messages.effects import AskStore, Dial, Effect, Excluded, StandBy
 from tests.simulation.checkers import Checker, Violation
@@ -95,8 +102,8 @@ class OneGeneration(Checker):
 
 @dataclass(slots=True)
 class _Request:
-    expected: Row | None
-    new: Row | None
+    expected: ClusterRowContents | None
+    new: ClusterRowContents | None
     is_open: bool = True
 
 
@@ -106,8 +113,8 @@ class RowWorld(World):
     def __init__(self, seed: int, *, trusts_refusal: bool = True) -> None:
         super().__init__(seed, trusts_refusal=trusts_refusal)
         self.checker = self.generations = OneGeneration()
-        self.row: Row | None = None
-        self.copy: Row | None = None
+        self.row: ClusterRowContents | None = None
+        self.copy: ClusterRowContents | None = None
         """The row in the store's copy."""
         self.is_subscribed = False
         """Whether the copy receives each change of the row."""
@@ -122,7 +129,7 @@ class RowWorld(World):
         self.standing_by: list[str] = []
         self.on_served: Callable[[str], None] = lambda name: None
         """Called when the store has served a machine's request, before the answer is on its way."""
-        self._seen: dict[int, Row | None] = {}
+        self._seen: dict[int, ClusterRowContents | None] = {}
         self._late_swaps: list[tuple[float, Process, _Request]] = []
 
     def mode_of(self, name: str) -> Mode:
@@ -213,7 +220,7 @@ class RowWorld(World):
             self._later(partial(self._do, machine, process, answer), self._store_latency())
 
     def _answer(
-        self, machine: Machine, process: Process, request: _Request, row: Row | None, *, is_swapped: bool
+        self, machine: Machine, process: Process, request: _Request, row: ClusterRowContents | None, *, is_swapped: bool
     ) -> None:
         if request.is_open and machine.process is process:
             request.is_open, self._seen[process.run] = False, row
@@ -254,7 +261,7 @@ _MIXES = (
 )
 
 
-def _is_own_view(process: Process, row: Row) -> bool:
+def _is_own_view(process: Process, row: ClusterRowContents) -> bool:
     """Return whether a swap decides the view that it names, rather than report one."""
     state = process.core.generation_state
     return state is not None and state.view.number + 1 == row.number

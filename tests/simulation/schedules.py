@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ringcast.discovery.messages.agreement import Accept, Accepted, Apply, Decided, Prepare, Renew
-from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.claims import MemberClaim
 from tests.simulation.core_stories import RECOVERY_SECONDS, Stuck
 from tests.simulation.world import World
 
@@ -88,11 +88,11 @@ def leased_under_the_view_before() -> None:
 def application_of_an_older_run() -> None:
     """A delayed join request arrives after a newer run of the node has joined."""
     world = settled(2, 1, has_disk=True)
-    late: list[tuple[Apply, Claim]] = []
+    late: list[tuple[Apply, MemberClaim]] = []
 
     def keep(source: str, target: str, message: object) -> bool:
         if source == "2" and isinstance(message, Apply) and not late:
-            late.append((message, Claim(message.member.id, message.member.address, message.member.incarnation)))
+            late.append((message, MemberClaim(message.member.id, message.member.address, message.member.incarnation)))
         return False
 
     world.drop = keep

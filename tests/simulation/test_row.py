@@ -13,7 +13,7 @@ from ringcast.discovery.agreement.arbiter import REQUESTS, Arbiter
 from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.agreement.row_watch import RowWatch
-from ringcast.discovery.cluster_row import MARGIN, Row
+from ringcast.discovery.cluster_row import MARGIN, ClusterRowContents
 from ringcast.discovery.messages.agreement import Accept, Decided
 from tests.simulation.checkers import Violation
 from tests.simulation.row_stories import Mode, RowWorld, T, run_row_story
@@ -44,7 +44,7 @@ def isolate(world: RowWorld, *side: str) -> None:
     world.without_store = set(side)
 
 
-def row_of(world: RowWorld) -> Row:
+def row_of(world: RowWorld) -> ClusterRowContents:
     assert world.row is not None
     return world.row
 
@@ -178,7 +178,7 @@ def found_on_a_live_row(patch: Patch) -> None:
 def anchor_at_the_answer_to_a_beat(patch: Patch) -> None:
     wrote: Any = RowWatch.wrote
 
-    def wrote_late(self: RowWatch, row: Row, sent: float, now: float) -> None:
+    def wrote_late(self: RowWatch, row: ClusterRowContents, sent: float, now: float) -> None:
         wrote(self, row, now, now)
 
     patch.setattr(RowWatch, "wrote", wrote_late)
@@ -187,7 +187,7 @@ def anchor_at_the_answer_to_a_beat(patch: Patch) -> None:
 def anchor_at_the_answer_to_a_read(patch: Patch) -> None:
     saw: Any = RowWatch.saw
 
-    def saw_late(self: RowWatch, row: Row | None, sent: float, now: float) -> None:
+    def saw_late(self: RowWatch, row: ClusterRowContents | None, sent: float, now: float) -> None:
         if saw(self, row, sent, now):
             self.written_after = now
 
@@ -453,7 +453,7 @@ def test_a_majority_yields_only_to_a_live_row_of_its_own_cluster() -> None:
 @pytest.mark.parametrize("is_foreign", [False, True])
 def test_only_a_signed_row_is_believed_about_its_timeout(is_foreign: bool) -> None:
     watch = RowWatch(T, 0.0)
-    row = Row("other", 1, ("host:1",), True, 1200.0, "nonce", 1, is_foreign=is_foreign)
+    row = ClusterRowContents("other", 1, ("host:1",), True, 1200.0, "nonce", 1, is_foreign=is_foreign)
     stale = list[bool]()
     for step in range(4 * REQUESTS):
         watch.saw(row, now := step * T / REQUESTS, now)
@@ -491,6 +491,6 @@ def test_a_node_that_stands_by_names_the_setting_that_is_likely_wrong(address: s
     world.run(0.1)
     assert "replies from other nodes" in waits_for(world, "new")
     for _ in range(4):
-        world.row = Row("other", 1, (address,), True, T, str(world.now), 1)
+        world.row = ClusterRowContents("other", 1, (address,), True, T, str(world.now), 1)
         world.run(T / REQUESTS)
     assert setting in waits_for(world, "new")

@@ -14,7 +14,7 @@ from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.guests import GUESTS_MAX
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.voter import Voter
-from ringcast.discovery.cluster_row import Guest, Row
+from ringcast.discovery.cluster_row import ClusterRowContents, Guest
 from ringcast.discovery.member import Identity
 from ringcast.discovery.messages.agreement import Decided
 from ringcast.discovery.messages.fields import text_of
@@ -144,7 +144,7 @@ def announce_without_a_promise(patch: Patch) -> None:
 def spare_after_the_announcement(patch: Patch) -> None:
     follow_own: Any = Arbiter._follow_own
 
-    def follow_and_spare(self: Arbiter, state: GenerationState, row: Row, now: float) -> object:
+    def follow_and_spare(self: Arbiter, state: GenerationState, row: ClusterRowContents, now: float) -> object:
         return follow_own(self, state, row, now) + state.spare(self._sent_at)
 
     patch.setattr(Arbiter, "_follow_own", follow_and_spare)
@@ -316,7 +316,7 @@ def test_a_crowd_of_guests_joins_and_costs_the_members_no_anchor() -> None:
 def test_nodes_that_expect_others_leave_their_addresses(mode: Mode, is_foreign: bool) -> None:
     world = RowWorld(1)
     dead = tuple(Guest(str(number), "gone:1") for number in range(GUESTS_MAX))
-    world.row = Row("earlier", 7, ("gone:1",), False, T, "nonce", 7, is_foreign=is_foreign, guests=dead)
+    world.row = ClusterRowContents("earlier", 7, ("gone:1",), False, T, "nonce", 7, is_foreign=is_foreign, guests=dead)
     world.founding = Founding(expect=5)
     for name in "ab":
         add(world, name, mode)

@@ -8,7 +8,7 @@ import pytest
 
 from ringcast.discovery.agreement.voting import Voting
 from ringcast.discovery.member import Identity
-from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.messages.effects import Effect
 from ringcast.discovery.partitions.table import bits_of
 from ringcast.discovery.profile import LAN
@@ -131,7 +131,7 @@ def test_a_firewall_that_refuses_for_a_live_member_is_detected(size: int, seed: 
 
 
 def test_without_objections_the_firewall_would_split_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    def say_nothing(self: Voting, who: Identity, sender: Claim, now: float) -> list[Effect]:
+    def say_nothing(self: Voting, who: Identity, sender: MemberClaim, now: float) -> list[Effect]:
         return []
 
     monkeypatch.setattr(Voting, "on_accusation", say_nothing)

@@ -20,7 +20,7 @@ from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.quorum import is_quorum
 from ringcast.discovery.member import Identity, Member, View
 from ringcast.discovery.messages.agreement import AgreementMessage, Renew, Renewed
-from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.messages.effects import (
     Check,
     Depart,
@@ -35,7 +35,7 @@ from ringcast.discovery.messages.effects import (
     Warn,
 )
 from ringcast.discovery.partitions.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Open, Tell
-from ringcast.discovery.partitions.ring import Ring
+from ringcast.discovery.partitions.ring import HashRing
 from ringcast.discovery.partitions.table import Place, Share, bits_of
 from ringcast.discovery.profile import LOCAL, Profile
 from tests.simulation.checkers import Checker
@@ -50,7 +50,7 @@ UNTIL_STEP = 0.02
 
 @lru_cache(maxsize=1024)
 def _owners(node_ids: tuple[str, ...]) -> tuple[str, ...]:
-    return Ring(node_ids, PARTITIONS, 16).owners if node_ids else ("",) * PARTITIONS
+    return HashRing(node_ids, PARTITIONS, 16).owners if node_ids else ("",) * PARTITIONS
 
 
 def shares_of(view: View, node_id: str) -> dict[str, int]:
@@ -78,8 +78,10 @@ class Process:
     view: View | None = None
     lease_until: float = float("-inf")
     connections: dict[str, tuple[Identity, int]] = field(default_factory=dict[str, "tuple[Identity, int]"])
-    seen: dict[str, tuple[Claim, float, float]] = field(default_factory=dict[str, "tuple[Claim, float, float]"])
-    claims: tuple[Claim, ...] = ()
+    seen: dict[str, tuple[MemberClaim, float, float]] = field(
+        default_factory=dict[str, "tuple[MemberClaim, float, float]"]
+    )
+    claims: tuple[MemberClaim, ...] = ()
     writes: deque[Write] = field(default_factory=deque[Write])
     written: Record | None = None
     wakes_at: float = float("inf")
@@ -510,9 +512,9 @@ class World:
     def both_ways(self, one: str, other: str) -> bool:
         return self.reaches(one, other) and self.reaches(other, one)
 
-    def _claim(self, process: Process) -> Claim:
+    def _claim(self, process: Process) -> MemberClaim:
         me = process.core.me
-        return Claim(me.id, me.address, me.incarnation)
+        return MemberClaim(me.id, me.address, me.incarnation)
 
     def _latency(self) -> float:
         seconds = self.delay * self.rng.uniform(0.5, 2.0)
@@ -531,7 +533,7 @@ class World:
             if not self.loss or self.rng.random() >= self.loss:
                 self._later(partial(self._arrive, machine.name, name, message, sender), self._latency())
 
-    def _arrive(self, source: str, name: str, message: object, sender: Claim) -> None:
+    def _arrive(self, source: str, name: str, message: object, sender: MemberClaim) -> None:
         machine = self.machines[name]
         process = machine.process
         if process is None or not self.reaches(source, name):
@@ -541,7 +543,7 @@ class World:
         else:
             self._deliver(machine, process, message, sender)
 
-    def _deliver(self, machine: Machine, process: Process, message: object, sender: Claim) -> None:
+    def _deliver(self, machine: Machine, process: Process, message: object, sender: MemberClaim) -> None:
         if machine.process is not process:
             return
         if not isinstance(message, Renew | Renewed):
@@ -549,7 +551,7 @@ class World:
         self.perform(machine, process, self._hear(machine, process, message, sender))
         self._wake(machine)
 
-    def _hear(self, machine: Machine, process: Process, message: object, sender: Claim) -> list[Effect]:
+    def _hear(self, machine: Machine, process: Process, message: object, sender: MemberClaim) -> list[Effect]:
         if isinstance(message, Drained | DrainedSeen):
             self.hand_over(machine, process, process.handoff.receive(message, sender.identity))
             return []
@@ -610,12 +612,12 @@ class World:
         ignored_until = self.now + self.rng.uniform(0.2, 2.0) if self.rng.random() < self.mistakes else 0.0
         _, _, ignored = process.seen.get(other.name, (None, 0.0, 0.0))
         process.seen[other.name] = (
-            Claim(who[0], other.address, who[1]),
+            MemberClaim(who[0], other.address, who[1]),
             self.now + keepalive_limit,
             max(ignored, ignored_until),
         )
 
-    def _believed(self, process: Process, name: str) -> Claim:
+    def _believed(self, process: Process, name: str) -> MemberClaim:
         claim, until, ignored = process.seen[name]
         is_dead = self.now >= until or self.now < ignored
         return replace(claim, status=Status.DEAD) if is_dead else claim

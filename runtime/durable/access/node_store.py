@@ -60,7 +60,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
     from ...codec.codec import Codec
-    from ...transport.rpc import Request
+    from ...transport.rpc import RpcRequest
     from .store_use import Use
     from .store_user import StoreUser
 
@@ -136,7 +136,7 @@ class NodeStore:
         self.saves = SaveLine(host)
         self.held_rows: dict[str, asyncio.Event] = {}
         """Rows that no activation may claim until their event is set; see `admin`."""
-        self.call: Callable[[str, Request[Any]], Awaitable[Any]]
+        self.call: Callable[[str, RpcRequest[Any]], Awaitable[Any]]
         """Calls another node; set by the node."""
         self._host = host
         self._made: Store | None = None if callable(store) else fitted(store)

@@ -1,4 +1,4 @@
-"""`Backlog`: shows operators the enqueued messages that are only in the store, and retries or drops them.
+"""`EnqueuedBacklog`: shows operators the enqueued messages that are only in the store, and retries or drops them.
 
 These are the messages that are put aside, those for a class that no node hosts, and those behind a full channel. There
 may be millions, so the owner keeps only their numbers and a sample, which it refreshes every few seconds.
@@ -50,7 +50,7 @@ PAGE, KEYS_PAGE = 256, 5000
 
 
 @dataclass
-class Survey:
+class BacklogSurvey:
     """What the store held at the last look.
 
     Attributes:
@@ -65,7 +65,7 @@ class Survey:
     troubles: list[dict[str, Any]] = field(default_factory=list[dict[str, Any]])
 
 
-class Backlog:
+class EnqueuedBacklog:
     """The enqueued messages outside the outbox, on the node that owns them.
 
     Attributes:
@@ -73,14 +73,14 @@ class Backlog:
     """
 
     def __init__(self, row: EnqueuedRow) -> None:
-        self.survey = Survey()
+        self.survey = BacklogSurvey()
         self._row = row
         self._is_outdated = True
         self._next_refresh = -math.inf
 
     def forget(self) -> None:
         """Stop reporting, because another node owns the messages."""
-        self.survey = Survey()
+        self.survey = BacklogSurvey()
         self._is_outdated = True
 
     def note_leftovers(self) -> None:
@@ -109,7 +109,7 @@ class Backlog:
     async def refresh(self, sample: int = SAMPLE_FOR_OPERATOR) -> None:
         """Count the messages in the store, and describe up to `sample` of each kind."""
         began = monotonic()
-        survey = Survey(await self._count(WAITING), await self._count(PUT_ASIDE))
+        survey = BacklogSurvey(await self._count(WAITING), await self._count(PUT_ASIDE))
         if survey.put_aside:
             for message in await self._first_messages(PUT_ASIDE, sample):
                 survey.troubles.append(describe(message.describe()) | {"tries": TRIES, "waiting": 0})
@@ -136,7 +136,7 @@ class Backlog:
             after = messages[-1][0]
         return found
 
-    async def _sample_waiting(self, survey: Survey, sample: int) -> None:
+    async def _sample_waiting(self, survey: BacklogSurvey, sample: int) -> None:
         """Add some waiting messages of each class to a survey. Those that cannot be delivered are troubles."""
         after = WAITING
         for _ in range(CLASSES_MAX):

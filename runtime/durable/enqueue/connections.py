@@ -17,7 +17,7 @@ Rows = Sequence[Sequence[Any]]
 _PARAMETERS_MAX = 4
 
 
-class Connection(Protocol):
+class ApplicationConnection(Protocol):
     """A connection in the application's transaction.
 
     Attributes:
@@ -43,8 +43,8 @@ def unscoped(given: Any) -> Any:
     return given() if is_scoped or is_instance(given, "sqlalchemy.ext.asyncio", "async_scoped_session") else given
 
 
-def adapt(given: Any) -> Connection | None:
-    """Return a `Connection` for a library's session or connection, or None if it is no such thing.
+def adapt(given: Any) -> ApplicationConnection | None:
+    """Return a `ApplicationConnection` for a library's session or connection, or None if it is no such thing.
 
     Raises:
         ConfigError: If a statement on it would not be part of one transaction in PostgreSQL.

@@ -27,7 +27,7 @@ from ...stores.versions import versions_of
 from ...transport import rpc
 from ..rows.class_names import classes_below
 from ..turn.participant import DurableFeature
-from .backlog import Backlog, Survey
+from .backlog import BacklogSurvey, EnqueuedBacklog
 from .commit_hooks import on_commit
 from .connections import is_instance
 from .outbox import EnqueuedOutbox
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from ..access.node_store import NodeStore
     from ..outbox.relay import NodeRpc, OutboxRelay
     from ..turn.cell import TransactionalCell
-    from .connections import Connection
+    from .connections import ApplicationConnection
 
 _KEY_OVERHEAD = 16
 """Bytes that are left for the encoding of a key, beyond its text."""
@@ -87,7 +87,7 @@ class Enqueuing(DurableFeature):
         self._relay = relay
         self._system = system
         self._row: EnqueuedRow | None = None
-        self._backlog: Backlog | None = None
+        self._backlog: EnqueuedBacklog | None = None
         self._poller: Poller | None = None
         self._inserter = Inserter(self._locate)
         self._first_tries: list[asyncio.Event] = []
@@ -175,7 +175,7 @@ class Enqueuing(DurableFeature):
 
     def _start_polling(self, store: Store | None) -> None:
         assert self._row is not None
-        self._backlog = Backlog(self._row)
+        self._backlog = EnqueuedBacklog(self._row)
         self._poller = Poller(self._row, self._backlog, versions_of(store))
         self._host.background(self._poller.run())
 
@@ -229,7 +229,7 @@ class Enqueuing(DurableFeature):
     def _is_running(self) -> bool:
         return self._host.router.stopped is None and self._host.kinds.view is not None
 
-    async def _locate(self, connection: Connection) -> Location:
+    async def _locate(self, connection: ApplicationConnection) -> Location:
         """Ask the store where it is. The application's connection may lead to another database with another store."""
         items = cast("PostgreSQLEnqueued", enqueued_in(self._store.unopened()))
         if self._is_running:
@@ -282,9 +282,9 @@ class Enqueuing(DurableFeature):
     # ---- for operators ---------------------------------------------------------------------------
 
     @property
-    def survey(self) -> Survey:
+    def survey(self) -> BacklogSurvey:
         """The messages outside the outbox, if this node owns them."""
-        return Survey() if self._backlog is None else self._backlog.survey
+        return BacklogSurvey() if self._backlog is None else self._backlog.survey
 
     def waiting(self) -> tuple[int, float]:
         """Return how many enqueued messages wait on this node, and the seconds for which the oldest has."""
@@ -304,7 +304,7 @@ class Enqueuing(DurableFeature):
         return []
 
     async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
-        """See `Backlog.resolve`."""
+        """See `EnqueuedBacklog.resolve`."""
         if self._row is None or self._backlog is None or not self._row.is_mine:
             return [], None
         try:

@@ -37,7 +37,7 @@ MESSAGES_MAX, BYTES_MAX = 10_000, 64 << 20
 
 
 @dataclass
-class Window:
+class OutboxWindow:
     """How much is in the outbox, while a page of waiting messages is considered.
 
     Attributes:
@@ -102,9 +102,9 @@ class EnqueuedOutbox(Outbox):
         cell = self._cell
         return not self.is_closed and cell.is_sound and not cell.life.is_ending and cell.participant(Outbox) is self
 
-    def window(self) -> Window:
+    def window(self) -> OutboxWindow:
         """Return how full the outbox is now."""
-        window = Window(self._size_of_channel)
+        window = OutboxWindow(self._size_of_channel)
         for target in list(self._unstuck):
             channel = self._channels.get(target)
             if channel is None or channel.error is not None:

@@ -1,7 +1,7 @@
 """`Poller`: moves enqueued messages from the store into the outbox, on the node that owns their actor.
 
 PostgreSQL's NOTIFY would serialize the application's commits, and poolers lose it. So the owner polls once a second,
-within the request of `Versions`. After a node has sent something, and after a poll has found something, the pause
+within the request of `RowVersions`. After a node has sent something, and after a poll has found something, the pause
 starts at 2 ms and doubles.
 
 Transactions commit out of order, so no position among the messages is ever final. A *sweep* visits the targets in the
@@ -19,12 +19,12 @@ from ringcast.errors import NOT_SENT, StoreError
 
 from ...flow.wakeup import Signal
 from ...stores.enqueued_items import AFTER_ALL, ANY_WAITING, WAITING, after_class, after_target
-from ...stores.versions import INTERVAL, Versions
-from .outbox import Window
+from ...stores.versions import INTERVAL, RowVersions
+from .outbox import OutboxWindow
 
 if TYPE_CHECKING:
     from ..outbox.message import OutboxMessage
-    from .backlog import Backlog
+    from .backlog import EnqueuedBacklog
     from .row import EnqueuedRow
 
 FIRST_PAUSE = 0.002
@@ -37,7 +37,7 @@ PAGE, PROBE = 256, 16
 class Poller:
     """One node's polling. It makes no request while another node owns the actor."""
 
-    def __init__(self, row: EnqueuedRow, backlog: Backlog, versions: Versions | None) -> None:
+    def __init__(self, row: EnqueuedRow, backlog: EnqueuedBacklog, versions: RowVersions | None) -> None:
         self._row = row
         self._backlog = backlog
         self._versions = versions
@@ -106,7 +106,7 @@ class Poller:
         messages = row.messages_in(page)
         is_last_page = len(messages) == len(page.keys) < self._page_size
 
-        window = Window() if outbox is None or not messages else outbox.window()
+        window = OutboxWindow() if outbox is None or not messages else outbox.window()
         taken: dict[str, OutboxMessage] = {}
         cursor = self._cursor
         for key, message in messages:

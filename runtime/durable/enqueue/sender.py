@@ -14,7 +14,7 @@ from ...stores.enqueue_statements import FIND_STORES, INSERT, Location
 from ...stores.enqueued_items import new_id
 from ..outbox.calls import pack_call, resolve_call
 from ..outbox.message import OutboxMessage
-from .connections import Connection, adapt
+from .connections import ApplicationConnection, adapt
 from .messages import prefix_for
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def encode(
     return Item(prefix_for(sent.target), sent.id, sent.to_value(codec))
 
 
-def require_connection(given: object) -> Connection:
+def require_connection(given: object) -> ApplicationConnection:
     """Return the adapter for the first argument of `send`, or raise `TypeError`."""
     if (connection := adapt(given)) is None:
         raise TypeError(
@@ -71,7 +71,7 @@ def require_connection(given: object) -> Connection:
 
 
 def run_blocking(work: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a coroutine that uses only a blocking `Connection`, and so never suspends."""
+    """Return the result of a coroutine that uses only a blocking `ApplicationConnection`, and so never suspends."""
     try:
         work.send(None)
     except StopIteration as end:
@@ -83,12 +83,14 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
 class Inserter:
     """Inserts messages into the store's table, whose location it looks up once."""
 
-    def __init__(self, locate: Callable[[Connection], Awaitable[Location]], location: Location | None = None) -> None:
+    def __init__(
+        self, locate: Callable[[ApplicationConnection], Awaitable[Location]], location: Location | None = None
+    ) -> None:
         """Take the function that looks the location up, and the location if it is known already."""
         self._locate = locate
         self._location = location
 
-    async def insert(self, connection: Connection, item: Item) -> None:
+    async def insert(self, connection: ApplicationConnection, item: Item) -> None:
         """Insert a message. Raise `ConfigError` if the connection leads to another database than the store's."""
         if self._location is not None and await self._try_insert(connection, self._location, item):
             return
@@ -97,7 +99,7 @@ class Inserter:
         if not await self._try_insert(connection, location, item):
             raise _other_database(location)
 
-    async def _try_insert(self, connection: Connection, location: Location, item: Item) -> bool:
+    async def _try_insert(self, connection: ApplicationConnection, location: Location, item: Item) -> bool:
         try:
             return bool(await connection.fetch(INSERT, location.schema, *item, location.database))
         except Exception as error:
@@ -107,7 +109,7 @@ class Inserter:
             raise _other_database(location) from error
 
 
-async def find_in_catalog(connection: Connection, schema: str = "") -> Location:
+async def find_in_catalog(connection: ApplicationConnection, schema: str = "") -> Location:
     """Return where the store is in a connection's database. `schema` is its name, if that is known.
 
     Raises:

@@ -56,7 +56,9 @@ class Checks:
         """Take new samples, because a node with other code may have written meanwhile."""
         self._sampled.clear()
 
-    def opened(self, index: Index[Any, Any], hit: Hit, within: keys.Bounds, stale_ok: bool) -> tuple[Any, Any] | None:
+    def opened(
+        self, index: Index[Any, Any], hit: Hit, within: keys.KeyBounds, stale_ok: bool
+    ) -> tuple[Any, Any] | None:
         """Return a hit's value and state, or None to leave it out.
 
         For a stale entry, a query gets the state if that belongs in its range now.
@@ -135,12 +137,12 @@ class Checks:
             return
         listed = listed_in(row)
         if wrong := [one for one in listed if one.startswith(name) and one not in wanted]:
-            self.opened(index, (wrong[0].removeprefix(name), key, row.schema, payload), keys.Bounds("", ""), False)
+            self.opened(index, (wrong[0].removeprefix(name), key, row.schema, payload), keys.KeyBounds("", ""), False)
         elif any(one.startswith(name) and one not in listed for one in wanted):
             lacked = display(entries.actor.name, key)
             self._log.error("an index lacks an actor", index=repr(index), actor=lacked, advice=_RAISE_VERSION)
 
-    async def require_comparable(self, store: IndexStore, index: Index[Any, Any], within: keys.Bounds) -> None:
+    async def require_comparable(self, store: IndexStore, index: Index[Any, Any], within: keys.KeyBounds) -> None:
         """Raise `TypeError` if a bound is of another kind than the entries beside it."""
         id, name = self._entries.id, f"{index.name}:"
         for bound in keys.ends_of(within):

@@ -13,7 +13,7 @@ from ....actors.actor import ActorType, actor_type
 from ....actors.indexes import Found, Index
 from ....actors.ref import is_spawned, require_ref
 from ..rows.class_names import stored_name
-from .keys import Bounds, behind, bounds, brief, cursor_of, key_of_cursor
+from .keys import KeyBounds, behind, bounds, brief, cursor_of, key_of_cursor
 
 if TYPE_CHECKING:
     from .saved_states import SavedStates
@@ -25,7 +25,7 @@ Hit: TypeAlias = tuple[str, Any, int, bytes]
 """An entry's key without the index's name, and its actor's key, schema and `bare` payload."""
 
 
-class Source(Protocol):
+class IndexSource(Protocol):
     """Where a `Finder` reads: a node's store, or the node to which a client is connected."""
 
     def states(self, actor: ActorType) -> SavedStates:
@@ -36,7 +36,7 @@ class Source(Protocol):
         self,
         actor: ActorType,
         index: Index[Any, Any],
-        within: Bounds,
+        within: KeyBounds,
         limit: int,
         *,
         reverse: bool,
@@ -46,12 +46,14 @@ class Source(Protocol):
         ...
 
     def opened(
-        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: Bounds, stale_ok: bool
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: KeyBounds, stale_ok: bool
     ) -> tuple[Any, Any] | None:
         """Return a hit's value and state, or None to leave it out; see `Checks.opened`."""
         ...
 
-    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds, *, stale_ok: bool = False) -> int:
+    async def count(
+        self, actor: ActorType, index: Index[Any, Any], within: KeyBounds, *, stale_ok: bool = False
+    ) -> int:
         """Count the entries of a whole index in a range."""
         ...
 
@@ -63,7 +65,7 @@ class Source(Protocol):
 class Finder:
     """Implements `IndexAccess`."""
 
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: IndexSource) -> None:
         """Read from `source`."""
         self._source = source
 
@@ -93,7 +95,7 @@ class Finder:
         self,
         actor: ActorType,
         index: Index[Any, Any],
-        within: Bounds,
+        within: KeyBounds,
         reverse: bool,
         left: int | None,
         salt: int,
@@ -139,7 +141,7 @@ def _transient() -> Generator[None]:
         raise
 
 
-def _query(function_name: str, index: Any, equal: object, start: object, stop: object) -> tuple[ActorType, Bounds]:
+def _query(function_name: str, index: Any, equal: object, start: object, stop: object) -> tuple[ActorType, KeyBounds]:
     if type(index) is not Index:
         raise TypeError(
             f"{function_name}({index!r:.100}): it takes an attribute that index(…) has declared: Device.by_customer"

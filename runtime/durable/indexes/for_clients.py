@@ -13,7 +13,7 @@ from ringcast.errors import NOT_SENT, CodecError, NotAllowed, StoreError
 from ....actors.indexes import Index, open_indexes
 from ....discovery.partitions.ring import check_key
 from .finder import PAGE
-from .keys import Bounds
+from .keys import KeyBounds
 
 if TYPE_CHECKING:
     from ....actors.actor import ActorType
@@ -65,7 +65,7 @@ def _index(actor: ActorType, name: str, version: int) -> Index[Any, Any]:
     raise StoreError(what, certainty=NOT_SENT)
 
 
-def _bounds(low: str, high: str) -> Bounds:
+def _bounds(low: str, high: str) -> KeyBounds:
     if "\x00" in low + high or len(low + high) > 2000:
         raise CodecError("the bounds of a query are malformed")
-    return Bounds(low, high)
+    return KeyBounds(low, high)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..access.node_store import NodeStore
     from ..turn.cell import TransactionalCell
     from .entries import Entries
-    from .node_indexes import Expiry, NodeIndexes
+    from .node_indexes import ExpiryCheck, NodeIndexes
 
 
 class Indexing(DurableFeature):
@@ -29,7 +29,7 @@ class Indexing(DurableFeature):
         self._host, self._store, self._timeout = host, store, timeout
         self._indexes: NodeIndexes | None = None
         self._unindexed: set[ActorType] = set()
-        self.expiry: Callable[[], Expiry]
+        self.expiry: Callable[[], ExpiryCheck]
         """Tells which states have expired; set by `Retention`."""
         store.owner_name = self._owner_name
 

@@ -75,7 +75,7 @@ _BRIEF = reprlib.Repr()
 _BRIEF.maxlevel, _BRIEF.maxstring, _BRIEF.maxother = 3, 100, 100
 
 
-class Bounds(NamedTuple):
+class KeyBounds(NamedTuple):
     """The keys with ``low <= key < high``, without the index's name."""
 
     low: str
@@ -111,17 +111,19 @@ def key_part(key: object) -> str:
     return text[:_KEY_CHARACTERS] + hashlib.blake2b(whole, digest_size=16).hexdigest()
 
 
-def bounds(equal: object, start: object, stop: object) -> Bounds:
+def bounds(equal: object, start: object, stop: object) -> KeyBounds:
     """Return the range of a query; see `Node.find`. Raise as `entry_key` does."""
     prefix = "" if equal is ... else _parts(equal)
     low, high = prefix, prefix + ABOVE
     for bound in (start, stop):
         if bound is not None and (why := why_incomparable(_parts(bound), [prefix], "equal")):
             raise TypeError(f"{why}. A bound is a whole value, so it begins with the parts of equal")
-    return Bounds(low if start is None else max(low, _parts(start)), high if stop is None else min(high, _parts(stop)))
+    return KeyBounds(
+        low if start is None else max(low, _parts(start)), high if stop is None else min(high, _parts(stop))
+    )
 
 
-def ends_of(within: Bounds) -> list[str]:
+def ends_of(within: KeyBounds) -> list[str]:
     """Return the bounds of a range that stand for values: none for ``equal`` alone, and no cursor."""
     if within.high == within.low + ABOVE:
         return []
@@ -163,9 +165,11 @@ def _tokens(position: str) -> list[str]:
     return tokens
 
 
-def behind(within: Bounds, key: str, *, reverse: bool) -> Bounds:
+def behind(within: KeyBounds, key: str, *, reverse: bool) -> KeyBounds:
     """Return what is left of a range behind a key."""
-    return Bounds(within.low, min(within.high, key)) if reverse else Bounds(max(within.low, key + END), within.high)
+    return (
+        KeyBounds(within.low, min(within.high, key)) if reverse else KeyBounds(max(within.low, key + END), within.high)
+    )
 
 
 def cursor_of(key: str, salt: int) -> str:

@@ -18,7 +18,7 @@ from ...transport import rpc
 from ..rows.class_names import stored_name
 from .class_indexes import ClassIndexes
 from .finder import PAGE, Hit
-from .keys import LIST, Bounds, behind
+from .keys import LIST, KeyBounds, behind
 from .saved_states import SavedStates, bare
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ EXACT_COUNT_MAX = 2000
 """Up to this many entries, `count` reads their rows to leave out states that have expired and are not deleted yet."""
 
 
-class Expiry(Protocol):
+class ExpiryCheck(Protocol):
     """Tells which states of a class with ``expire_after`` have expired; see `retention.expiry`."""
 
     async def gone(self, actor: ActorType, ids: Sequence[str]) -> set[str]: ...
@@ -46,7 +46,7 @@ class Expiry(Protocol):
 class NodeIndexes:
     """A `Source` that reads the node's store."""
 
-    def __init__(self, host: Host, store: NodeStore, timeout: float, expiry: Callable[[], Expiry]) -> None:
+    def __init__(self, host: Host, store: NodeStore, timeout: float, expiry: Callable[[], ExpiryCheck]) -> None:
         """Wait `timeout` seconds for an index to be whole."""
         self.host, self.store, self.timeout = host, store, timeout
         self._expiry = expiry
@@ -119,7 +119,7 @@ class NodeIndexes:
         self,
         actor: ActorType,
         index: Index[Any, Any],
-        within: Bounds,
+        within: KeyBounds,
         limit: int,
         *,
         reverse: bool,
@@ -152,7 +152,7 @@ class NodeIndexes:
         return await self._expiry().gone(actor, rows) if rows and self.store.span_of(actor) is not None else set()
 
     async def _prepare(
-        self, store: IndexStore, indexes: ClassIndexes, index: Index[Any, Any], within: Bounds, end: float | None
+        self, store: IndexStore, indexes: ClassIndexes, index: Index[Any, Any], within: KeyBounds, end: float | None
     ) -> None:
         """Wait until the monotonic time `end` for an index to be whole, unless that is None, and check what can be."""
         if end is not None:
@@ -163,7 +163,7 @@ class NodeIndexes:
             await indexes.checks.require_comparable(store, index, within)
 
     def opened(
-        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: Bounds, stale_ok: bool
+        self, actor: ActorType, index: Index[Any, Any], hit: Hit, within: KeyBounds, stale_ok: bool
     ) -> tuple[Any, Any] | None:
         """See `Source`."""
         return self.of(actor).checks.opened(index, hit, within, stale_ok)
@@ -176,7 +176,9 @@ class NodeIndexes:
         fit = bisect_right(list(accumulate(sizes)), PAGE_BYTES)
         return max(fit, 1) if fit < len(sizes) else min(limit, fit + 1)  # a page that is not full is the last
 
-    async def count(self, actor: ActorType, index: Index[Any, Any], within: Bounds, *, stale_ok: bool = False) -> int:
+    async def count(
+        self, actor: ActorType, index: Index[Any, Any], within: KeyBounds, *, stale_ok: bool = False
+    ) -> int:
         """See `Source`."""
         store, name = await self.store.index_store_for(actor), f"{index.name}:"
         indexes, end = self.of(actor), monotonic() + self.timeout

@@ -51,7 +51,7 @@ class NodeRpc(Protocol):
         """Have `handler` answer the calls of an RPC method."""
         ...
 
-    async def call(self, node: str, request: rpc.Request[R]) -> R:
+    async def call(self, node: str, request: rpc.RpcRequest[R]) -> R:
         """Make a call to a node, which may be this one, and return its answer."""
         ...
 

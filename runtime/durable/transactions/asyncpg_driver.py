@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import asyncpg
 
-from .drivers import Driver, idle_limit
+from .drivers import TransactionDriver, idle_limit
 
 # A pool takes back a connection that has ended, and from then on each of its methods raises this.
 _Released: type[Exception] = cast("Any", asyncpg).InterfaceError
@@ -40,7 +40,7 @@ class AsyncpgLink:
             self._connection.terminate()
 
 
-class AsyncpgDriver(Driver):
+class AsyncpgDriver(TransactionDriver):
     """A transaction on a connection of an ``asyncpg.Pool``, which has no ``commit`` that could be called early."""
 
     def __init__(self, pool: Any) -> None:

@@ -1,4 +1,4 @@
-"""`Driver`: the port to the library that an application's transaction comes from, and the driver for fakes."""
+"""`TransactionDriver`: the port to the library that an application's transaction comes from, and the driver for fakes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def early_commit_error() -> RuntimeError:
     )
 
 
-class Link(Protocol):
+class RawConnection(Protocol):
     """The lowest level of a connection, which can be looked at and cut while a statement runs on it."""
 
     @property
@@ -43,12 +43,12 @@ class Link(Protocol):
     def disconnect(self) -> None: ...
 
 
-class Driver(abc.ABC):
+class TransactionDriver(abc.ABC):
     """One transaction, on one connection of the application's pool."""
 
     session: Any = None
     """What the handler gets, once `begin` has returned."""
-    link: Link | None = None
+    link: RawConnection | None = None
     """None while it has no connection. A fake never has one."""
     transactions_begun = 0
     """Grows whenever the session begins again after a rollback."""
@@ -105,7 +105,7 @@ class Driver(abc.ABC):
         return self.link is not None and self.link.may_be_waiting
 
 
-class CallableDriver(Driver):
+class CallableDriver(TransactionDriver):
     """The driver of any session with async ``commit`` and ``close``. Only the memory store can use it."""
 
     def __init__(self, make_session: Callable[[], Any]) -> None:

@@ -14,7 +14,7 @@ import psycopg
 from psycopg.pq import PGconn, TransactionStatus
 from psycopg.rows import tuple_row
 
-from .drivers import Driver, early_commit_error, idle_limit
+from .drivers import TransactionDriver, early_commit_error, idle_limit
 
 
 def in_psycopg_style(statement: str, parameters: Sequence[Any]) -> tuple[str, dict[str, Any]]:
@@ -81,7 +81,7 @@ def _closed_pgconn() -> Any:
     return pgconn
 
 
-class PsycopgDriver(Driver):
+class PsycopgDriver(TransactionDriver):
     """A transaction on a connection of psycopg's pool.
 
     The handler gets a copy of the pool's connection object, so that libraries which check its class accept it. Two

@@ -19,7 +19,7 @@ from ringcast.errors import StoreError
 
 if TYPE_CHECKING:
     from ...stores.transactions import TransactionStore
-    from .drivers import Driver
+    from .drivers import TransactionDriver
 
 _CLOCK_TOLERANCE = 1.0
 """Seconds by which the server may overstate the age of a transaction."""
@@ -32,7 +32,7 @@ class SilenceWatch:
         has_cut: Whether it has cut the connection.
     """
 
-    def __init__(self, store: TransactionStore, driver: Driver, idle_seconds: float) -> None:
+    def __init__(self, store: TransactionStore, driver: TransactionDriver, idle_seconds: float) -> None:
         """Prepare a watch for a transaction that the server lets be idle for `idle_seconds`."""
         self._idle_seconds = idle_seconds
         self._store = store

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 from ringcast.errors import ConfigError
 
-from .drivers import CallableDriver, Driver
+from .drivers import CallableDriver, TransactionDriver
 
 _LIBRARIES = frozenset({"asyncpg", "psycopg", "psycopg_pool", "sqlalchemy"})
 
@@ -18,7 +18,7 @@ def _is_instance(value: object, module: str, name: str) -> bool:
     return cls is not None and isinstance(value, cls)
 
 
-def driver_for(source: Any, *, needs_sql: bool) -> Driver:
+def driver_for(source: Any, *, needs_sql: bool) -> TransactionDriver:
     """Return a driver for a new transaction from a source. It has no connection yet.
 
     Args:

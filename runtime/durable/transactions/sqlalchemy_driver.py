@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from ringcast.errors import ConfigError
 
-from .drivers import CallableDriver, Driver, Link, early_commit_error, idle_limit
+from .drivers import CallableDriver, RawConnection, TransactionDriver, early_commit_error, idle_limit
 
 _SESSION_OPTIONS = {
     "autobegin": True,
@@ -21,7 +21,7 @@ _SESSION_OPTIONS = {
 }
 
 
-def driver_for_sessionmaker(sessions: async_sessionmaker[Any], *, needs_sql: bool) -> Driver:
+def driver_for_sessionmaker(sessions: async_sessionmaker[Any], *, needs_sql: bool) -> TransactionDriver:
     """Return the driver for a session factory, or raise `ConfigError`; see `sources.driver_for`."""
     for option in ("binds", "twophase"):
         if sessions.kw.get(option):
@@ -45,7 +45,7 @@ def _refuse_commit() -> None:
     raise early_commit_error()
 
 
-class SQLAlchemyDriver(Driver):
+class SQLAlchemyDriver(TransactionDriver):
     """A transaction of an ``AsyncSession``.
 
     The session is bound to one connection for the whole turn. Bound to the engine, it would return its connection at
@@ -99,7 +99,7 @@ class SQLAlchemyDriver(Driver):
         if not (self._may_commit or is_savepoint):
             raise early_commit_error()
 
-    def _link_to(self, connection: Any) -> Link:
+    def _link_to(self, connection: Any) -> RawConnection:
         if self._engine.driver == "asyncpg":
             from .asyncpg_driver import AsyncpgLink
 

@@ -26,7 +26,7 @@ AUDIT_PERIOD = 60.0
 AUDITED_MAX = 10_000
 
 
-class Access:
+class GatewayAccess:
     """Applies one gateway's hooks."""
 
     def __init__(

@@ -22,7 +22,7 @@ from ....actors.run_operations import RunVerb
 from ...links.authorization import ActorName, actor_name
 from ..mounts import own_path, with_mount_point
 from . import approvals, events, runs
-from .access import Access
+from .access import GatewayAccess
 from .bodies import as_utf8
 from .disconnects import until_disconnected
 from .docs_page import docs_page
@@ -47,7 +47,7 @@ class GatewayApp:
         self,
         backend: Backend,
         endpoints: dict[tuple[str, str], Endpoint],
-        access: Access,
+        access: GatewayAccess,
         errors: Errors,
         max_body: int,
         security: Mapping[str, Any] | None = None,
@@ -168,7 +168,7 @@ class _Exchange:
         return None
 
     async def _send_events(
-        self, who: Any, actor: ActorName, items: events.Items, encode: Callable[[Any], bytes]
+        self, who: Any, actor: ActorName, items: events.StreamItems, encode: Callable[[Any], bytes]
     ) -> None:
         self._app.backend.count(200)
         recheck = partial(self._recheck, who, actor)

@@ -23,7 +23,7 @@ CLEAN_UP = 5.0
 _HEADERS = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-store"), (b"x-accel-buffering", b"no")]
 
 
-class Items(Protocol):
+class StreamItems(Protocol):
     """A streamed reply, or the events of a run."""
 
     async def __anext__(self) -> Any:
@@ -34,7 +34,7 @@ class Items(Protocol):
 
 
 async def send_events(
-    items: Items,
+    items: StreamItems,
     receive: Receive,
     send: Send,
     *,

@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.types import Receive, Scope, Send
 
-from ..access import Access
+from ..access import DashboardAccess
 from ..mounts import own_path
 from .app import GatewayApp
 
@@ -31,7 +31,7 @@ class GatewayServer(uvicorn.Server):
     ) -> None:
         """Prepare the server; `serve` runs it. `token` guards the metrics, and `root_path` is a proxy's prefix."""
         self._gateway, self._scrape, self._root_path = gateway, scrape, root_path.rstrip("/")
-        self._access = Access(token, is_public=False, node=gateway.backend.name)
+        self._access = DashboardAccess(token, is_public=False, node=gateway.backend.name)
         config = uvicorn.Config(
             self._route, interface="asgi3", lifespan="off", ws="none", log_config=None, timeout_graceful_shutdown=GRACE
         )

@@ -15,7 +15,7 @@ from ringcast.clock import monotonic
 
 from ...activation.context.activation_context import cell_of
 from ...flow.wakeup import Signal
-from ..shared import Service, Shared, shared_of
+from ..shared import Shared, SharedObjectService, shared_of
 from .lru import Lru
 from .parts import PARTS, Part
 
@@ -48,7 +48,7 @@ class _Memory:
         """The number of active parts. The memory ends with the last."""
 
 
-class Caches(Service):
+class Caches(SharedObjectService):
     """A node's cached values."""
 
     name = "caches"

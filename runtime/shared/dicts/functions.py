@@ -17,7 +17,7 @@ from ringcast.errors import CodecError, NotAllowed
 from ....actors.naming import find_class, wire_name
 from ...durable.rows.value_format import ValueFormat
 from ...tasks.options import check_function, declared, is_async, name_of, unwrapped
-from .lookups import Origin, call_watching
+from .lookups import ResultOrigin, call_watching
 
 if TYPE_CHECKING:
     from ..shared import Shared
@@ -77,7 +77,7 @@ def load_functions(shared: Shared, packed: list[Any]) -> tuple[ValueFormat, list
     return ValueFormat(shared, what, of, schema, functions[0]), functions[1:]
 
 
-class Call(NamedTuple):
+class FunctionCall(NamedTuple):
     """A call of `Dict.update`, `Dict.mutate` or `Dict.transform`."""
 
     method: str
@@ -86,7 +86,7 @@ class Call(NamedTuple):
     kwargs: Mapping[str, Any]
 
 
-def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, call: Call) -> tuple[bytes, Any]:
+def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, call: FunctionCall) -> tuple[bytes, Any]:
     """Run a function on a stored or a new value. Return what to store, and its result."""
     method, fn, args, kwargs = call
     value = _new_value(form, key) if stored is None else form.unpack(stored)[1]
@@ -95,7 +95,7 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
         takes_scalars = value.__class__ is dict and any(_replaces(form, value, one) for one in _CONSTANTS)
         result, origin = call_watching(fn, value, args, kwargs, takes_scalars=takes_scalars)
     else:
-        result, origin = fn(value, *args, **kwargs), Origin.NEW
+        result, origin = fn(value, *args, **kwargs), ResultOrigin.NEW
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError(f"{form.what}: the function of {method} must not return a coroutine")
@@ -104,7 +104,7 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
     after = form.pack(value, key)
     if method == "mutate" or result is value:
         return after, result
-    if (is_part := origin is Origin.PART) or not _replaces(form, value, result):
+    if (is_part := origin is ResultOrigin.PART) or not _replaces(form, value, result):
         looks_new = _replaces(form, value, result) if is_part else _is_number(value) and _is_number(result)
         if looks_new and after == before and shared.is_news(form.what, name_of(fn)):
             why = "the function only got it out of the value" if is_part else f"it is no {type(value).__name__}"
@@ -122,14 +122,14 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
             f"{form.what}: the function changed the value of {key!r:.100} in place, and also returned another of the "
             f"dict's type, so neither was stored. Use mutate to store the first, or transform for the second"
         )
-    if origin is Origin.DOUBTFUL and shared.is_news(form.what, name_of(fn), origin):
+    if origin is ResultOrigin.DOUBTFUL and shared.is_news(form.what, name_of(fn), origin):
         shared.host.log.warning(
             "update has replaced a whole value with a result that the function may only have looked up",
             shared_object=form.what,
             function=name_of(fn),
             advice="use mutate if the result is only to be returned, or transform if it is the new value",
         )
-    if origin is Origin.MISLED and shared.is_news(form.what, name_of(fn), origin):
+    if origin is ResultOrigin.MISLED and shared.is_news(form.what, name_of(fn), origin):
         shared.host.log.warning(
             "update has stored the result of a function for which `type(value) is dict` was false",
             shared_object=form.what,

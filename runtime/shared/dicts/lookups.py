@@ -39,7 +39,7 @@ _SEARCHED_MAX = 200
 """The functions and values that are looked at before a function counts as unknown."""
 
 
-class Origin(Enum):
+class ResultOrigin(Enum):
     """Where the result of a function has come from."""
 
     NEW = auto()
@@ -53,13 +53,13 @@ class Origin(Enum):
 
 def call_watching(
     fn: Callable[..., Any], value: Any, args: Sequence[Any], kwargs: Mapping[str, Any], *, takes_scalars: bool
-) -> tuple[Any, Origin]:
+) -> tuple[Any, ResultOrigin]:
     """Return the result of `fn`, and whether that is only something that it got out of the value, a dict or a list.
 
     `takes_scalars` says that a result other than a dict could replace a dict, so that any default matters.
     """
     if value.__class__ is not list and value.__class__ is not dict:
-        return fn(value, *args, **kwargs), Origin.NEW
+        return fn(value, *args, **kwargs), ResultOrigin.NEW
     contents = value.values() if value.__class__ is dict else value
     parts = list(contents)
     arguments = [*args, *kwargs.values()]
@@ -81,11 +81,11 @@ def call_watching(
     if reference and (kept := reference()) is not None and not inspect.iscoroutine(result):  # the result may contain it
         result = copy.deepcopy(result, {id(kept): value})
     if is_part:
-        return result, Origin.PART
+        return result, ResultOrigin.PART
     is_unlike = value.__class__ is result.__class__ is dict and value and value.keys().isdisjoint(result)
     if is_unlike and (may_look_up or any(result is one for level in _levels(value) for one in level)):
-        return result, Origin.DOUBTFUL
-    return result, Origin.MISLED if needs_watching and found.tests_exact_type else Origin.NEW
+        return result, ResultOrigin.DOUBTFUL
+    return result, ResultOrigin.MISLED if needs_watching and found.tests_exact_type else ResultOrigin.NEW
 
 
 def _levels(value: object) -> Iterator[list[Any]]:

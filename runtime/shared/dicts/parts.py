@@ -19,7 +19,7 @@ from ....actors.verbs import using
 from ...tasks.api import Tasks
 from ..items import PAGE, StoredItems
 from ..shared import shared_of
-from .functions import Call, load_functions, reduced, updated
+from .functions import FunctionCall, load_functions, reduced, updated
 from .lru import Lru
 
 PARTS = 64
@@ -88,7 +88,7 @@ class Part(Actor, ABC, name="ringcast:Part"):
         """Run `Dict.update`, `Dict.mutate` or `Dict.transform`."""
         form, [fn] = load_functions(shared_of(self), code)
         stored = await self.get(text)
-        changed, result = updated(shared_of(self), form, key, stored, Call(method, fn, args, kwargs))
+        changed, result = updated(shared_of(self), form, key, stored, FunctionCall(method, fn, args, kwargs))
         if changed != stored:
             await self._write({text: changed}, limits)
         return result

@@ -10,7 +10,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import ConfigError
 
 from ....actors.turn import BetweenSteps, running_turn
-from ...flow.wakeup import Line, Signal
+from ...flow.wakeup import Signal, WaitingLine
 from ..owner import RETRY, OwnedService, Owner, shard_of
 from ..shared import Shared
 from .limiter_rules import Allowance, LimiterRules, LimiterState
@@ -36,7 +36,7 @@ class WaitQueue:
         self.link = limiters.link(shard_of(name))
         self.allowance = self.link.state.allowances[name] = Allowance(self._answered)
         self.limit, self.period = 1, 1.0
-        self._line = Line()
+        self._line = WaitingLine()
         self.waiters = self._line.places
         self._trying_once: dict[Signal, None] = {}
         self._errors: dict[Signal, BaseException] = {}

@@ -28,7 +28,7 @@ from ...flow.overload import Line
 from ...flow.refusals import early
 from ...links.calls import SCALARS
 from ...transport import rpc
-from ..shared import Service, Shared
+from ..shared import Shared, SharedObjectService
 
 if TYPE_CHECKING:
     from ....actors.messages import Message
@@ -151,7 +151,7 @@ class Balancer:
             self._line = None
 
 
-class Pools(Service):
+class Pools(SharedObjectService):
     """A node's balancers."""
 
     name = "pools"

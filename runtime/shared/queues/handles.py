@@ -18,7 +18,7 @@ from ....actors.turn import running_turn
 from ...durable.rows.value_format import checked_count
 from ..handle import Handle, checked_seconds, key_text
 from .ledger_owner import LedgerOwner, MemoryQueueOwner, QueueOwner
-from .ledger_session import Session, Sessions, Taking, session_of, withdraw
+from .ledger_session import LedgerSession, Sessions, Taking, session_of, withdraw
 from .queue_ledger import is_isolated
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ class QueueHandle(Handle, Queue[T]):
         if expose:
             shared.exposed_queues[name] = self
 
-    def _session(self) -> Session:
+    def _session(self) -> LedgerSession:
         return session_of(self._shared, self._owner, self._what)
 
     async def put(self, item: T, *, delay: float = 0.0, id: ActorKey | None = None) -> None:

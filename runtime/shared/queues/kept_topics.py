@@ -22,7 +22,7 @@ from ..topics.kept_names import KeptNames
 from .handles import id_of
 from .ledger import Lane
 from .ledger_owner import LogOwner
-from .ledger_session import Session, Taking, session_of, withdraw
+from .ledger_session import LedgerSession, Taking, session_of, withdraw
 
 if TYPE_CHECKING:
     from ..shared import Shared
@@ -48,7 +48,7 @@ class KeptTopic(Topic[T]):
             self._owners[log] = self._shared.ref(LogOwner, (self.name, log))
         return self._owners[log]
 
-    def _session(self, log: int) -> Session:
+    def _session(self, log: int) -> LedgerSession:
         return session_of(self._shared, self._owner(log), self.format.what)
 
     def _names(self) -> KeptNames:
@@ -158,7 +158,7 @@ class KeptInbox(Inbox[T]):
         self._names.keep_for(self._topic.name, self)
         return self
 
-    async def _subscribe(self, session: Session) -> Any:
+    async def _subscribe(self, session: LedgerSession) -> Any:
         if not self._starts_at_end:
             return await session.command("subscribe", self._cursor)
         try:

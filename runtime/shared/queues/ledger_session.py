@@ -1,4 +1,4 @@
-"""A node's side of the protocol in `ledger`: one `Session` for each queue or log that it uses."""
+"""A node's side of the protocol in `ledger`: one `LedgerSession` for each queue or log that it uses."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from ...routing.node_calls import TryAgain
 from ...stores.interfaces import complete_future
 from ...transport import rpc
 from ..catalog import built_in_class
-from ..shared import Service, Shared
+from ..shared import Shared, SharedObjectService
 from .ledger import BATCH, BATCH_BYTES, POSTPONED, Grant, Lane, Request, Response, decode, encode
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ class _Puts:
 class Taking:
     """A grant that this node has received. It must be ended with `finish` or `release`."""
 
-    session: Session
+    session: LedgerSession
     grant: Grant
 
     @property
@@ -177,7 +177,7 @@ class Taking:
             self.session.wake()
 
 
-class Session:
+class LedgerSession:
     """Gathers a node's puts, takers and results for one owner, and repeats requests until they are answered."""
 
     def __init__(self, service: Sessions, owner: Any, what: str) -> None:
@@ -431,7 +431,7 @@ def withdraw(taker: asyncio.Future[Taking]) -> None:
         taker.result().release()
 
 
-class Sessions(Service):
+class Sessions(SharedObjectService):
     """A node's sessions."""
 
     name = "queues"
@@ -439,7 +439,7 @@ class Sessions(Service):
     def __init__(self, shared: Shared) -> None:
         """Start with none."""
         super().__init__(shared)
-        self.sessions: dict[tuple[str, Any], Session] = {}
+        self.sessions: dict[tuple[str, Any], LedgerSession] = {}
         self.numbers = itertools.count(1)
         """Numbers requests and puts. It outlives sessions, as accounts do."""
         self.doubted: set[tuple[str, Any]] = set()
@@ -504,7 +504,7 @@ class Sessions(Service):
             await self.changed.wait(end)
 
     def stop(self, why: str) -> None:
-        """See `Service`."""
+        """See `SharedObjectService`."""
         for task in self.serving:
             task.cancel()
         for session in self.sessions.values():
@@ -515,7 +515,7 @@ class Sessions(Service):
         return self.shared.inventory.rows()
 
 
-def session_of(shared: Shared, owner: Any, what: str) -> Session:
+def session_of(shared: Shared, owner: Any, what: str) -> LedgerSession:
     """Return this node's session with an owner, to be used before the next await; see `Shared.require_member`."""
     shared.require_member(what)
     if (turn := running_turn()) is not None:
@@ -523,5 +523,5 @@ def session_of(shared: Shared, owner: Any, what: str) -> Session:
     service, name = shared.service(Sessions), (owner._type_name, owner._key)
     session = service.sessions.get(name)
     if session is None:
-        session = service.sessions[name] = Session(service, owner, what)
+        session = service.sessions[name] = LedgerSession(service, owner, what)
     return session

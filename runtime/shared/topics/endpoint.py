@@ -87,7 +87,7 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
         """Return the id of a node that exposes the queue, preferably this one, or None."""
         return await self._find(rpc.TAKES(self._name))
 
-    async def _find(self, question: rpc.Request[bool]) -> str | None:
+    async def _find(self, question: rpc.RpcRequest[bool]) -> str | None:
         shared = self._shared
         me = shared.require_member("a topic")
         unanswered: CallError | None = None

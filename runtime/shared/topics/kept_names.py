@@ -18,7 +18,7 @@ from ringcast.errors import RingcastError
 
 from ...flow.wakeup import Signal
 from ...transport import rpc
-from ..shared import Service, Shared
+from ..shared import Shared, SharedObjectService
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,7 +32,7 @@ TIMEOUT = 1.0
 """Seconds for which the first use of a name waits for the members' answers."""
 
 
-class KeptNames(Service):
+class KeptNames(SharedObjectService):
     """The names of the kept topics that this node and the others use."""
 
     name = "kept_names"

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from ringcast.clock import monotonic
 from ringcast.errors import CodecError, RingcastError
 
-from ...flow.wakeup import Line, Signal
+from ...flow.wakeup import Signal, WaitingLine
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..owner import RETRY
@@ -104,7 +104,7 @@ class Publisher:
         system: NodeCalls,
         name: str,
         stream: str,
-        deliver: Callable[[str, rpc.Request[bool]], Awaitable[bool]],
+        deliver: Callable[[str, rpc.RpcRequest[bool]], Awaitable[bool]],
     ) -> None:
         """Start without a copy of the subscribers. `deliver` runs `Topics.deliver` on a node."""
         self.host, self.name, self.stream, self.deliver = host, name, stream, deliver
@@ -121,7 +121,7 @@ class Publisher:
         self.error: BaseException | None = None
         """Why no copy of the subscribers will come."""
         self.changed = Signal()
-        self.line = Line()
+        self.line = WaitingLine()
         """The tasks that wait to publish."""
         self.blocked_at = 0
         """The position at which a task last had to wait."""

@@ -157,7 +157,7 @@ class Topics(OwnedService[TopicState]):
         self.host.background(self._retire_when_idle(publisher))
         return publisher
 
-    async def _send_batch(self, node: str, batch: rpc.Request[bool]) -> bool:
+    async def _send_batch(self, node: str, batch: rpc.RpcRequest[bool]) -> bool:
         return await self.shared.call(node, Topics, batch)
 
     async def _retire_when_idle(self, publisher: Publisher) -> None:

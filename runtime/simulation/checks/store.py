@@ -1,6 +1,6 @@
 """A simulated store that injects delays, errors and unknown outcomes.
 
-`Rows` checks the order in which the store's claims and writes take effect.
+`RowChecker` checks the order in which the store's claims and writes take effect.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ...stores.transactions import OpenTransaction, RowVersion
 from ..world import World
 from .checkers import Checker
 
-__all__ = ["HEALTHY", "Rows", "SimulatedStore", "Weather"]
+__all__ = ["HEALTHY", "RowChecker", "SimulatedStore", "Weather"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class SimulatedStore(MemoryStore):
         self.weather = weather or Weather()
         self.cut_off: set[str] = set()
         """The machines that cannot reach the store."""
-        self.rows = Rows()
+        self.rows = RowChecker()
         self._world = world
         self.clock: Callable[[], float] | None = None
         """Gives the wall-clock time of the server."""
@@ -207,7 +207,7 @@ class SimulatedStore(MemoryStore):
             raise StoreError("simulated store outage", certainty=NOT_SENT)
 
 
-class Rows(Checker):
+class RowChecker(Checker):
     """Checks that versions grow by one, that only the newest claimant writes, and that no write is applied twice.
 
     The `op_id`s of one activation differ only in their last six bytes. The repair of a row's index entries fences

@@ -23,7 +23,7 @@ from .snapshot import for_each_row
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ...registry.rows import Row
+    from ...registry.rows import RegistryRow
     from ..lifecycle import ActorLifecycle
 
 REPORT_AFTER = 10.0
@@ -51,18 +51,18 @@ class LossReports:
     def _log_left_behind(self, actor: str, why: str) -> None:
         self._host.log.warning("an actor of a node that is out of reach does not start again", actor=actor, why=why)
 
-    def report_own(self, rows: list[Row]) -> None:
+    def report_own(self, rows: list[RegistryRow]) -> None:
         """In the background, log those of this node's former actors that stay missing."""
         self._host.background(self._report_missing(rows, self.log_end))
 
-    def report_left_behind(self, rows: list[Row]) -> None:
+    def report_left_behind(self, rows: list[RegistryRow]) -> None:
         """In the background, log those actors of other, unreachable nodes that stay missing."""
         self._host.background(self._report_missing(rows, self._log_left_behind))
 
-    async def _report_missing(self, rows: list[Row], log: Callable[[str, str], None]) -> None:
+    async def _report_missing(self, rows: list[RegistryRow], log: Callable[[str, str], None]) -> None:
         await for_each_row(list(filter(_is_worth_reporting, rows)), partial(self._report_if_missing, log))
 
-    async def _report_if_missing(self, log: Callable[[str, str], None], row: Row) -> None:
+    async def _report_if_missing(self, log: Callable[[str, str], None], row: RegistryRow) -> None:
         """Wait, and then call `log` with an actor's name and a reason if it neither runs nor was stopped on purpose."""
         is_missing = False
         for _ in range(REPORT_TRIES):
@@ -75,7 +75,7 @@ class LossReports:
         if is_missing and not self._lifecycle.stop_exchange.is_row_stopped(row):
             log(display(*row.actor), _why_ended(row))
 
-    async def _is_missing(self, row: Row) -> bool:
+    async def _is_missing(self, row: RegistryRow) -> bool:
         """Return whether the registry says that it has no actor of this row's name."""
         try:
             async with self._request_slots, asyncio.timeout(REPORT_AFTER):
@@ -85,7 +85,7 @@ class LossReports:
         return host is None
 
 
-def _is_worth_reporting(row: Row) -> bool:
+def _is_worth_reporting(row: RegistryRow) -> bool:
     """Return False for an actor whose end with a fence is no news."""
     if not row.is_named and row.parent is not None:
         return False  # an unnamed child ends with its parent's activation in any case
@@ -93,7 +93,7 @@ def _is_worth_reporting(row: Row) -> bool:
     return row.restart is TEMPORARY or not options_in(row.notes).is_declared
 
 
-def _why_ended(row: Row) -> str:
+def _why_ended(row: RegistryRow) -> str:
     """Return why an actor was not brought back, for the log."""
     if row.restart is TEMPORARY:
         return "it is TEMPORARY"

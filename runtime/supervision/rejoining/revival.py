@@ -35,7 +35,7 @@ from ....discovery.agreement.continuing import all_continue
 from ....discovery.cluster_row import is_decided_by_store
 from ....discovery.member import View, founded_at
 from ...flow.slices import TASKS_PER_SLICE
-from ...registry.rows import Row, RowId, row_from_wire
+from ...registry.rows import RegistryRow, RowId, row_from_wire
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..spawn_state import spawn_state_of
@@ -80,7 +80,7 @@ class ActorRevival:
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry
         self._stop_exchange = lifecycle.stop_exchange
-        self._spawned: dict[RowId, Row] = {}
+        self._spawned: dict[RowId, RegistryRow] = {}
         """The named actors under the root that this process has spawned or found, until they are stopped."""
         self._snapshot: FenceSnapshot | None = None
         """Set from a fence until all is back."""
@@ -94,7 +94,7 @@ class ActorRevival:
 
     # ---- what this process has spawned -----------------------------------------------------------
 
-    async def remember_spawn(self, row: Row, node: str | None, *, is_new: bool) -> None:
+    async def remember_spawn(self, row: RegistryRow, node: str | None, *, is_new: bool) -> None:
         """Remember a named actor under the root, which this process has just spawned, or has found on `node`."""
         if not is_new:
             if row.id in self._spawned or node is None:
@@ -136,7 +136,7 @@ class ActorRevival:
         """Whether former peers may be serving apart from this node."""
         return bool(self._missing_peers)
 
-    async def _ask_for_row(self, node: str, row_id: RowId) -> Row | None:
+    async def _ask_for_row(self, node: str, row_id: RowId) -> RegistryRow | None:
         """Return the row of an actor that runs on a node; None if it is not there, or the node does not say."""
         if not self._lifecycle.supports(node, rpc.ROW_OF):
             return None
@@ -156,7 +156,7 @@ class ActorRevival:
 
     # ---- the fence -------------------------------------------------------------------------------
 
-    def _on_fenced(self, last_view: View, replicated: Iterable[Row]) -> None:
+    def _on_fenced(self, last_view: View, replicated: Iterable[RegistryRow]) -> None:
         """Save this node's actors and `replicated` rows before a fence drops them, and start to bring them back."""
         self._losses.fence_count += 1
         # Every member goes on without a majority, so the others may now be serving apart from this node.
@@ -265,7 +265,7 @@ class ActorRevival:
         snapshot.rows = {row.id: row for root in roots for row in rows_of_tree(root, children)}
         snapshot.has_rejoined = True
 
-        async def revive(row: Row) -> None:
+        async def revive(row: RegistryRow) -> None:
             running = await self._claim(with_inner_skips(row, children))
             # In its own generation, a tree that has kept its row has also kept its children.
             if running is not None and (snapshot.is_new_generation(view) or running.claim != row.claim):
@@ -279,7 +279,7 @@ class ActorRevival:
 
         await asyncio.gather(for_each_row(roots, revive), revive_only_spawned_here())
 
-    def _comes_back(self, row: Row, snapshot: FenceSnapshot, view: View, knows_all_stops: bool) -> bool:
+    def _comes_back(self, row: RegistryRow, snapshot: FenceSnapshot, view: View, knows_all_stops: bool) -> bool:
         """Return whether a row is that of an actor under the root which comes back, unless it was stopped."""
         if row.parent is not None or row.is_local or row.restart is TEMPORARY:
             return False
@@ -294,7 +294,7 @@ class ActorRevival:
         is_supervisor = self._host.kinds.named(row.type_name).supervises
         return snapshot.may_bring_back(view, knows_all_stops=would_know_its_stop, is_supervisor=is_supervisor)
 
-    def _report_others(self, snapshot: FenceSnapshot, view: View, roots: list[Row]) -> None:
+    def _report_others(self, snapshot: FenceSnapshot, view: View, roots: list[RegistryRow]) -> None:
         """Have the snapshot's actors other than `roots` logged, unless something else brings them back soon."""
         root_ids = {row.id for row in roots}
         others = [row for row in snapshot.rows.values() if row.id not in root_ids]
@@ -305,7 +305,7 @@ class ActorRevival:
             left_behind = [row for row in others if row.host is not None and row.host[0] not in members]
             self._losses.report_left_behind(left_behind)
 
-    async def _claim(self, row: Row) -> Row | None:
+    async def _claim(self, row: RegistryRow) -> RegistryRow | None:
         """Start an actor unless its name is taken. Return the row of the one that runs, or None if it was stopped."""
         running = await self._system.repeat(partial(self._try_claim, row), delays(FIRST_RETRY, LAST_RETRY))
         if running is not None and row.id in self._spawned and origin_in(running.claim) is not None:
@@ -313,7 +313,7 @@ class ActorRevival:
             self.forget_if_stopped(row.actor)
         return running
 
-    async def _try_claim(self, row: Row) -> Row | TryAgain | None:
+    async def _try_claim(self, row: RegistryRow) -> RegistryRow | TryAgain | None:
         """Claim an actor's name once. Return the row that has it; None if this node gives up, or it was stopped."""
         me = self._registry.me
         if me is None or self._host.is_leaving or self._stop_exchange.is_row_stopped(row):

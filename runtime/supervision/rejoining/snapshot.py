@@ -14,11 +14,11 @@ from typing import Any
 from ....discovery.cluster_row import is_decided_by_store
 from ....discovery.member import View
 from ...flow.slices import TASKS_PER_SLICE
-from ...registry.rows import Row, RowId
+from ...registry.rows import RegistryRow, RowId
 from ..actor_ids import ActorId
 from .stop_log import StartOrigin
 
-RowsByParent = dict[RowId, list[Row]]
+RowsByParent = dict[RowId, list[RegistryRow]]
 """The rows of children, by the row id of their spawned parent."""
 
 
@@ -42,7 +42,7 @@ class FenceSnapshot:
     was_serving: bool
     has_rejoined: bool = False
     former_peers: set[str] = field(default_factory=set[str])
-    rows: dict[RowId, Row] = field(default_factory=dict[RowId, Row])
+    rows: dict[RowId, RegistryRow] = field(default_factory=dict[RowId, RegistryRow])
     ran_here: set[RowId] = field(default_factory=set[RowId])
     always_on: dict[ActorId, StartOrigin | None] = field(default_factory=dict[ActorId, StartOrigin | None])
 
@@ -63,7 +63,7 @@ class FenceSnapshot:
         return is_supervisor or not is_decided_by_store(self.last_view)
 
 
-def group_by_parent(rows: Iterable[Row]) -> RowsByParent:
+def group_by_parent(rows: Iterable[RegistryRow]) -> RowsByParent:
     """Group rows by their spawned parents. Those of actors under the root or under keyed actors are left out."""
     children: RowsByParent = {}
     for row in rows:
@@ -72,14 +72,14 @@ def group_by_parent(rows: Iterable[Row]) -> RowsByParent:
     return children
 
 
-def rows_of_tree(root: Row, children: RowsByParent) -> Iterator[Row]:
+def rows_of_tree(root: RegistryRow, children: RowsByParent) -> Iterator[RegistryRow]:
     """Yield the rows of an actor and of its descendants."""
     yield root
     for child in children.get(root.id, ()):
         yield from rows_of_tree(child, children)
 
 
-async def for_each_row(rows: list[Row], work: Callable[[Row], Coroutine[Any, Any, None]]) -> None:
+async def for_each_row(rows: list[RegistryRow], work: Callable[[RegistryRow], Coroutine[Any, Any, None]]) -> None:
     """Work on all rows concurrently, beginning only a few in each iteration of the event loop."""
     tasks: list[asyncio.Task[None]] = []
     try:

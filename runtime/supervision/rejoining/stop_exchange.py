@@ -34,7 +34,7 @@ from .stop_log import StartOrigin, StopLog, StopRecord, origin_in, stop_from_wir
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
-    from ...registry.rows import Row
+    from ...registry.rows import RegistryRow
     from ..actor_ids import ActorId
     from ..lifecycle import ActorLifecycle
 
@@ -87,7 +87,7 @@ class StopExchange:
         """Return whether the actor that began at `origin` is known to have been stopped."""
         return origin is not None and self.log.cancels(actor, origin)
 
-    def is_row_stopped(self, row: Row) -> bool:
+    def is_row_stopped(self, row: RegistryRow) -> bool:
         """Return whether the spawned actor that a registry row describes is known to have been stopped."""
         return self.is_stopped(row.actor, origin_in(row.claim))
 
@@ -264,7 +264,7 @@ class StopExchange:
             return []
         return [member for member in members.values() if member.id != here and _takes_part(member)]
 
-    async def _call(self, member: Member, request: rpc.Request[Any]) -> Any:
+    async def _call(self, member: Member, request: rpc.RpcRequest[Any]) -> Any:
         """Repeat a request until this incarnation of a member answers. Return None if it refuses, or has left."""
 
         def is_member() -> bool:

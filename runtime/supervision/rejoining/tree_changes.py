@@ -22,7 +22,7 @@ from ringcast.delays import delays
 
 from ....actors.ref import SPAWNED
 from ....actors.supervision import TEMPORARY, TRANSIENT
-from ...registry.rows import Row, RowId, row_from_wire
+from ...registry.rows import RegistryRow, RowId, row_from_wire
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..notes_format import completed_name, is_among_completions, notes_carrying, options_in, skipped_in
@@ -45,12 +45,12 @@ BATCH = 50
 """The most added children in one request."""
 
 
-def row_for_revival(row: Row, by: Identity) -> Row:
+def row_for_revival(row: RegistryRow, by: Identity) -> RegistryRow:
     """Return the row with which the node incarnation `by` claims an actor again, from the row that it had."""
     return replace(row, claim=revived_claim(row.claim, by), host=None, version=(0, 0))
 
 
-def with_inner_skips(row: Row, children: RowsByParent) -> Row:
+def with_inner_skips(row: RegistryRow, children: RowsByParent) -> RegistryRow:
     """Return a row whose notes also say which children the declared supervisors below it, at any depth, must skip."""
     declared = [child for child in children.get(row.id, ()) if options_in(child.notes).is_declared]
     inner = [(child.id, skipped_in(with_inner_skips(child, children).notes)) for child in declared]
@@ -71,7 +71,7 @@ class TreeChanges:
 
     # ---- on the node that has rejoined -----------------------------------------------------------
 
-    async def restore(self, parent: Row, children: RowsByParent, *, with_added: bool) -> None:
+    async def restore(self, parent: RegistryRow, children: RowsByParent, *, with_added: bool) -> None:
         """Repeat the changes of a supervisor and of those below it.
 
         Args:
@@ -96,7 +96,7 @@ class TreeChanges:
         inner_parents = [row for row in named_children if row.id in children or skipped_in(row.notes)]
         await asyncio.gather(*(self.restore(row, children, with_added=with_added) for row in inner_parents))
 
-    async def _send(self, parent: RowId, removed: list[str], completions: list[str], added: list[Row]) -> None:
+    async def _send(self, parent: RowId, removed: list[str], completions: list[str], added: list[RegistryRow]) -> None:
         """Send changes to a supervisor until it takes them. Give up if it has ended, or runs on an earlier release."""
         type_name, path = parent
         request = rpc.RESTORE_CHILDREN(type_name, path, removed, completions, [row.to_wire() for row in added])
@@ -147,7 +147,7 @@ class TreeChanges:
         await asyncio.gather(*(self._add_child(parent, row_from_wire(parts)) for parts in added))
         return True
 
-    async def _add_child(self, parent: Cell, row: Row) -> None:
+    async def _add_child(self, parent: Cell, row: RegistryRow) -> None:
         """Add a child again from its former row, unless it was stopped or the supervisor has it already."""
         spawner = self._lifecycle.spawner
         me = self._lifecycle.registry.me
@@ -176,7 +176,7 @@ def _declared_child(parent: Cell, name: str) -> ActorRef | None:
     return child if child is not None and children.is_declared(child) else None
 
 
-def _was_added(row: Row) -> bool:
+def _was_added(row: RegistryRow) -> bool:
     """Return whether a child was added at run time and outlives its node, and its stop would be in the log."""
     is_added = options_in(row.notes).is_declared is False
     has_origin = origin_in(row.claim) is not None

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from ....discovery.member import Identity
     from ...activation.cell import Cell
     from ...activation.host import Host
-    from ...registry.rows import Row, RowId
+    from ...registry.rows import RegistryRow, RowId
     from ...routing.routes import RouteTable
     from ..lifecycle import ActorLifecycle
 
@@ -83,7 +83,7 @@ class DepartureReports:
         self._lifecycle.child_reports.report_move(cell)
         self._lifecycle.watched.actor_moved(cell.kind.name, cell.key)
 
-    async def _hand_to_registry(self, state: SpawnState, row: Row, me: Identity) -> None:
+    async def _hand_to_registry(self, state: SpawnState, row: RegistryRow, me: Identity) -> None:
         """Store an actor's last changes in its row, and wait until the registry has started it on another node."""
         await self._lifecycle.row_writer.write(state)
         await self._registry.released(row.id, me)
@@ -123,7 +123,7 @@ class DepartureReports:
 
     async def _end_row(
         self,
-        row: Row,
+        row: RegistryRow,
         me: Identity,
         reason: str,
         supervisor_report: asyncio.Task[None] | None,
@@ -139,7 +139,7 @@ class DepartureReports:
         if supervisor_report is not None:
             await asyncio.wait([supervisor_report])
 
-    def _start_report(self, row: Row, report: Coroutine[Any, Any, None]) -> None:
+    def _start_report(self, row: RegistryRow, report: Coroutine[Any, Any, None]) -> None:
         """Run a report in the background, where `wait_until_reported` finds it."""
         task = self._host.background(report)
         self._reports[row.id] = task
@@ -150,7 +150,7 @@ class DepartureReports:
 
         task.add_done_callback(forget)
 
-    def is_reporting_end(self, row: Row) -> bool:
+    def is_reporting_end(self, row: RegistryRow) -> bool:
         """Return whether the actor of a row has ended on this node, and the registry has not acknowledged that yet."""
         return self._unacknowledged_ends.get(row.id) == row.claim
 

@@ -16,7 +16,7 @@ from ringcast.errors import NOT_SENT, NodeStopped, Unreachable
 
 from ....actors.ref import SPAWNED, ActorRef, display, is_spawned
 from ...activation.lifecycle.life import LifeState
-from ...registry.rows import NONE, Row
+from ...registry.rows import NONE, RegistryRow
 from ...transport import rpc
 from ..rejoining.stop_log import is_revived_claim
 from ..spawn_state import SpawnState, require_spawn_state, spawn_state_of
@@ -50,7 +50,7 @@ class SpawnedCells:
 
     # ---- the orders of the registry --------------------------------------------------------------
 
-    def confirm(self, row: Row) -> bool:
+    def confirm(self, row: RegistryRow) -> bool:
         """Return whether this node already has the actor of a row, or is reporting its end, so it must not start it."""
         state = spawn_state_of(self._lifecycle.local_cell(*row.actor))
         if state is None or state.row is None or state.row.claim != row.claim:
@@ -59,7 +59,9 @@ class SpawnedCells:
         self._lifecycle.row_writer.write_soon(state)  # a leader of an earlier release has not stored a new spec
         return True
 
-    async def begin(self, row: Row, children: Iterable[Row] | None, *, is_held: bool, is_restart: bool) -> None:
+    async def begin(
+        self, row: RegistryRow, children: Iterable[RegistryRow] | None, *, is_held: bool, is_restart: bool
+    ) -> None:
         """Create the cell of a spawned actor at the request of its row's leader.
 
         Args:
@@ -205,7 +207,7 @@ class SpawnedCells:
         return self._host.count()
 
 
-def _is_predecessor(cell: Cell, row: Row) -> bool:
+def _is_predecessor(cell: Cell, row: RegistryRow) -> bool:
     """Return whether a cell belongs to an earlier actor of a row's name, which has to end before the new one starts."""
     state = spawn_state_of(cell)
     if state is None or state.row is None:

@@ -31,7 +31,7 @@ from ....actors.supervisor import Supervisor
 from ...activation.context.activation_context import open_transaction
 from ...registry.claim_ids import new_claim_id
 from ...registry.host_choice import placement_to_wire
-from ...registry.rows import Notes, Row, RowId
+from ...registry.rows import Notes, RegistryRow, RowId
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..declaration import NO_OPTIONS, ChildDeclaration, ChildOptions
@@ -258,7 +258,7 @@ class Spawner:
             children = self._lifecycle.supervisors.ensure_children(new_parent)
             self._lifecycle.executor.execute(new_parent, children, children.gone(ref))
 
-    async def add_again(self, parent: Cell, ref: ActorRef, row: Row) -> None:
+    async def add_again(self, parent: Cell, ref: ActorRef, row: RegistryRow) -> None:
         """Start a child that was added to an earlier activation of `parent`, from the row that it had then."""
         lifecycle = self._lifecycle
         self.add_to_parent(parent, ref, row.restart, is_up=False)
@@ -341,7 +341,7 @@ class Spawner:
             claim_id = str(lifecycle.stop_exchange.new_origin((kind.name, ref._key), claim_id))
         _, path = ref._key
         row_id = kind.name, path
-        row = Row(
+        row = RegistryRow(
             id=row_id,
             spec=declaration.spec,
             restart=declaration.restart,
@@ -370,7 +370,7 @@ class Spawner:
         ends_with_parent = None if is_named or parent_state is None else parent_state.outlives_its_node
         return new_claim_id(me, next(self._claim_numbers), ends_with_parent=ends_with_parent)
 
-    async def _claim(self, ref: ActorRef, row: Row, is_held: bool) -> SpawnResult | TryAgain:
+    async def _claim(self, ref: ActorRef, row: RegistryRow, is_held: bool) -> SpawnResult | TryAgain:
         """Ask the registry once to create a row. Ask for a retry if it names an actor that is no longer there."""
         relatives = self._lifecycle.relatives
         if relatives.is_last_member_leaving():

@@ -61,7 +61,7 @@ class ActorStopper:
         else:
             await self._stop_spawned(target, order, is_by_supervisor=supervisors_reason is not None)
 
-    async def _stop_spawned(self, ref: ActorRef, order: rpc.Request[bool | None], *, is_by_supervisor: bool) -> None:
+    async def _stop_spawned(self, ref: ActorRef, order: rpc.RpcRequest[bool | None], *, is_by_supervisor: bool) -> None:
         """Send the order to the actor's last known node, and follow the actor until some node has stopped it."""
         node = self._registry.known_host(ref)
         last_tried: str | None = None
@@ -94,7 +94,7 @@ class ActorStopper:
 
         await self._system.repeat(attempt, RETRY_DELAY, despite=())
 
-    async def _stop_keyed(self, type_name: str, key: Any, order: rpc.Request[Any]) -> None:
+    async def _stop_keyed(self, type_name: str, key: Any, order: rpc.RpcRequest[Any]) -> None:
         """Have a keyed actor's owner deactivate it. During a network split, make sure that the stop is logged."""
         kinds = self._host.kinds
         kind = kinds.named(type_name)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...registry.rows import RowId
-    from ...transport.rpc import Request, RpcMethod
+    from ...transport.rpc import RpcMethod, RpcRequest
     from ..lifecycle import ActorLifecycle
 
 R = TypeVar("R")
@@ -104,7 +104,7 @@ class RelativeLocator:
             self._lookup_timeouts.pop(timeout, None)
 
     async def call_host_of(
-        self, ref: ActorRef, request: Request[R], *, is_obsolete: Callable[[], bool] = lambda: False
+        self, ref: ActorRef, request: RpcRequest[R], *, is_obsolete: Callable[[], bool] = lambda: False
     ) -> R | None:
         """Send a request to an actor's current node, and repeat it until that node answers.
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
-    from ...registry.rows import Row
+    from ...registry.rows import RegistryRow
     from ...routing.node_calls import NodeCalls
     from ..lifecycle import ActorLifecycle
 
@@ -97,7 +97,7 @@ class SupervisorSide:
 
     # ---- when the supervisor starts --------------------------------------------------------------
 
-    async def restore_children(self, kind: HostedClass, key: Any, rows: Iterable[Row]) -> SupervisedChildren:
+    async def restore_children(self, kind: HostedClass, key: Any, rows: Iterable[RegistryRow]) -> SupervisedChildren:
         """Rebuild, from their rows, the children of a supervisor that restarts here after its node left or was lost."""
         parent = self._host.kinds.ref_by_name(kind.name, key, self._host.node_id)
         children = self._new_children(kind, parent, declares=True)
@@ -118,7 +118,7 @@ class SupervisorSide:
         await run_to_end(restore())
         return children
 
-    def _inherited_child(self, row: Row) -> _InheritedChild:
+    def _inherited_child(self, row: RegistryRow) -> _InheritedChild:
         """Describe the child of a row, and remember its location. It counts as up if its node is still a member."""
         kinds = self._host.kinds
         key = SPAWNED, row.path

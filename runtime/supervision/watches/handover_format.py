@@ -122,7 +122,7 @@ def record_from_wire(parts: list[Any]) -> BackupRecord:
     return BackupRecord(handover, _pair(made_by), tuple(map(_pair, backups)))
 
 
-def handover_request(handover: Handover, end_reason: str | None = None) -> rpc.Request[bool]:
+def handover_request(handover: Handover, end_reason: str | None = None) -> rpc.RpcRequest[bool]:
     """Return the request that hands this over to its actor's owner. `end_reason` is given if a watch has fired."""
     return rpc.REWATCH(*_fields_of(handover), end_reason)
 

@@ -9,7 +9,7 @@ from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Renew
 from ringcast.discovery.messages.effects import Send, SendUdp
-from ringcast.discovery.messages.membership import Envelope, Ping
+from ringcast.discovery.messages.membership import MembershipPacket, Ping
 from ringcast.discovery.participant import Participant
 from ringcast.discovery.profile import LOCAL
 
@@ -32,7 +32,7 @@ def test_an_idle_member_wakes_only_to_send() -> None:
         while queue:
             sender, effect = queue.popleft()
             if isinstance(effect, Send | SendUdp):
-                to, envelope = b if sender is a else a, Envelope(sender.sender, effect.message, effect.claims)
+                to, envelope = b if sender is a else a, MembershipPacket(sender.sender, effect.message, effect.claims)
                 queue += [(to, answer) for answer in to.receive(envelope, now, by_tcp=isinstance(effect, Send))]
     assert sum(Ping in sent for sent in ticks) == 10 / LOCAL.probe_interval
     assert sum(Renew in sent for sent in ticks) == 10 / LOCAL.renewal

@@ -11,8 +11,8 @@ import pytest
 
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.member import Member, MemberLost, MemberSuspected, View
-from ringcast.discovery.messages.agreement import Alive, Apply, Charter, Decided, Hello, Meet, Proof, Release, Renew
-from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.agreement import Alive, Apply, Charter, Decided, Meet, Proof, Release, Renew, Seeking
+from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.messages.effects import (
     AddressFault,
     Check,
@@ -29,7 +29,7 @@ from ringcast.discovery.messages.effects import (
     SendUdp,
     Warn,
 )
-from ringcast.discovery.messages.membership import Envelope, Exchange, Gossip, Message, Ping
+from ringcast.discovery.messages.membership import Exchange, Gossip, MembershipPacket, Message, Ping
 from ringcast.discovery.participant import Participant
 from ringcast.discovery.partitions.handoff import Drained, DrainedSeen, Open
 from ringcast.discovery.partitions.table import PARTITIONS
@@ -43,8 +43,8 @@ ALL = (1 << PARTITIONS) - 1
 E = TypeVar("E", bound=Effect)
 
 
-def claim(member: Member, status: Status = Status.ALIVE) -> Claim:
-    return Claim(member.id, member.address, member.incarnation, status=status)
+def claim(member: Member, status: Status = Status.ALIVE) -> MemberClaim:
+    return MemberClaim(member.id, member.address, member.incarnation, status=status)
 
 
 def of(kind: type[E], effects: Iterable[Effect]) -> list[E]:
@@ -75,9 +75,11 @@ class Bench:
         first = min((member.id for member in view.members if not member.leaving), default="")
         return dict.fromkeys(self.names, ALL if first == node_id else 0)
 
-    def hear(self, sender: Member, message: Message, *claims: Claim, by_tcp: bool = True) -> list[Effect]:
+    def hear(self, sender: Member, message: Message, *claims: MemberClaim, by_tcp: bool = True) -> list[Effect]:
         dialled = sender.address if by_tcp else None
-        return self.core.receive(Envelope(claim(sender), message, claims), self.now, by_tcp=by_tcp, dialled=dialled)
+        return self.core.receive(
+            MembershipPacket(claim(sender), message, claims), self.now, by_tcp=by_tcp, dialled=dialled
+        )
 
     def run(self, seconds: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -116,10 +118,12 @@ def test_a_seed_that_is_this_node_itself_is_told_so_and_dialled_again_like_a_sil
     bench.core.found("me-too:9", NOW)
     [dial] = [effect for effect in bench.run(0) if effect == Send("me-too:9", Exchange(True), (claim(ME),))]
     assert dial
-    assert bench.core.receive(Envelope(claim(ME), Exchange(True)), NOW, by_tcp=True) == [Send("m:1", Exchange(False))]
-    answer = Envelope(claim(ME), Exchange(False))
+    assert bench.core.receive(MembershipPacket(claim(ME), Exchange(True)), NOW, by_tcp=True) == [
+        Send("m:1", Exchange(False))
+    ]
+    answer = MembershipPacket(claim(ME), Exchange(False))
     assert bench.core.receive(answer, NOW, by_tcp=True, dialled="me-too:9") == []
-    assert bench.core.receive(Envelope(claim(ME), Ping(1, "m")), NOW, by_tcp=False) == []
+    assert bench.core.receive(MembershipPacket(claim(ME), Ping(1, "m")), NOW, by_tcp=False) == []
     assert len(words(bench.run(LOCAL.discovery_window), Exchange)) >= 2  # it may be a load balancer's address
 
 
@@ -134,7 +138,7 @@ def test_addresses_are_dialled_until_they_are_gone() -> None:
 
 def test_a_member_speaks_with_the_key_that_the_view_pins() -> None:
     bench = member(B)
-    hello = Envelope(claim(B), Gossip())
+    hello = MembershipPacket(claim(B), Gossip())
     assert bench.core.objection(hello, KEYS["b"], NOW) is None
     [warning] = bench.core.objection(hello, KEYS["c"], NOW) or []
     assert isinstance(warning, Warn)
@@ -142,24 +146,24 @@ def test_a_member_speaks_with_the_key_that_the_view_pins() -> None:
     assert "second process" in warning.what
     assert bench.core.objection(hello, KEYS["c"], NOW) == []  # refused again, without a second warning
     assert bench.core.stats()["keys_refused"] == 2
-    assert bench.core.objection(Envelope(claim(C), Gossip()), KEYS["c"], NOW) is None  # not in any view
+    assert bench.core.objection(MembershipPacket(claim(C), Gossip()), KEYS["c"], NOW) is None  # not in any view
 
 
 def test_a_record_must_show_the_key_that_was_proved() -> None:
     bench = Bench()
-    for message in (Hello(C, "c", True), Apply(X, 5, C, Charter())):
-        assert bench.core.objection(Envelope(claim(C), message), KEYS["c"], NOW) is None
-        assert bench.core.objection(Envelope(claim(C), message), KEYS["d"], NOW) is not None
+    for message in (Seeking(C, "c", True), Apply(X, 5, C, Charter())):
+        assert bench.core.objection(MembershipPacket(claim(C), message), KEYS["c"], NOW) is None
+        assert bench.core.objection(MembershipPacket(claim(C), message), KEYS["d"], NOW) is not None
 
 
 def test_another_key_is_taken_for_a_later_run_only_when_the_one_before_is_not_there() -> None:
     bench = member(B)
-    later = Envelope(replace(claim(B), incarnation=9), Gossip())
+    later = MembershipPacket(replace(claim(B), incarnation=9), Gossip())
     bench.core.connected(B.identity, "b:1", NOW)
     assert bench.core.objection(later, KEYS["d"], NOW) is not None
     bench.core.ended(B.identity, NOW, by_peer=True)
     assert bench.core.objection(later, KEYS["d"], NOW) is None
-    assert bench.core.objection(Envelope(claim(B), Gossip()), KEYS["d"], NOW) is not None
+    assert bench.core.objection(MembershipPacket(claim(B), Gossip()), KEYS["d"], NOW) is not None
 
 
 # Effects routed between the state machines
@@ -394,7 +398,7 @@ def test_a_reported_run_of_this_node_at_another_address_is_probed(status: Status
 def test_a_node_answers_its_duplicate_and_ends_if_that_serves_a_larger_cluster() -> None:
     bench = Bench(is_alone=True)
     bench.run(1.0)
-    assert bench.core.objection(Envelope(claim(TWIN), Exchange(True)), ME.key, bench.now) is None
+    assert bench.core.objection(MembershipPacket(claim(TWIN), Exchange(True)), ME.key, bench.now) is None
     answers = of(Send, bench.hear(TWIN, Exchange(True)))
     assert [(send.address, type(send.message)) for send in answers] == [(TWIN.address, Meet), (TWIN.address, Exchange)]
     assert of(Excluded, bench.hear(TWIN, Meet(X, 5, 3, True, True, (B.address,))))
@@ -403,12 +407,12 @@ def test_a_node_answers_its_duplicate_and_ends_if_that_serves_a_larger_cluster()
 
 def test_datagrams_of_a_refused_duplicate_of_a_member_are_ignored() -> None:
     bench, twin = member(B), replace(B, address="twin:1", incarnation=B.incarnation - 1)
-    assert bench.core.objection(Envelope(claim(twin), Exchange(True)), B.key, bench.now)
+    assert bench.core.objection(MembershipPacket(claim(twin), Exchange(True)), B.key, bench.now)
     assert bench.hear(twin, Ping(1, "m"), by_tcp=False) == []
 
 
 def test_another_node_with_this_address_is_answered_and_reported() -> None:
-    asked = Envelope(claim(replace(B, address=ME.address)), Exchange(True), ())
+    asked = MembershipPacket(claim(replace(B, address=ME.address)), Exchange(True), ())
     answer, fault = Bench().core.receive(asked, NOW, by_tcp=True)
     assert answer == Send(ME.address, Exchange(False))
     assert isinstance(fault, AddressFault)

@@ -21,7 +21,15 @@ from ringcast.discovery.messages.agreement import (
     Unreached,
 )
 from ringcast.discovery.messages.effects import Effect, Send, SendDirect, SendUdp, StandBy, TryConnect, Warn
-from ringcast.discovery.messages.membership import Ack, DialBack, DialBackSeen, DialledBack, Envelope, Gossip, Ping
+from ringcast.discovery.messages.membership import (
+    Ack,
+    DialBack,
+    DialBackSeen,
+    DialledBack,
+    Gossip,
+    MembershipPacket,
+    Ping,
+)
 from ringcast.discovery.partitions.handoff import Drained, Open
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.reachability import PATHS, Paths, with_paths, without_keys
@@ -54,7 +62,7 @@ def wait_as_applicant(bench: Bench, seconds: float, *, dialled: str | None) -> l
     effects: list[Effect] = []
     for _ in range(round(seconds / 0.1)):
         for message in (MEET, Decided(X, (view(5, B),)), DialBackSeen()):
-            effects += bench.core.receive(Envelope(claim(B), message), bench.now, by_tcp=True, dialled=dialled)
+            effects += bench.core.receive(MembershipPacket(claim(B), message), bench.now, by_tcp=True, dialled=dialled)
         sent = bench.run(0.1)
         for ping in [datagram.message for datagram in of(SendUdp, sent) if isinstance(datagram.message, Ping)]:
             bench.hear(B, Ack(ping.seq), by_tcp=False)

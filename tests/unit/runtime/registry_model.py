@@ -9,24 +9,24 @@ from ringcast.actors.ref import SPAWNED
 from ringcast.actors.supervision import PERMANENT, Restart
 from ringcast.discovery.member import Member, View
 from ringcast.runtime.registry.decisions import (
-    Answer,
     Begin,
+    ChooseHost,
     Effect,
     Moved,
-    Place,
     Reply,
+    ReplyEffect,
     Stopping,
 )
 from ringcast.runtime.registry.leader import Leader
 from ringcast.runtime.registry.messages import Message, from_wire, to_wire
-from ringcast.runtime.registry.replicas import REPEAT, Send
-from ringcast.runtime.registry.rows import Row, RowId
+from ringcast.runtime.registry.replicas import REPEAT, SendToMember
+from ringcast.runtime.registry.rows import RegistryRow, RowId
 
 
-def a_row(path: str, restart: Restart = PERMANENT, *, is_named: bool = True, claim: str = "c") -> Row:
+def a_row(path: str, restart: Restart = PERMANENT, *, is_named: bool = True, claim: str = "c") -> RegistryRow:
     above = path.rpartition("/")[0]
     parent = ("t:A", (SPAWNED, above)) if above else None
-    return Row(("t:A", path), b"spec", restart, parent, is_named, False, claim, None, (0, 0))
+    return RegistryRow(("t:A", path), b"spec", restart, parent, is_named, False, claim, None, (0, 0))
 
 
 def view(number: int, *ids: str, leaving: str = "") -> View:
@@ -45,7 +45,7 @@ class World:
     now: float = 0.0
     view: View = field(init=False)
     members: dict[str, Leader] = field(init=False)
-    running: dict[str, dict[RowId, Row]] = field(init=False)
+    running: dict[str, dict[RowId, RegistryRow]] = field(init=False)
     answers: dict[int, Reply] = field(default_factory=dict[int, Reply])
     begun: list[tuple[str, RowId]] = field(default_factory=list[tuple[str, RowId]])
     stopped: list[RowId] = field(default_factory=list[RowId])
@@ -82,12 +82,12 @@ class World:
         core = self.members[node]
         for effect in effects:
             match effect:
-                case Send(to, message):
+                case SendToMember(to, message):
                     self.wires.append((node, to, message))
-                case Answer(token, reply):
+                case ReplyEffect(token, reply):
                     assert token not in self.answers or isinstance(self.answers[token], Moved)
                     self.answers[token] = reply
-                case Place(row, is_new):
+                case ChooseHost(row, is_new):
                     if row.id in self.unplaceable and is_new:
                         self.do(node, core.unplaceable(row.id, "nobody", self.now))
                     else:
@@ -165,7 +165,7 @@ class World:
         self.do(node, getattr(self.members[node], method)(self.token, *args, self.now, **options))
         return self.token
 
-    def claim(self, row: Row, **options: bool) -> Reply | None:
+    def claim(self, row: RegistryRow, **options: bool) -> Reply | None:
         token = self.ask(row.id, "claim", row, **options)
         self.run_until_quiet()
         return self.answers.get(token)

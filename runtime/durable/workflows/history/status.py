@@ -42,7 +42,7 @@ class RunStatus(enum.StrEnum):
     """It was cancelled, and its handler has let the `RunCancelled` through."""
 
 
-class RunEvent(enum.Enum):
+class StatusEvent(enum.Enum):
     """Something that happens to a stored run, and may change its header."""
 
     RESUMED = "resumed"
@@ -92,33 +92,33 @@ def end_of(header: RunHeader, *, has_raised: bool, is_cancellation: bool) -> Run
     return RunStatus.CANCELLED if header.is_cancelled and is_cancellation else RunStatus.FAILED
 
 
-def after(header: RunHeader, event: RunEvent, error: str = "", failure: list[Any] | None = None) -> RunHeader:
-    """Return a run's header after an event. `error` and `failure` describe the exception of `RunEvent.RAISED`."""
+def after(header: RunHeader, event: StatusEvent, error: str = "", failure: list[Any] | None = None) -> RunHeader:
+    """Return a run's header after an event. `error` and `failure` describe the exception of `StatusEvent.RAISED`."""
     status = status_of(header)
-    if event is RunEvent.CANCELLED:
+    if event is StatusEvent.CANCELLED:
         return header._replace(is_cancelled=True, is_suspended=False)
     if status is RunStatus.FAILED:
         # A failed run does not execute, so only a retry changes it.
-        return header._replace(error=None, failure=None, is_suspended=False) if event is RunEvent.RETRIED else header
+        return header._replace(error=None, failure=None, is_suspended=False) if event is StatusEvent.RETRIED else header
     match event:
-        case RunEvent.RESUMED if status is RunStatus.RUNNING and header.crashes >= CRASHES_MAX:
+        case StatusEvent.RESUMED if status is RunStatus.RUNNING and header.crashes >= CRASHES_MAX:
             why = f"its node has ended during {header.crashes} tries in a row: does it crash the process?"
             return header._replace(error=why, crashes=0)
-        case RunEvent.RESUMED if status is RunStatus.RUNNING:
+        case StatusEvent.RESUMED if status is RunStatus.RUNNING:
             return header._replace(crashes=header.crashes + 1)
-        case RunEvent.SURVIVED:
+        case StatusEvent.SURVIVED:
             return header._replace(crashes=max(header.crashes - 1, 0))
-        case RunEvent.CLEARED:
+        case StatusEvent.CLEARED:
             return header._replace(crashes=0)
-        case RunEvent.STEP_OPENED:
+        case StatusEvent.STEP_OPENED:
             return header._replace(is_suspended=False)
-        case RunEvent.STEP_ENDED:
+        case StatusEvent.STEP_ENDED:
             return header._replace(is_suspended=False, crashes=0)
-        case RunEvent.SUSPENDED:
+        case StatusEvent.SUSPENDED:
             return header._replace(is_suspended=True, crashes=0)
-        case RunEvent.CONTINUED:
+        case StatusEvent.CONTINUED:
             return header._replace(is_cancelled=False, is_suspended=False, crashes=0)
-        case RunEvent.RAISED:
+        case StatusEvent.RAISED:
             return header._replace(error=error, failure=failure, crashes=0)
         case _:
             return header

@@ -31,7 +31,7 @@ from ..history.format import encode_record
 from ..history.reader import stored_runs
 from ..history.records import NEEDS_APPROVAL, StepRecord, StepStatus, as_text, keys_of
 from ..history.rewind import for_retry
-from ..history.status import RunEvent, RunStatus, end_of
+from ..history.status import RunStatus, StatusEvent, end_of
 from .archiving import RunOutcome, stage_archive
 from .parent_parking import ParentParking
 from .parent_wakeups import ParentWakeups, parent_in
@@ -318,7 +318,7 @@ class RunFinisher:
         def stage() -> None:
             self._stage_rewind(run, error)
             table.stage_emitted(run)
-            table.stage_event(run, RunEvent.RAISED, as_text(failure), failure)
+            table.stage_event(run, StatusEvent.RAISED, as_text(failure), failure)
             self._queues.stage_next(run.header.method)
 
         def after_write(saved: asyncio.Future[None]) -> None:

@@ -19,7 +19,7 @@ from ringcast.clock import monotonic
 from ....flow.slices import TASK, Job
 from ...outbox.batches import REMEMBERED_IDS_MAX
 from ..history.records import CANCEL, UNTIL, StepStatus
-from ..history.status import RunEvent, RunStatus
+from ..history.status import RunStatus, StatusEvent
 from ..replay.stall import REPLAY_TIMEOUT
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ CLEARED_AFTER = 120.0
 """Seconds after which a resumed run has shown that it was not the cause of earlier crashes."""
 
 
-class Runner(Protocol):
+class ResumingRunner(Protocol):
     """The `WorkflowRunner` of the activation, which documents these members."""
 
     node: NodeServices
@@ -58,7 +58,7 @@ class Runner(Protocol):
 class RunResumer:
     """Resumes the runs that one activation has loaded."""
 
-    def __init__(self, runner: Runner) -> None:
+    def __init__(self, runner: ResumingRunner) -> None:
         self._runner = runner
         self._cell = runner.cell
         self._table = runner.table
@@ -142,8 +142,8 @@ class RunResumer:
         """Count the resumption of a running run in the open transaction, and make up for what release 0.3 omits."""
         table = self._table
         if has_survived:
-            table.stage_event(run, RunEvent.SURVIVED)
-        table.stage_event(run, RunEvent.RESUMED)
+            table.stage_event(run, StatusEvent.SURVIVED)
+        table.stage_event(run, StatusEvent.RESUMED)
         table.stage_metadata(run)  # lists it in the index
         self._runner.queues.stage_next(run.header.method)  # in case it has just failed for its crashes
         # Release 0.3 marks a cancellation only in the header. Unless a step has raised it, it needs a record now.
@@ -156,7 +156,7 @@ class RunResumer:
         """Reset the count of crashes of each run, since the process has lived for `CLEARED_AFTER` with them."""
         for run in self._table:
             if run.header.crashes:
-                self._writer.save_soon(partial(self._table.stage_event, run, RunEvent.CLEARED), run)
+                self._writer.save_soon(partial(self._table.stage_event, run, StatusEvent.CLEARED), run)
 
     def close(self) -> None:
         """Remember on the node that this activation has ended without a crash, in case that cannot be saved."""

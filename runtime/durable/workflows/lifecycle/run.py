@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ....activation.messages.envelope import Envelope
     from ..actor_host import ActorHost
     from ..replay.execution import Execution
-    from ..replay.run_host import Progress
+    from ..replay.run_host import ExecutionProgress
 
 
 @dataclass(slots=True, eq=False)
@@ -57,7 +57,7 @@ class WorkflowRun:
     was_blocked: bool = False
     is_forced: bool = False
     is_held: bool = False
-    progress_before_replay: Progress | None = None
+    progress_before_replay: ExecutionProgress | None = None
     ended_as: str | None = None
     unstored: Exception | None = None
 

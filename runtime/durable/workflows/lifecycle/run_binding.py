@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ..actor_host import ActorHost
     from ..history.event_feed import EventFeed
     from ..history.records import RunExtras, StepRecord
-    from ..replay.run_host import Change, Progress
+    from ..replay.run_host import Change, ExecutionProgress
     from .finisher import RunFinisher
     from .history_writer import HistoryWriter
     from .node_services import NodeServices
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from .wakeup_planner import WakeupPlanner
 
 
-class Runner(Protocol):
+class BoundRunner(Protocol):
     """The `WorkflowRunner` of the activation, which documents these members."""
 
     node: NodeServices
@@ -66,7 +66,7 @@ class RunBinding:
 
     __slots__ = ("_run", "_runner", "forces_replay", "id", "records", "unsaved_steps")
 
-    def __init__(self, runner: Runner, run: WorkflowRun) -> None:
+    def __init__(self, runner: BoundRunner, run: WorkflowRun) -> None:
         self._runner = runner
         self._run = run
         self.id = run.id
@@ -75,12 +75,12 @@ class RunBinding:
         self.forces_replay = runner.node.replays
 
     @property
-    def progress_before_replay(self) -> Progress | None:
+    def progress_before_replay(self) -> ExecutionProgress | None:
         """For ``cluster(replay=True)``: how far the previous execution had come."""
         return self._run.progress_before_replay
 
     @progress_before_replay.setter
-    def progress_before_replay(self, progress: Progress | None) -> None:
+    def progress_before_replay(self, progress: ExecutionProgress | None) -> None:
         self._run.progress_before_replay = progress
 
     @property

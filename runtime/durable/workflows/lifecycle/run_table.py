@@ -45,7 +45,7 @@ from ..history.records import (
     StepRecord,
     keys_of,
 )
-from ..history.status import RunEvent, after, status_of
+from ..history.status import StatusEvent, after, status_of
 from .run import WorkflowRun
 
 _LEAST_LARGEST_ITEM = 1024
@@ -279,7 +279,9 @@ class RunTable:
         status = status_of(header, has_begun=not metadata.is_queued, fits=run.blocked_reason is None)
         return IndexEntry.of(status, header.began, run.id, header.key, self._prefix).entry
 
-    def stage_event(self, run: WorkflowRun, event: RunEvent, error: str = "", failure: list[Any] | None = None) -> None:
+    def stage_event(
+        self, run: WorkflowRun, event: StatusEvent, error: str = "", failure: list[Any] | None = None
+    ) -> None:
         """Change a run's header as an event demands. `error` and `failure` describe the exception of ``RAISED``."""
         old = self.header(run)
         if old is None:
@@ -311,7 +313,7 @@ class RunTable:
             self.stage_emitted(run)
         # A record ends the status "waiting", and an outcome also shows that the run does not keep crashing its process.
         if header.is_suspended or header.crashes:  # otherwise neither event would change the header
-            self.stage_event(run, RunEvent.STEP_OPENED if record.is_open else RunEvent.STEP_ENDED)
+            self.stage_event(run, StatusEvent.STEP_OPENED if record.is_open else StatusEvent.STEP_ENDED)
 
     def _follow_approval(self, run: WorkflowRun, record: StepRecord) -> None:
         """Keep an approval's note and its index entry true, before its step's record or a new note is staged.
@@ -335,7 +337,7 @@ class RunTable:
 
     def stage_cancellation(self, run: WorkflowRun, request: Cancellation | None = None) -> None:
         """Mark a run as cancelled, and add that to its history, so that each replay sees it at the same place."""
-        self.stage_event(run, RunEvent.CANCELLED)
+        self.stage_event(run, StatusEvent.CANCELLED)
         self.stage_record(run, cancellation_record(run.last_order + 1, request))
 
     def stage_removal(self, run: WorkflowRun, name: str) -> None:
@@ -386,7 +388,7 @@ class RunTable:
         self._staged.calls[run] = call
         # A node whose release has no rounds must block the run. The two marks were places in the old history.
         self.stage_extras(run, need=NEEDS_ROUNDS, round=round + 1, skipped_until=0.0, rewound_until=0.0)
-        self.stage_event(run, RunEvent.CONTINUED)
+        self.stage_event(run, StatusEvent.CONTINUED)
         self.staged_wakeup = None  # the run is active, so after a crash it must be resumed at once
 
     def stage_end(self, run: WorkflowRun, *, is_archived: bool = False) -> None:

@@ -31,7 +31,7 @@ from ...rows.row_items import AT_ONCE
 from ...turn.participant import TurnParticipant, WriteStage
 from ..history.keys import IndexEntry, id_of
 from ..history.records import NEEDS_STRICT, Cancellation, RunHeader
-from ..history.status import RunEvent, RunStatus
+from ..history.status import RunStatus, StatusEvent
 from ..replay.active_step import OPEN
 from ..replay.execution import Execution
 from ..replay.handler_task import start_handler
@@ -270,7 +270,7 @@ class WorkflowRunner(TurnParticipant):
             run.execution.evict()
         # It cannot crash anything while it is blocked, and the index must list it as blocked. These changes name no
         # run, so that a failure of theirs cannot block it once more.
-        self.writer.save_soon(partial(self.table.stage_event, run, RunEvent.CLEARED), None)
+        self.writer.save_soon(partial(self.table.stage_event, run, StatusEvent.CLEARED), None)
         self.writer.save_soon(partial(self.table.stage_metadata, run), None)
         self._log_blocked(run)
 
@@ -333,7 +333,7 @@ class WorkflowRunner(TurnParticipant):
         self.queues.stage_return(run)
         self.table.stage_metadata(run, failed=())
         self.table.stage_extras(run, rewound_until=run.last_order)
-        self.table.stage_event(run, RunEvent.RETRIED)
+        self.table.stage_event(run, StatusEvent.RETRIED)
 
     def waiting_asks(self) -> Iterator[Envelope]:
         """Yield the asks that wait for the end of any run."""
@@ -464,7 +464,7 @@ class WorkflowRunner(TurnParticipant):
 
         async def stage() -> None:
             for run in self.table:
-                self.table.stage_event(run, RunEvent.SURVIVED)
+                self.table.stage_event(run, StatusEvent.SURVIVED)
                 self._stage_cut_off_steps(run)
             self.wakeups.stage_idle_runs()
 

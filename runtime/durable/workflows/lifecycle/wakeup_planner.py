@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from contextvars import Context
 
 from ...rows.row_items import AT_ONCE, PARKED
-from ..history.status import RunEvent
+from ..history.status import StatusEvent
 from ..replay.active_step import StepWait
 from ..replay.idleness import QUIET
 from .history_writer import HistoryWriter
@@ -146,7 +146,7 @@ class WakeupPlanner:
             idleness = run.idleness
             all_may_leave &= idleness.may_leave
             if idleness.is_waiting and not run.header.is_suspended:
-                table.stage_event(run, RunEvent.SUSPENDED)
+                table.stage_event(run, StatusEvent.SUSPENDED)
         # A run whose condition is true is about to continue, so its row must stay due at once.
         if all_may_leave and self.saved_wakeup == AT_ONCE and not self.has_true_condition():
             table.staged_wakeup = min(self.deadlines(), default=math.inf)

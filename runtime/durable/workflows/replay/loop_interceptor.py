@@ -21,7 +21,7 @@ from .....actors.turn import BetweenSteps, current_turn, running_turn
 from .ready_queue import ReadyQueue
 
 
-class Scheduler(Protocol):
+class CallbackScheduler(Protocol):
     """Takes the callbacks and timers of one execution."""
 
     interceptor: LoopInterceptor
@@ -62,7 +62,7 @@ class LoopInterceptor(SchedulingShadows):
             return self._real_call_later(delay, callback, *args, context=context)
         return scheduler.set_timer(self._loop.time() + delay, callback, args, context or copy_context())
 
-    def _scheduler_for(self, context: Context | None) -> Scheduler | None:
+    def _scheduler_for(self, context: Context | None) -> CallbackScheduler | None:
         """Return the scheduler that takes a callback with this context, or None if the real loop takes it.
 
         Only a workflow's code between its steps is diverted. The code inside a step has another kind of turn.
@@ -70,6 +70,6 @@ class LoopInterceptor(SchedulingShadows):
         turn = running_turn() if context is None else context.get(current_turn)
         if type(turn) is not BetweenSteps:
             return None
-        scheduler: Scheduler = turn.steps.scheduler
+        scheduler: CallbackScheduler = turn.steps.scheduler
         # The context may belong to a workflow on another loop, or to an execution that is over.
         return scheduler if scheduler.interceptor is self and not scheduler.is_closed else None

@@ -23,7 +23,7 @@ _INSERTED_STEP_GAP = 2.0**-18
 _TIMER_GAP = 2.0**-28
 
 
-class Place(NamedTuple):
+class OutcomePosition(NamedTuple):
     """The number of an outcome, and the name of its record."""
 
     number: float
@@ -66,13 +66,13 @@ class OutcomeOrder:
         return not self._offered and (not self._expected or self.next_expected is None)
 
     @property
-    def next_expected(self) -> Place | None:
+    def next_expected(self) -> OutcomePosition | None:
         """The saved outcome that comes next in the history, whether or not the handler has reached its step."""
         expected = self._expected
         while expected:
             number, name = expected[0]
             if number > self.position:
-                return Place(number, name)
+                return OutcomePosition(number, name)
             heapq.heappop(expected)
         return None
 

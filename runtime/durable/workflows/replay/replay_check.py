@@ -9,7 +9,7 @@ from __future__ import annotations
 from ..history.records import SLEEP
 from .active_step import HELD, OPEN, ActiveStep
 from .execution import Execution
-from .run_host import Progress
+from .run_host import ExecutionProgress
 
 
 def force_replay(execution: Execution) -> bool:
@@ -21,7 +21,7 @@ def force_replay(execution: Execution) -> bool:
     run = execution.run
     before = run.progress_before_replay
     run.progress_before_replay = None
-    progress = Progress(frozenset(execution.reached), run.last_order)
+    progress = ExecutionProgress(frozenset(execution.reached), run.last_order)
 
     has_same_history = before is not None and before.last_order == progress.last_order
     # Nothing was recorded since the last eviction, so a deterministic handler must have reached the same steps.
@@ -39,7 +39,9 @@ def force_replay(execution: Execution) -> bool:
     return True
 
 
-def _nondeterminism_error(execution: Execution, first: Progress, replayed: Progress) -> AssertionError:
+def _nondeterminism_error(
+    execution: Execution, first: ExecutionProgress, replayed: ExecutionProgress
+) -> AssertionError:
     """Return the error for a handler that has reached different steps from the same history."""
     only_first = sorted(first.steps - replayed.steps)[:5] or "no step"
     only_replayed = sorted(replayed.steps - first.steps)[:5] or "no step"

@@ -16,7 +16,7 @@ Change = Callable[[], object]
 """A function that adds something to the actor's open transaction. After a failed write it is called again."""
 
 
-class Progress(NamedTuple):
+class ExecutionProgress(NamedTuple):
     """How far an execution has come: the names of the steps that it has reached, and the end of the history."""
 
     steps: frozenset[str]
@@ -39,12 +39,12 @@ class RunHost(Protocol):
     forces_replay: bool
 
     @property
-    def progress_before_replay(self) -> Progress | None:
+    def progress_before_replay(self) -> ExecutionProgress | None:
         """In a test with `forces_replay`, how far the previous execution had come."""
         ...
 
     @progress_before_replay.setter
-    def progress_before_replay(self, progress: Progress | None) -> None: ...
+    def progress_before_replay(self, progress: ExecutionProgress | None) -> None: ...
 
     @property
     def may_continue(self) -> bool:

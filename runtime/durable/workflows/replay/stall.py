@@ -53,7 +53,7 @@ class StallState(enum.Enum):
     """Stop the run, until code is deployed that matches its history."""
 
 
-class Decision(NamedTuple):
+class StallDecision(NamedTuple):
     """The answer of `StallRules.decide`.
 
     Attributes:
@@ -178,41 +178,41 @@ class StallRules:
         """Return whether the present stall has lasted for more than `STALL_MAX`."""
         return now > self._stalled_at + STALL_MAX
 
-    def decide(self, situation: Situation, now: float) -> Decision:
+    def decide(self, situation: Situation, now: float) -> StallDecision:
         """Return what a replay that is stalled at the monotonic time `now` does next."""
         self._stalled_at = min(self._stalled_at, now)
         self._first_stalled_at = min(self._first_stalled_at, now)
 
         inserting = self._choose_insertion(situation, now)
         if inserting is not None:
-            return Decision(inserting)
+            return StallDecision(inserting)
 
         # An inserted step that executes may still lead to the very timer that the record means.
         if not situation.runs_inserted_step and situation.has_matching_timer:
             self.end_stall()
-            return Decision(StallState.FIRING_MATCHING_TIMER)
+            return StallDecision(StallState.FIRING_MATCHING_TIMER)
 
         if not situation.keeps_anything_waiting:
             if not situation.has_inserted_steps:
                 self.end_stall()
-            return Decision(StallState.HARMLESS)
+            return StallDecision(StallState.HARMLESS)
 
         waiting, seconds = self._choose_wait(situation)
         deadline = self._stalled_at + seconds
         if now < deadline:
-            return Decision(waiting, until=deadline)
+            return StallDecision(waiting, until=deadline)
         if situation.runs_inserted_step:
             # A step that executes will end, so it has no time limit. Only one that waits may do so for days.
-            return Decision(StallState.AWAITING_INSERTED_STEPS)
+            return StallDecision(StallState.AWAITING_INSERTED_STEPS)
 
         if not situation.has_inserted_steps:
             if situation.has_changed_timeout:
                 self.end_stall()
-                return Decision(StallState.FIRING_CHANGED_TIMEOUT)
+                return StallDecision(StallState.FIRING_CHANGED_TIMEOUT)
             if now > self._stalled_at + REPLAY_TIMEOUT:
                 # Waiting was in vain. If many steps were removed, it must not be repeated for each of them.
                 self._has_given_up_waiting = True
-        return Decision(StallState.SKIPPING)
+        return StallDecision(StallState.SKIPPING)
 
     def _choose_insertion(self, situation: Situation, now: float) -> StallState | None:
         """Return which new steps are to start ahead of the missing outcome, or None if none are."""
@@ -253,24 +253,24 @@ class StrictStallRules(StallRules):
 
     __slots__ = ()
 
-    def decide(self, situation: Situation, now: float) -> Decision:
+    def decide(self, situation: Situation, now: float) -> StallDecision:
         """Return what a replay that is stalled at the monotonic time `now` does next."""
         self._stalled_at = min(self._stalled_at, now)
         if situation.has_matching_timer:
             self.end_stall()
-            return Decision(StallState.FIRING_MATCHING_TIMER)
+            return StallDecision(StallState.FIRING_MATCHING_TIMER)
 
         # Unchanged code must never be blocked, so it gets more time here than by default, and for each stall anew.
         if situation.has_new_sleep or situation.has_outside_wait:
             deadline = self._stalled_at + STALL_MAX + situation.seconds_needed
             if now < deadline:
                 state = StallState.AWAITING_NEW_SLEEP if situation.has_new_sleep else StallState.AWAITING_OUTSIDE
-                return Decision(state, until=deadline)
+                return StallDecision(state, until=deadline)
 
         if situation.has_changed_timeout:
             self.end_stall()
-            return Decision(StallState.FIRING_CHANGED_TIMEOUT)
-        return Decision(StallState.SKIPPING if situation.was_skipped_before else StallState.BLOCKED)
+            return StallDecision(StallState.FIRING_CHANGED_TIMEOUT)
+        return StallDecision(StallState.SKIPPING if situation.was_skipped_before else StallState.BLOCKED)
 
 
 def _may_be_in_the_past(situation: Situation) -> bool:

@@ -25,7 +25,6 @@ from ringcast.discovery.messages.agreement import (
     Decided,
     Denial,
     Fetch,
-    Hello,
     Meet,
     Nack,
     NotRenewed,
@@ -35,10 +34,11 @@ from ringcast.discovery.messages.agreement import (
     Release,
     Renew,
     Renewed,
+    Seeking,
     Spent,
     Unfit,
 )
-from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.messages.effects import (
     Check,
     Depart,
@@ -64,8 +64,8 @@ X = "018bcfe6f32f95eb46ba0d3f6571d961"
 E = TypeVar("E", bound=Effect)
 
 
-def claim(member: Member, status: Status = Status.ALIVE) -> Claim:
-    return Claim(member.id, member.address, member.incarnation, status=status)
+def claim(member: Member, status: Status = Status.ALIVE) -> MemberClaim:
+    return MemberClaim(member.id, member.address, member.incarnation, status=status)
 
 
 def of(kind: type[E], effects: Iterable[Effect]) -> list[E]:
@@ -113,7 +113,7 @@ class Bench:
         self.now = until
         return effects
 
-    def believe(self, *claims: Claim) -> list[Effect]:
+    def believe(self, *claims: MemberClaim) -> list[Effect]:
         return self.local(self.core.believe((claim(self.core.me), *claims), self.now))
 
     def told(self, seconds: float) -> list[tuple[str, object]]:
@@ -171,7 +171,7 @@ def test_a_founder_tells_the_nodes_that_it_knows_at_once() -> None:
 def test_a_new_node_greets_applies_and_joins() -> None:
     bench = Bench()
     bench.believe(claim(B), claim(C, Status.DEAD))
-    assert bench.told(0) == [("b:1", Hello(ME, "m", True))]
+    assert bench.told(0) == [("b:1", Seeking(ME, "m", True))]
     bench.hear(B, Meet(X, 4, 1, True, True, ("b:1",)))
     assert bench.core.generation == X
     assert bench.told(0) == [("b:1", Apply(X, 0, ME, CHARTER))]
@@ -189,7 +189,7 @@ def test_a_nodes_record_can_change_before_it_joins() -> None:
     bench.believe(claim(B))
     bench.core.change(replace(ME, labels={"x": "1"}, incarnation=99), bench.now)
     assert bench.core.me == replace(ME, labels={"x": "1"})
-    assert bench.told(0) == [("b:1", Hello(bench.core.me, "m", True))]
+    assert bench.told(0) == [("b:1", Seeking(bench.core.me, "m", True))]
 
 
 def test_an_incompatible_applicant_is_refused_and_reports_it() -> None:
@@ -249,7 +249,7 @@ def test_an_applicant_searches_again_when_its_contacts_have_left_the_generation(
     assert bench.core.generation == X
     assert bench.hear(B, NotRenewed(X, 0, Denial.LEFT)) == []
     assert bench.core.generation is None
-    assert bench.told(0) == [("b:1", Hello(ME, "m", True))]
+    assert bench.told(0) == [("b:1", Seeking(ME, "m", True))]
 
 
 # Members
@@ -362,16 +362,16 @@ def test_applicants_are_answered_until_they_are_in() -> None:
 
 
 def test_a_newer_run_is_proof_that_the_older_one_is_over() -> None:
-    for sent in (Apply(X, 0, replace(B, incarnation=9), CHARTER), Hello(replace(B, incarnation=9), "", True)):
+    for sent in (Apply(X, 0, replace(B, incarnation=9), CHARTER), Seeking(replace(B, incarnation=9), "", True)):
         bench = member(B, C)
         bench.hear(replace(B, incarnation=9), sent)
         assert list(bench.core.death_proofs.proven) == [B.identity]
     stranger = replace(B, incarnation=9, key=b"other")
     bench = member(B, C)
     bench.hear(stranger, Apply(X, 0, stranger, CHARTER))
-    bench.hear(stranger, Hello(stranger, "", True))
+    bench.hear(stranger, Seeking(stranger, "", True))
     assert bench.core.death_proofs.proven == {}
-    assert bench.hear(C, Hello(stranger, "", True)) == []
+    assert bench.hear(C, Seeking(stranger, "", True)) == []
 
 
 def test_views_are_installed_only_in_order() -> None:
@@ -677,5 +677,5 @@ def test_a_message_of_an_older_run_is_ignored() -> None:
 
 def test_greetings_between_seekers_are_not_answered() -> None:
     bench = Bench()
-    assert bench.hear(B, Hello(B, "b", True)) == []
-    assert alone().said(B, Hello(B, "b", True)) != []
+    assert bench.hear(B, Seeking(B, "b", True)) == []
+    assert alone().said(B, Seeking(B, "b", True)) != []

@@ -7,7 +7,7 @@ import pytest
 from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Charter, Meet
-from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.profile import LAN
 
 
@@ -15,6 +15,6 @@ from ringcast.discovery.profile import LAN
 def test_only_a_node_with_peers_waits_for_them_and_none_for_the_old_generation(is_alone: bool) -> None:
     joiner = Joiner(Member("a", "a:1"), LAN, random.Random(1), Founding(), Charter(), 100.0)
     joiner.give_up("old", is_alone=is_alone)
-    joiner.on_meet(Meet("old", 3, 4, False, True, ("b:1",)), Claim("b", "b:1", 1), 100.0)
+    joiner.on_meet(Meet("old", 3, 4, False, True, ("b:1",)), MemberClaim("b", "b:1", 1), 100.0)
     assert joiner.is_due(100.0) == is_alone
     assert joiner.is_due(100.0 + LAN.discovery_window)

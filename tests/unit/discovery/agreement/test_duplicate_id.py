@@ -10,14 +10,14 @@ from ringcast.discovery.agreement.duplicate_id import DuplicateId
 from ringcast.discovery.agreement.id_conflicts import IdConflicts
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Meet, Unfit
-from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.messages.effects import Check, Send
 from ringcast.discovery.messages.membership import Exchange
 from ringcast.discovery.profile import LOCAL
 
 NOW = 100.0
 WAIT_LIMIT = 3 * LOCAL.lease
-ME, OLDER, LATER = (Claim("m", f"m:{n}", n) for n in (5, 4, 6))
+ME, OLDER, LATER = (MemberClaim("m", f"m:{n}", n) for n in (5, 4, 6))
 
 
 def meet(size: int, *, is_serving: bool = True) -> Meet:
@@ -40,7 +40,7 @@ def meet(size: int, *, is_serving: bool = True) -> Meet:
     ],
 )
 def test_duplicates_are_ranked_by_generation_size_age_and_serving_state(
-    other: Claim, theirs: Meet | None, mine: Meet | None, at_once: bool, in_the_end: bool
+    other: MemberClaim, theirs: Meet | None, mine: Meet | None, at_once: bool, in_the_end: bool
 ) -> None:
     one = DuplicateId(LOCAL)
     assert not one.outranks(ME, mine, NOW)
@@ -112,6 +112,6 @@ def test_a_third_node_points_a_duplicate_to_the_member_and_warns_when_certain() 
 def test_recorded_conflicts_are_bounded() -> None:
     conflicts = IdConflicts(LOCAL)
     for number in range(101):
-        conflicts.refuse(Claim(f"n{number}", "x:1", 6), Member(f"n{number}", "y:1", {}, 5), NOW)
+        conflicts.refuse(MemberClaim(f"n{number}", "x:1", 6), Member(f"n{number}", "y:1", {}, 5), NOW)
     assert not conflicts.is_refused(("n0", 6), NOW)
     assert conflicts.is_refused(("n100", 6), NOW)

@@ -7,7 +7,7 @@ from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.death_proofs import DeathProofs
 from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.cluster_row import ROW, Row, guest_of
+from ringcast.discovery.cluster_row import ROW, ClusterRowContents, guest_of
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Charter
 from ringcast.discovery.profile import LAN
@@ -15,7 +15,7 @@ from ringcast.discovery.profile import LAN
 T = 5.0
 ME, LAST, *OTHERS = (Member(f"n{n}", f"n{n}:1", {}, n, features={ROW: f"process {n}"}) for n in range(12))
 VIEW = View("x", 1, (ME,))
-EMPTY = Row("x", 1, (ME.address,), False, T, "nonce", 1)
+EMPTY = ClusterRowContents("x", 1, (ME.address,), False, T, "nonce", 1)
 
 
 class Reader:

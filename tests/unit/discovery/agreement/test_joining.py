@@ -2,8 +2,8 @@ import random
 
 from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.member import Member
-from ringcast.discovery.messages.agreement import AgreementMessage, Apply, Charter, Hello, Meet
-from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.agreement import AgreementMessage, Apply, Charter, Meet, Seeking
+from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.messages.effects import Effect, Send
 from ringcast.discovery.profile import LOCAL
 
@@ -12,9 +12,9 @@ ME = Member("m", "m:1", {}, 5)
 LOW = Member("a", "a:1", {}, 6)
 HIGH = Member("z", "z:1", {}, 4)
 WINDOW = LOCAL.discovery_window
-A = Claim("a", "a:1", 6)
-B = Claim("b", "b:1", 6)
-Z = Claim("z", "z:1", 6)
+A = MemberClaim("a", "a:1", 6)
+B = MemberClaim("b", "b:1", 6)
+Z = MemberClaim("z", "z:1", 6)
 
 
 def applicant(founding: Founding | None = None, me: Member = ME) -> Joiner:
@@ -31,8 +31,8 @@ def meet(generation: str, *, is_serving: bool = True) -> Meet:
     return Meet(generation, 3, 2, is_serving, True, ("a:1", "b:1", "m:1"))
 
 
-def hello(member: Member, vote: str = "", *, is_candidate: bool = True) -> Hello:
-    return Hello(member, vote, is_candidate)
+def hello(member: Member, vote: str = "", *, is_candidate: bool = True) -> Seeking:
+    return Seeking(member, vote, is_candidate)
 
 
 def test_known_nodes_are_greeted_repeatedly() -> None:
@@ -120,7 +120,7 @@ def test_a_generation_that_falls_silent_is_given_up() -> None:
 def test_a_generation_that_more_than_half_of_its_voters_have_left_is_given_up() -> None:
     made = applicant()
     made.set_target("x", ("a:1", "b:1", "y:1", "z:1"), NOW)
-    for gone in (A, Claim("c", "c:1", 6), B, B):
+    for gone in (A, MemberClaim("c", "c:1", 6), B, B):
         made.on_left(gone, NOW)
     assert made.generation == "x"  # half of them could decide, with a proof
     made.on_left(Z, NOW + 1)

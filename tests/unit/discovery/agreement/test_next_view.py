@@ -6,7 +6,7 @@ from ringcast.discovery.agreement.next_view import NextViewPlanner
 from ringcast.discovery.agreement.proposal_turn import can_ever_decide, make_proposal
 from ringcast.discovery.agreement.view_log import ViewLog
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.profile import LOCAL
 
 NOW = 100.0
@@ -14,8 +14,8 @@ A, B, C = (Member(name, f"{name}:1", {}, i, key=b"k") for i, name in enumerate("
 D = Member("d", "d:1", {}, 9, key=b"k")
 
 
-def claim(member: Member, status: Status = Status.ALIVE) -> Claim:
-    return Claim(member.id, member.address, member.incarnation, status=status)
+def claim(member: Member, status: Status = Status.ALIVE) -> MemberClaim:
+    return MemberClaim(member.id, member.address, member.incarnation, status=status)
 
 
 def planner(*members: Member) -> NextViewPlanner:

@@ -8,7 +8,7 @@ import pytest
 
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.member import CALLER, HOST, ROLE, Member, View
-from ringcast.discovery.messages.agreement import Apply, Decided, Hello, Meet
+from ringcast.discovery.messages.agreement import Apply, Decided, Meet, Seeking
 from ringcast.discovery.messages.effects import Send
 from ringcast.discovery.profile import LOCAL
 from tests.unit.discovery.agreement.test_agreement import CHARTER, Bench, X, claim, of
@@ -31,7 +31,7 @@ def caller(leases: float, expect: int = 1) -> Bench:
 @pytest.mark.parametrize(("leases", "is_told"), [(14, True), (16, False)])
 def test_a_new_host_hears_of_the_generation_only_until_the_caller_is_stranded(leases: int, is_told: bool) -> None:
     bench = caller(leases)
-    assert bool(bench.said(NEW, Hello(NEW, NEW.id, True))) is is_told
+    assert bool(bench.said(NEW, Seeking(NEW, NEW.id, True))) is is_told
     assert bool(bench.said(NEW, Apply(X, 0, NEW, CHARTER))) is is_told
     bench.core.believe([claim(NEW)], bench.now)
     assert any(send.address == NEW.address for send in of(Send, bench.run(0.9))) is is_told
@@ -40,9 +40,9 @@ def test_a_new_host_hears_of_the_generation_only_until_the_caller_is_stranded(le
 
 def test_new_callers_and_returning_voters_are_still_answered() -> None:
     bench, other, back = caller(16), replace(NEW, features={ROLE: CALLER}), replace(GONE, incarnation=2)
-    assert [type(message) for _, message in bench.said(other, Hello(other, other.id, True))] == [Meet]
+    assert [type(message) for _, message in bench.said(other, Seeking(other, other.id, True))] == [Meet]
     assert [type(message) for _, message in bench.said(back, Apply(X, 2, back, CHARTER))] == [Meet]
 
 
 def test_it_votes_for_a_founder_if_the_hosts_alone_are_fewer_than_expected() -> None:
-    assert caller(16, expect=3).said(NEW, Hello(NEW, NEW.id, True)) == [(NEW.address, Hello(ME, NEW.id, False))]
+    assert caller(16, expect=3).said(NEW, Seeking(NEW, NEW.id, True)) == [(NEW.address, Seeking(ME, NEW.id, False))]

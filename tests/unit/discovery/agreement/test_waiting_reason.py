@@ -12,7 +12,7 @@ from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.waiting_reason import LogThrottle, WaitingReason
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Apply, Charter, Meet
-from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.messages.effects import Effect, InstallView, Record, Send
 from ringcast.discovery.profile import LOCAL
 
@@ -21,8 +21,8 @@ ME, B, C = (Member(name, f"{name}:1", {}, i, has_record=True) for i, name in enu
 VIEW = View("018bcfe6f32f95eb46ba0d3f6571d961", 5, (ME, B, C))
 
 
-def claim(member: Member) -> Claim:
-    return Claim(member.id, member.address, member.incarnation)
+def claim(member: Member) -> MemberClaim:
+    return MemberClaim(member.id, member.address, member.incarnation)
 
 
 def core(record: Record | None = None, founding: Founding | None = None) -> Agreement:

@@ -8,20 +8,20 @@ from hypothesis import strategies as st
 
 from ringcast.discovery.member import KEY_BYTES, Member, View
 from ringcast.discovery.messages import layouts
-from ringcast.discovery.messages.agreement import Decided, Hello
-from ringcast.discovery.messages.claims import Claim, Status
-from ringcast.discovery.messages.codec import PROTOCOL, Codec, Rejected, cluster_tag
+from ringcast.discovery.messages.agreement import Decided, Seeking
+from ringcast.discovery.messages.claims import MemberClaim, Status
+from ringcast.discovery.messages.codec import PROTOCOL, MembershipCodec, Rejected, cluster_tag
 from ringcast.discovery.messages.fields import array_of, key_of, pack_member, unpack_member
 from ringcast.discovery.messages.membership import (
     Ack,
-    Envelope,
     Exchange,
     Gossip,
+    MembershipPacket,
     Message,
-    Nack,
     Ping,
     PingRequest,
-    Refused,
+    ProbeNack,
+    WrongCluster,
 )
 from ringcast.discovery.partitions.table import PARTITIONS
 from ringcast.discovery.swim.gossip import wire_bytes
@@ -31,8 +31,8 @@ pack = cast("Callable[[object], bytes]", msgpack.packb)  # pyright: ignore[repor
 ids = st.text(min_size=1, max_size=25)
 counts = st.integers(0, 2**63 - 1)
 addresses = st.from_regex(r"[a-z]{1,9}:[1-5]?[0-9]{0,3}[1-9]", fullmatch=True)
-claims = st.builds(Claim, ids, addresses, counts, counts, st.sampled_from(Status), st.just("") | ids)
-senders = st.builds(Claim, ids, addresses, counts, counts)
+claims = st.builds(MemberClaim, ids, addresses, counts, counts, st.sampled_from(Status), st.just("") | ids)
+senders = st.builds(MemberClaim, ids, addresses, counts, counts)
 members = st.builds(
     Member,
     ids,
@@ -48,50 +48,50 @@ members = st.builds(
 messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(Ping, counts, ids),
     st.builds(Ack, counts),
-    st.builds(Nack, counts),
+    st.builds(ProbeNack, counts),
     st.builds(PingRequest, counts, ids, counts, addresses),
     st.builds(Gossip),
     st.builds(Exchange, st.booleans()),
-    st.builds(Hello, members, st.text(), st.booleans()),
-    st.builds(Refused, st.text(), counts),
+    st.builds(Seeking, members, st.text(), st.booleans()),
+    st.builds(WrongCluster, st.text(), counts),
 )
-envelopes = st.builds(Envelope, senders, messages, st.lists(claims).map(tuple))
+envelopes = st.builds(MembershipPacket, senders, messages, st.lists(claims).map(tuple))
 
-ME = Claim("me", "h:1", 5)
+ME = MemberClaim("me", "h:1", 5)
 
 
 @given(envelopes)
-def test_messages_round_trip(envelope: Envelope) -> None:
-    codec = Codec("shop")
+def test_messages_round_trip(envelope: MembershipPacket) -> None:
+    codec = MembershipCodec("shop")
     assert codec.decode(codec.encode(envelope)) == envelope
 
 
 @given(claims)
-def test_the_bound_of_a_claims_bytes_holds(claim: Claim) -> None:
-    codec = Codec("shop")
-    with_it, without = (codec.encode(Envelope(ME, Gossip(), known)) for known in ((claim,), ()))
+def test_the_bound_of_a_claims_bytes_holds(claim: MemberClaim) -> None:
+    codec = MembershipCodec("shop")
+    with_it, without = (codec.encode(MembershipPacket(ME, Gossip(), known)) for known in ((claim,), ()))
     assert len(with_it) - len(without) <= wire_bytes(claim)
 
 
 @given(envelopes)
-def test_other_clusters_get_nothing_but_a_refusal_across(envelope: Envelope) -> None:
-    expected = envelope if isinstance(envelope.message, Refused) else Rejected.FOREIGN
-    assert Codec("bank").decode(Codec("shop").encode(envelope)) == expected
+def test_other_clusters_get_nothing_but_a_refusal_across(envelope: MembershipPacket) -> None:
+    expected = envelope if isinstance(envelope.message, WrongCluster) else Rejected.FOREIGN
+    assert MembershipCodec("bank").decode(MembershipCodec("shop").encode(envelope)) == expected
 
 
 @given(st.binary(max_size=200))
 def test_random_bytes_never_raise(data: bytes) -> None:
-    assert isinstance(Codec("shop").decode(data), Rejected)
+    assert isinstance(MembershipCodec("shop").decode(data), Rejected)
 
 
 @given(envelopes, st.data())
-def test_damaged_messages_never_raise(envelope: Envelope, data: st.DataObject) -> None:
-    encoded = bytearray(Codec("shop").encode(envelope))
+def test_damaged_messages_never_raise(envelope: MembershipPacket, data: st.DataObject) -> None:
+    encoded = bytearray(MembershipCodec("shop").encode(envelope))
     for _ in range(data.draw(st.integers(1, 4))):
         encoded[data.draw(st.integers(0, len(encoded) - 1))] = data.draw(st.integers(0, 255))
     cut = data.draw(st.integers(0, len(encoded)))
-    Codec("shop").decode(bytes(encoded))
-    assert isinstance(Codec("shop").decode(bytes(encoded[:cut])[:-1]), Rejected)
+    MembershipCodec("shop").decode(bytes(encoded))
+    assert isinstance(MembershipCodec("shop").decode(bytes(encoded[:cut])[:-1]), Rejected)
 
 
 SENDER: list[object] = ["me", "h:1", 5, 0]
@@ -142,30 +142,30 @@ WRONG: list[object] = [
 
 @pytest.mark.parametrize("fields", WRONG)
 def test_wrong_fields_are_malformed(fields: object) -> None:
-    assert Codec("shop").decode(pack(fields)) is Rejected.MALFORMED
+    assert MembershipCodec("shop").decode(pack(fields)) is Rejected.MALFORMED
 
 
 def test_a_true_message_of_another_protocol_is_foreign() -> None:
     good: list[object] = [PROTOCOL, cluster_tag("shop"), 4, SENDER, [], []]
-    assert Codec("shop").decode(pack(good)) == Envelope(ME, Gossip())
-    assert Codec("shop").decode(pack([PROTOCOL + 1, *good[1:]])) is Rejected.FOREIGN
+    assert MembershipCodec("shop").decode(pack(good)) == MembershipPacket(ME, Gossip())
+    assert MembershipCodec("shop").decode(pack([PROTOCOL + 1, *good[1:]])) is Rejected.FOREIGN
 
 
 def test_a_claimed_length_allocates_nothing() -> None:
     # An array that claims 2^32 - 1 entries, a text that claims as many bytes.
     for head in (b"\xdd\xff\xff\xff\xff", b"\xdb\xff\xff\xff\xff", b"\xdf\xff\xff\xff\xff"):
-        assert Codec("shop").decode(head) is Rejected.MALFORMED
+        assert MembershipCodec("shop").decode(head) is Rejected.MALFORMED
 
 
 def test_a_refusal_round_trips() -> None:
-    codec, envelope = Codec("shop"), Envelope(ME, Refused("bank", 7))
+    codec, envelope = MembershipCodec("shop"), MembershipPacket(ME, WrongCluster("bank", 7))
     assert codec.decode(codec.encode(envelope)) == envelope
 
 
 def test_the_cache_of_decoded_views_is_bounded() -> None:
-    codec = Codec("shop")
+    codec = MembershipCodec("shop")
     for number in range(1, 2 * layouts._VIEWS_KEPT):
-        envelope = Envelope(ME, Decided("x", (View("x", number, (Member("me", "h:1"),)),)))
+        envelope = MembershipPacket(ME, Decided("x", (View("x", number, (Member("me", "h:1"),)),)))
         assert codec.decode(codec.encode(envelope)) == envelope
         assert len(layouts._views) <= layouts._VIEWS_KEPT
 

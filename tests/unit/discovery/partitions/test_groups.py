@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.partitions.groups import Groups, by_value_group, digest_of, owners_of, share_of
-from ringcast.discovery.partitions.ring import Ring
+from ringcast.discovery.partitions.ring import HashRing
 from ringcast.discovery.partitions.table import PARTITIONS, bits_of
 
 ALL = (1 << PARTITIONS) - 1
@@ -25,7 +25,7 @@ def test_a_class_is_shared_by_those_that_host_it() -> None:
     assert shares["a"]["Bill"] == ALL
     assert shares["a"]["Cart"] | shares["c"]["Cart"] == ALL
     assert shares["a"]["Cart"] & shares["c"]["Cart"] == 0
-    owners = Ring(["a", "c"]).owners
+    owners = HashRing(["a", "c"]).owners
     assert all(owners[partition] == "a" for partition in bits_of(shares["a"]["Cart"]))
 
 

@@ -15,8 +15,8 @@ from ringcast.discovery.partitions import ring as module
 from ringcast.discovery.partitions.ring import (
     KEY_BYTES_MAX,
     VNODES,
+    HashRing,
     Key,
-    Ring,
     _reach,
     check_key,
     key_hash,
@@ -59,7 +59,7 @@ def test_key_hashes_match_the_golden_values(key: Key, expected: int) -> None:
 
 
 def test_owners_match_the_golden_values() -> None:
-    owners = "".join(Ring(["a", "b", "c"]).owners)
+    owners = "".join(HashRing(["a", "b", "c"]).owners)
     assert (
         hashlib.sha256(owners.encode()).hexdigest()
         == "ef5b5e5aca544a223d045d4c84315caf2b705b3184a5c2bbe4e9e7d058fb09fd"
@@ -73,7 +73,7 @@ def test_another_process_computes_the_same() -> None:
         "print(key_hash('shop:Cart', ('ann', 7)), ''.join(Ring(['a', 'b', 'c']).owners))"
     )
     out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
-    assert out.split() == [str(key_hash("shop:Cart", ("ann", 7))), "".join(Ring(["c", "b", "a"]).owners)]
+    assert out.split() == [str(key_hash("shop:Cart", ("ann", 7))), "".join(HashRing(["c", "b", "a"]).owners)]
 
 
 def test_class_is_part_of_the_hash() -> None:
@@ -118,18 +118,18 @@ def test_partitions_are_even_slices() -> None:
 
 
 def test_order_and_repetition_of_nodes_do_not_matter() -> None:
-    ring = Ring(["b", "a", "c", "a"])
+    ring = HashRing(["b", "a", "c", "a"])
     assert ring.nodes == ("a", "b", "c")
-    assert ring.owners == Ring(["c", "b", "a"]).owners
+    assert ring.owners == HashRing(["c", "b", "a"]).owners
 
 
 def test_single_node_owns_everything() -> None:
-    assert set(Ring(["only"]).owners) == {"only"}
+    assert set(HashRing(["only"]).owners) == {"only"}
 
 
 def test_an_empty_ring_is_refused() -> None:
     with pytest.raises(ValueError, match="at least one node"):
-        Ring([])
+        HashRing([])
 
 
 def test_owner_is_the_first_vnode_clockwise() -> None:
@@ -141,7 +141,7 @@ def test_owner_is_the_first_vnode_clockwise() -> None:
         for digest in [hashlib.shake_128(b"ringcast vnodes 1\0" + node.encode()).digest(8 * vnodes)]
         for i in range(vnodes)
     )
-    ring = Ring(nodes, partitions=64, vnodes=vnodes)
+    ring = HashRing(nodes, partitions=64, vnodes=vnodes)
     for partition in range(64):
         start = partition << 58
         clockwise = [node for point, node in points if point >= start] + [node for _, node in points]
@@ -150,7 +150,7 @@ def test_owner_is_the_first_vnode_clockwise() -> None:
 
 
 def test_successors_begin_with_the_owner_and_end_with_the_nodes() -> None:
-    ring = Ring(["a", "b", "c"])
+    ring = HashRing(["a", "b", "c"])
     for partition in (0, 500, 1023):
         assert ring.successors(partition, 1) == [ring.owners[partition]]
         assert sorted(ring.successors(partition, 9)) == ["a", "b", "c"]
@@ -167,7 +167,7 @@ def test_owners_do_not_depend_on_the_rings_before(first: set[int], changes: list
         by_distance = [
             min((_reach(name, PARTITIONS, VNODES)[p], name) for name in names)[1] for p in range(0, 1024, 37)
         ]
-        assert [Ring(names).owners[p] for p in range(0, 1024, 37)] == by_distance
+        assert [HashRing(names).owners[p] for p in range(0, 1024, 37)] == by_distance
 
 
 def test_of_equal_distances_the_lower_id_owns(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -176,14 +176,14 @@ def test_of_equal_distances_the_lower_id_owns(monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(module, "_recent", ())
     monkeypatch.setattr(module, "_reach", reach)
-    assert set(Ring(["b", "c"]).owners) == {"b"}
-    assert set(Ring(["a", "b", "c"]).owners) == {"a"}
-    assert set(Ring(["a", "b", "c", "d"]).owners) == {"a"}
-    assert set(Ring(["b", "c", "d"]).owners) == {"b"}
+    assert set(HashRing(["b", "c"]).owners) == {"b"}
+    assert set(HashRing(["a", "b", "c"]).owners) == {"a"}
+    assert set(HashRing(["a", "b", "c", "d"]).owners) == {"a"}
+    assert set(HashRing(["b", "c", "d"]).owners) == {"b"}
 
 
 def test_precomputed_nodes_are_not_computed_again() -> None:
     precompute_node("a node that comes")
     before = _reach.cache_info().misses
-    assert set(Ring(["a node that comes"]).owners) == {"a node that comes"}
+    assert set(HashRing(["a node that comes"]).owners) == {"a node that comes"}
     assert _reach.cache_info().misses == before

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ringcast.discovery.member import Member
-from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.messages.effects import AddressFault, Effect
 from ringcast.discovery.profile import LAN
 from ringcast.discovery.sources.address_faults import AddressFaults
@@ -13,8 +13,8 @@ from ringcast.discovery.sources.address_faults import AddressFaults
 ME, WORKER, PEER = (Member(at, at, incarnation=1) for at in ("10.0.0.1:7400", "10.0.0.1:7401", "10.0.0.2:7400"))
 
 
-def claim(member: Member) -> Claim:
-    return Claim(member.id, member.address, member.incarnation)
+def claim(member: Member) -> MemberClaim:
+    return MemberClaim(member.id, member.address, member.incarnation)
 
 
 def showing(*addresses: str, own: str = ME.address) -> AddressFaults:
@@ -31,7 +31,7 @@ def only(effects: list[Effect]) -> AddressFault:
 
 
 def test_a_shared_address_is_reported_for_as_long_as_it_lasts() -> None:
-    core, other = showing(), Claim("other", ME.address, 1)
+    core, other = showing(), MemberClaim("other", ME.address, 1)
     assert core.heard(claim(ME), ME.address, 0.0, is_own=True) == []
     assert "RINGCAST_ADVERTISE" in only(core.heard(other, None, 0.0, is_own=False)).what
     assert core.heard(other, None, 1.0, is_own=False) == []

@@ -32,6 +32,8 @@ async def test_the_time_limit_counts_from_the_first_wait(
     monkeypatch.setattr(sources, "_TIMEOUT", 0.25)
     found: list[str] = []
     with capture_logs() as logs:
-        all_of_them = sources.Sources([cast(Any, Slow(wait))], asyncio.create_task, get_logger(), found.append, print)
+        all_of_them = sources.DiscoverySources(
+            [cast(Any, Slow(wait))], asyncio.create_task, get_logger(), found.append, print
+        )
         await all_of_them.start(cast(Any, None))
     assert (found, len(logs)) == (addresses, warnings)

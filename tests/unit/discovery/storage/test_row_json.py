@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.cluster_row import MARGIN, Guest, Row
+from ringcast.discovery.cluster_row import MARGIN, ClusterRowContents, Guest
 from ringcast.discovery.storage.row_json import counted_on, decode_row, encode_row
 
 KEY, OTHER = b"k" * 32, b"o" * 32
-ROW = Row("lineage", 7, ("10.0.0.5:7400", "[fd00::5]:7401"), True, 5.0, "nonce", 1007, "process")
+ROW = ClusterRowContents("lineage", 7, ("10.0.0.5:7400", "[fd00::5]:7401"), True, 5.0, "nonce", 1007, "process")
 STORED = (
     b'{"highest":1007,"mac":"ca4ed6d0f37c31da549fc4d424509e63301d2f2711077643fc29cba84b6b8615",'
     b'"row":{"addresses":["10.0.0.5:7400",'

@@ -1,4 +1,4 @@
-from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.swim.gossip import GossipQueue, retransmit_limit, wire_bytes
 from ringcast.discovery.swim.relay import Relays
@@ -6,8 +6,8 @@ from ringcast.discovery.swim.relay import Relays
 PLENTY = 10_000
 
 
-def claim(node_id: str, incarnation: int = 1) -> Claim:
-    return Claim(node_id, "h:1", incarnation)
+def claim(node_id: str, incarnation: int = 1) -> MemberClaim:
+    return MemberClaim(node_id, "h:1", incarnation)
 
 
 def test_limit_grows_with_the_logarithm_of_the_cluster() -> None:
@@ -45,25 +45,25 @@ def test_claims_are_sent_least_sent_first_then_newest_within_the_budget() -> Non
 
 def test_claims_are_totally_ordered_and_only_a_goodbye_is_final() -> None:
     rising = [
-        Claim("x", "h:1", 1),
-        Claim("x", "h:1", 1, 0, Status.SUSPECT, "a"),
-        Claim("x", "h:1", 1, 0, Status.DEAD),
-        Claim("x", "h:1", 1, 1),
-        Claim("x", "h:1", 1, 1, Status.SUSPECT, "a"),
-        Claim("x", "h:1", 1, 1, Status.DEAD),
-        Claim("x", "h:1", 1, 0, Status.LEFT),
-        Claim("x", "h:1", 2),
+        MemberClaim("x", "h:1", 1),
+        MemberClaim("x", "h:1", 1, 0, Status.SUSPECT, "a"),
+        MemberClaim("x", "h:1", 1, 0, Status.DEAD),
+        MemberClaim("x", "h:1", 1, 1),
+        MemberClaim("x", "h:1", 1, 1, Status.SUSPECT, "a"),
+        MemberClaim("x", "h:1", 1, 1, Status.DEAD),
+        MemberClaim("x", "h:1", 1, 0, Status.LEFT),
+        MemberClaim("x", "h:1", 2),
     ]
     for i, lower in enumerate(rising):
         assert not lower.supersedes(lower)
         for higher in rising[i + 1 :]:
             assert higher.supersedes(lower)
             assert not lower.supersedes(higher)
-    assert Claim("x", "h:1", 1, 99).supersedes(Claim("x", "h:1", 1, 1, Status.DEAD))
-    assert not Claim("x", "h:1", 1, 99).supersedes(Claim("x", "h:1", 1, 0, Status.LEFT))
+    assert MemberClaim("x", "h:1", 1, 99).supersedes(MemberClaim("x", "h:1", 1, 1, Status.DEAD))
+    assert not MemberClaim("x", "h:1", 1, 99).supersedes(MemberClaim("x", "h:1", 1, 0, Status.LEFT))
 
 
-ASKER = Claim("asker", "asker:1", 1)
+ASKER = MemberClaim("asker", "asker:1", 1)
 
 
 def test_a_relay_sends_one_nack_and_still_passes_on_a_late_ack() -> None:

@@ -5,28 +5,30 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.messages.claims import Claim, Status
+from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.messages.effects import Changed, Effect, Send, SendUdp, Warn
 from ringcast.discovery.messages.membership import (
     Ack,
-    Envelope,
     Exchange,
     Gossip,
+    MembershipPacket,
     Message,
-    Nack,
     Ping,
     PingRequest,
-    Refused,
+    ProbeNack,
+    WrongCluster,
 )
 from ringcast.discovery.profile import LAN, LOCAL, Profile
 from ringcast.discovery.swim.swim import Swim
 
 START = 100.0
-ME = Claim("me", "me:1", 1_000)
+ME = MemberClaim("me", "me:1", 1_000)
 
 
-def claim(name: str, status: Status = Status.ALIVE, incarnation: int = 1, refutation: int = 0, by: str = "") -> Claim:
-    return Claim(name, f"{name}:1", incarnation, refutation, status, by)
+def claim(
+    name: str, status: Status = Status.ALIVE, incarnation: int = 1, refutation: int = 0, by: str = ""
+) -> MemberClaim:
+    return MemberClaim(name, f"{name}:1", incarnation, refutation, status, by)
 
 
 class Bench:
@@ -38,9 +40,11 @@ class Bench:
         for name in names:
             self.hear(name, Gossip())
 
-    def hear(self, sender: str | Claim, message: Message, *claims: Claim, by_tcp: bool = False) -> list[Effect]:
+    def hear(
+        self, sender: str | MemberClaim, message: Message, *claims: MemberClaim, by_tcp: bool = False
+    ) -> list[Effect]:
         who = claim(sender) if isinstance(sender, str) else sender
-        return self.swim.receive(Envelope(who, message, claims), self.now, by_tcp=by_tcp)
+        return self.swim.receive(MembershipPacket(who, message, claims), self.now, by_tcp=by_tcp)
 
     def run(self, until: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -69,7 +73,7 @@ class Bench:
         return next(known.status for known in self.swim.claims() if known.id == name)
 
 
-def changes(effects: Iterable[Effect]) -> list[Claim]:
+def changes(effects: Iterable[Effect]) -> list[MemberClaim]:
     return [effect.claim for effect in effects if isinstance(effect, Changed)]
 
 
@@ -97,9 +101,9 @@ def test_a_sender_is_learned_and_acknowledged_over_the_same_transport() -> None:
 def test_own_messages_and_strange_ones_change_nothing() -> None:
     bench = Bench("a")
     assert bench.hear(ME, Ping(7, "me")) == []
-    assert bench.hear("a", Refused("x", 1)) == []
+    assert bench.hear("a", WrongCluster("x", 1)) == []
     assert bench.hear("a", Ack(12345)) == []
-    assert bench.hear("a", Nack(12345)) == []
+    assert bench.hear("a", ProbeNack(12345)) == []
 
 
 def test_every_member_is_probed_in_each_round() -> None:
@@ -126,7 +130,7 @@ def test_silence_asks_helpers_and_tcp_then_suspects_then_declares_dead() -> None
     assert request.message == PingRequest(ping.seq, target, 1, f"{target}:1")
     assert said(effects, Ping) == [Send(f"{target}:1", ping)]
 
-    bench.hear(helper, Nack(ping.seq))
+    bench.hear(helper, ProbeNack(ping.seq))
     effects = bench.run(began + LOCAL.probe_interval)
     suspect = claim(target, Status.SUSPECT, by="me")
     assert changes(effects) == [suspect]
@@ -156,8 +160,8 @@ def test_a_helper_pings_and_passes_on_ack_or_nack() -> None:
     assert isinstance(ping.message, Ping)
     # The ping is for the incarnation in the request, even if the helper knows another one.
     assert (ping.address, ping.recipient, ping.message.target) == ("x:1", ("x", 7), "x")
-    [nack] = said(bench.run(bench.now + LOCAL.probe_timeout), Nack)
-    assert (nack.address, nack.message) == ("asker:1", Nack(40))
+    [nack] = said(bench.run(bench.now + LOCAL.probe_timeout), ProbeNack)
+    assert (nack.address, nack.message) == ("asker:1", ProbeNack(40))
     [ack] = said(bench.hear("x", Ack(ping.message.seq)), Ack)
     assert (ack.address, ack.message) == ("asker:1", Ack(40))
 
@@ -296,7 +300,7 @@ def test_a_goodbye_is_final_for_its_run() -> None:
 
 def test_an_earlier_run_that_speaks_is_shown_the_later_one_if_that_is_gone() -> None:
     bench = Bench("b")
-    early, late = Claim("a", "a:1", 1), Claim("a", "copy:1", 5)
+    early, late = MemberClaim("a", "a:1", 1), MemberClaim("a", "copy:1", 5)
     bench.hear(late, Gossip())
     # Both incarnations may be alive, or the message was in flight when its sender changed incarnation.
     assert bench.hear(early, Ping(7, "me")) == []
@@ -338,19 +342,19 @@ def test_two_sides_that_buried_each_other_revive_each_other() -> None:
     one.hear("c", Gossip(), claim("b", Status.DEAD))
     other = Swim(claim("b"), LOCAL, random.Random(2), START)
     death = replace(ME, status=Status.DEAD)
-    other.receive(Envelope(claim("d"), Gossip(), (death,)), START, by_tcp=False)
+    other.receive(MembershipPacket(claim("d"), Gossip(), (death,)), START, by_tcp=False)
     # One node redials the address of a dead member, as it does periodically.
-    words: list[tuple[Claim, Send]] = [(one.swim.me, Send("b:1", Exchange(True), one.swim.claims()))]
+    words: list[tuple[MemberClaim, Send]] = [(one.swim.me, Send("b:1", Exchange(True), one.swim.claims()))]
     for _ in range(10):
         for speaker, word in words[:1]:
             hearer = other if speaker.id == "me" else one.swim
-            answers = hearer.receive(Envelope(speaker, word.message, word.claims), START, by_tcp=True)
+            answers = hearer.receive(MembershipPacket(speaker, word.message, word.claims), START, by_tcp=True)
             words += [(hearer.me, answer) for answer in said(answers, Exchange) if isinstance(answer, Send)]
         del words[:1]
     assert words == [], "they would answer each other for ever"
     # The refutation is piggybacked on the next message of any kind.
     one.hear(other.me, Gossip())
-    other.receive(Envelope(one.swim.me, Gossip()), START, by_tcp=False)
+    other.receive(MembershipPacket(one.swim.me, Gossip()), START, by_tcp=False)
     assert one.status("b") is Status.ALIVE
     assert next(known.status for known in other.claims() if known.id == "me") is Status.ALIVE
     assert (one.swim.me.incarnation, other.me.incarnation) == (ME.incarnation, 1)
@@ -507,7 +511,7 @@ def test_the_dead_are_remembered_for_a_day() -> None:
 def test_a_newer_run_replaces_an_older_one_at_once() -> None:
     bench = Bench("a")
     bench.swim.refused("a:1", bench.now)
-    newer = Claim("a", "elsewhere:2", 2)
+    newer = MemberClaim("a", "elsewhere:2", 2)
     assert changes(bench.hear(newer, Gossip())) == [newer]
     # Late messages from the older incarnation are ignored.
     assert bench.hear("a", Ping(7, "me"), claim("b"), replace(ME, status=Status.DEAD)) == []
@@ -516,7 +520,7 @@ def test_a_newer_run_replaces_an_older_one_at_once() -> None:
 
 def test_gossip_reaches_a_few_and_keeps_to_the_datagram() -> None:
     bench = Bench(*"abcdefgh", profile=LAN)
-    news = [Claim(f"node-{i}" * 5, f"host-{i}" * 5 + ":7400", 10**12 + i) for i in range(40)]
+    news = [MemberClaim(f"node-{i}" * 5, f"host-{i}" * 5 + ":7400", 10**12 + i) for i in range(40)]
     bench.hear("a", Gossip(), *news)
     told = said(bench.run(bench.now + LAN.gossip_interval), Gossip)
     assert len(told) == LAN.gossip_fanout

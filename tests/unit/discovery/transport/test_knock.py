@@ -2,9 +2,9 @@
 
 import pytest
 
-from ringcast.discovery.messages.claims import Claim
-from ringcast.discovery.messages.codec import Codec
-from ringcast.discovery.messages.membership import Envelope, Gossip
+from ringcast.discovery.messages.claims import MemberClaim
+from ringcast.discovery.messages.codec import MembershipCodec
+from ringcast.discovery.messages.membership import Gossip, MembershipPacket
 from ringcast.discovery.transport.knock import TOKEN_BYTES, Knocks, knock, knocker, token_in
 
 TOKEN = bytes(range(TOKEN_BYTES))
@@ -21,10 +21,10 @@ def test_other_bytes_are_not_knocks(data: bytes) -> None:
 
 
 def test_no_message_is_taken_for_a_knock_nor_a_knock_for_a_message() -> None:
-    codec = Codec("shop")
-    message = codec.encode(Envelope(Claim("one", "127.0.0.1:1", 1), Gossip()))
+    codec = MembershipCodec("shop")
+    message = codec.encode(MembershipPacket(MemberClaim("one", "127.0.0.1:1", 1), Gossip()))
     assert token_in(message) is None
-    assert not isinstance(codec.decode(knock(TOKEN)), Envelope)
+    assert not isinstance(codec.decode(knock(TOKEN)), MembershipPacket)
 
 
 def test_only_the_latest_tokens_are_remembered() -> None:

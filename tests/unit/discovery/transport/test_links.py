@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from ringcast.discovery.messages.claims import Claim
+from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.transport import link as link_module
 from ringcast.discovery.transport import links as links_module
 from ringcast.discovery.transport.frames import framed
-from ringcast.discovery.transport.link import FIRST_FRAME_BYTES_MAX, Ending, Link
+from ringcast.discovery.transport.link import FIRST_FRAME_BYTES_MAX, Ending, MembershipLink
 from ringcast.discovery.transport.links import DIALS_MAX, LINKS_PER_PEER_MAX, PENDING_MAX, Links
 from ringcast.discovery.transport.listener import Port
 from ringcast.discovery.transport.preamble import preamble
@@ -42,11 +42,11 @@ class End:
         self.name = name
         self.tasks: set[asyncio.Task[None]] = set()
         self.frames: list[bytes] = []
-        self.by_link: list[Link] = []
+        self.by_link: list[MembershipLink] = []
         self.refused: list[str] = []
-        self.lost: list[tuple[Link, Ending]] = []
-        self.strangers: list[tuple[Link, Ending]] = []
-        self.answers: Callable[[Link, bytes], bool] = self.understands
+        self.lost: list[tuple[MembershipLink, Ending]] = []
+        self.strangers: list[tuple[MembershipLink, Ending]] = []
+        self.answers: Callable[[MembershipLink, bytes], bool] = self.understands
         self.links = Links(trust, self.spawn, self.on_frame, self.on_refused, self.on_lost, self.on_stranger)
         self._changed = asyncio.Event()
         self.listener = socket.socket()
@@ -64,16 +64,16 @@ class End:
         task.add_done_callback(self.tasks.discard)
         return task
 
-    def claim(self) -> Claim:
-        return Claim(self.name, self.address, 1)
+    def claim(self) -> MemberClaim:
+        return MemberClaim(self.name, self.address, 1)
 
-    def understands(self, link: Link, data: bytes) -> bool:
+    def understands(self, link: MembershipLink, data: bytes) -> bool:
         """Treat the frame as a message from the node whose name and address it contains."""
         name, address = data.decode().split()[:2]
-        self.links.name(link, Claim(name, address, 1))
+        self.links.name(link, MemberClaim(name, address, 1))
         return True
 
-    def on_frame(self, link: Link, data: bytes) -> bool:
+    def on_frame(self, link: MembershipLink, data: bytes) -> bool:
         self.frames.append(data)
         self.by_link.append(link)
         self._changed.set()
@@ -83,11 +83,11 @@ class End:
         self.refused.append(address)
         self._changed.set()
 
-    def on_lost(self, link: Link, ending: Ending) -> None:
+    def on_lost(self, link: MembershipLink, ending: Ending) -> None:
         self.lost.append((link, ending))
         self._changed.set()
 
-    def on_stranger(self, link: Link, ending: Ending) -> None:
+    def on_stranger(self, link: MembershipLink, ending: Ending) -> None:
         self.strangers.append((link, ending))
         self._changed.set()
 

@@ -12,7 +12,7 @@ import ringcast
 from ringcast.runtime.cli import findings as doctor
 from ringcast.runtime.cli.findings import KNOWN, Finding, Level
 from ringcast.runtime.cli.network_interfaces import Interface
-from ringcast.runtime.cli.probes import Datagrams, Examined, ProbeFailure
+from ringcast.runtime.cli.probes import DatagramResult, Examined, ProbeFailure
 from ringcast.runtime.clients.announcements import Announced
 from ringcast.security.material import FromSecret
 from ringcast.security.secret import Key, Secret, new_key
@@ -47,13 +47,13 @@ def status(**more: Any) -> dict[str, Any]:
 
 def of_node(
     what: Examined | ProbeFailure | None = None,
-    datagrams: Datagrams | str | None = None,
+    datagrams: DatagramResult | str | None = None,
     address: str = "10.0.0.1:7400",
     skew: float = 0.0,
     **more: Any,
 ) -> list[Finding]:
     what = what or Examined(status(**more), skew)
-    return list(doctor.about_node(trust(), address, what, datagrams or Datagrams(there=True, back=True)))
+    return list(doctor.about_node(trust(), address, what, datagrams or DatagramResult(there=True, back=True)))
 
 
 def bad(findings: list[Finding]) -> Finding:
@@ -79,13 +79,13 @@ def test_an_unreachable_node_has_only_that_finding() -> None:
 @pytest.mark.parametrize(
     ("datagrams", "level", "said"),
     [
-        (Datagrams(there=False, back=False), Level.PROBLEM, "TCP works and UDP does not, in either direction"),
-        (Datagrams(there=False, back=True), Level.PROBLEM, "UDP does not arrive there"),
-        (Datagrams(there=True, back=False), Level.PROBLEM, "UDP from there does not arrive here"),
+        (DatagramResult(there=False, back=False), Level.PROBLEM, "TCP works and UDP does not, in either direction"),
+        (DatagramResult(there=False, back=True), Level.PROBLEM, "UDP does not arrive there"),
+        (DatagramResult(there=True, back=False), Level.PROBLEM, "UDP from there does not arrive here"),
         ("no socket", Level.WARNING, "UDP could not be tested: no socket"),
     ],
 )
-def test_datagram_findings(datagrams: Datagrams | str, level: Level, said: str) -> None:
+def test_datagram_findings(datagrams: DatagramResult | str, level: Level, said: str) -> None:
     found = bad(of_node(datagrams=datagrams))
     assert (found.level, found.found) == (level, said)
 

@@ -9,7 +9,7 @@ import pytest
 
 from ringcast import NOT_SENT, Actor, CallTimeout, MailboxFull, Node, NodeConfig, Seeds, handler, submit, tell, using
 from ringcast.runtime.flow import in_flight
-from ringcast.runtime.flow.in_flight import LIGHT, Account, InFlight
+from ringcast.runtime.flow.in_flight import LIGHT, InFlight, PeerAccount
 from ringcast.runtime.flow.trickle import FEW
 from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.transport.frames import WINDOW
@@ -45,7 +45,7 @@ class Slow(Actor, mailbox=10_000):
         return 1 + (await other.back(self.context.me, depth - 1, body) if depth else 0)
 
 
-def account_of(place: Place) -> Account:
+def account_of(place: Place) -> PeerAccount:
     """Return the owner's account for the calling node."""
     return link_of(place.owner, place.node).account
 
@@ -63,7 +63,7 @@ class Asked(list[bool]):
 
 async def test_an_account_holds_above_its_limit_and_releases_below_three_quarters() -> None:
     total, asked = InFlight(1000), Asked()
-    account = Account(total, 100, asked.append)
+    account = PeerAccount(total, 100, asked.append)
     for _ in range(10):
         account.add(10)
     assert asked == []
@@ -79,7 +79,7 @@ async def test_an_account_holds_above_its_limit_and_releases_below_three_quarter
 
 
 async def test_one_message_holds_nobody_back_however_large() -> None:
-    account = Account(InFlight(1000), 100, (asked := Asked()).append)
+    account = PeerAccount(InFlight(1000), 100, (asked := Asked()).append)
     account.announce(10_000)
     account.add(20)
     account.arrived(10_000)
@@ -94,7 +94,7 @@ async def test_one_message_holds_nobody_back_however_large() -> None:
 async def test_all_are_held_above_the_nodes_limit_and_released_together() -> None:
     total = InFlight(100)
     asked: list[Asked] = [Asked(), Asked(), Asked()]
-    one, two, idle = (Account(total, 90, words.append) for words in asked)
+    one, two, idle = (PeerAccount(total, 90, words.append) for words in asked)
     one.add(60)
     two.add(50)
     assert asked == [[True], [True], []]
@@ -107,14 +107,14 @@ async def test_all_are_held_above_the_nodes_limit_and_released_together() -> Non
 async def test_a_peer_that_ignores_a_hold_is_refused_until_the_backlog_drains(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(in_flight, "EN_ROUTE", 0)
     total = InFlight(10_000)
-    account = Account(total, 100, Asked().append)
+    account = PeerAccount(total, 100, Asked().append)
     account.add(101)
     while not account.is_refusing:
         account.add(10)
         assert account.bytes < 400
     account.remove(account.waiting)
     assert not account.is_refusing
-    many = Account(total, 9_000, Asked().append)
+    many = PeerAccount(total, 9_000, Asked().append)
     while not many.is_refusing:
         many.add(1000)
         assert total.bytes < 25_000

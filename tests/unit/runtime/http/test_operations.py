@@ -19,7 +19,7 @@ from starlette.routing import Mount
 
 from ringcast import Actor, ConfigError, Node, NodeConfig, Seeds
 from ringcast.http import operations
-from ringcast.runtime.http.access import Access, is_local
+from ringcast.runtime.http.access import DashboardAccess, is_local
 from ringcast.runtime.http.exposition import METRICS
 from ringcast.runtime.http.ports import listen
 from ringcast.runtime.http.server import Server
@@ -88,7 +88,7 @@ def test_a_local_host_header_does_not_open_a_remote_connection() -> None:
     assert is_local(Request(scope))
     for change in ({"server": there}, {"client": there}, {"server": None}):
         assert not is_local(Request({**scope, **change}))
-    refusal = Access(None, is_public=True).refusal(Request(scope))
+    refusal = DashboardAccess(None, is_public=True).refusal(Request(scope))
     assert refusal is not None
     assert b"ringcast dashboard" in bytes(refusal.body)
 

@@ -12,19 +12,19 @@ from ringcast.actors.supervision import PERMANENT, TEMPORARY, TRANSIENT, Restart
 from ringcast.discovery.member import Identity, View
 from ringcast.runtime.registry.decisions import (
     LEAVES,
-    Answer,
     Begin,
-    Claimed,
     Gone,
     Located,
     Moved,
     Noted,
+    ReplyEffect,
+    SpawnReply,
     Unplaced,
 )
 from ringcast.runtime.registry.leader import Leader
-from ringcast.runtime.registry.messages import Fetch, Message, Put, PutAck
-from ringcast.runtime.registry.replicas import BATCH, REPEAT, REPLICAS, Replica, Replicas, Send
-from ringcast.runtime.registry.rows import Notes, Row, row_from_wire
+from ringcast.runtime.registry.messages import FetchRows, Message, Put, PutAck
+from ringcast.runtime.registry.replicas import BATCH, REPEAT, REPLICAS, Replica, Replicas, SendToMember
+from ringcast.runtime.registry.rows import Notes, RegistryRow, row_from_wire
 from tests.unit.runtime.registry_model import World, a_row, view
 
 FIVE = ("a", "b", "c", "d", "e")
@@ -34,7 +34,7 @@ A = a_row("/a")
 def test_a_claim_is_answered_after_replication_and_start() -> None:
     world = World(FIVE)
     reply = world.claim(A)
-    assert isinstance(reply, Claimed)
+    assert isinstance(reply, SpawnReply)
     assert reply.is_new
     assert reply.row.host is not None
     assert world.begun == [(reply.row.host[0], A.id)]
@@ -45,7 +45,7 @@ def test_a_claim_is_answered_after_replication_and_start() -> None:
 def test_reconciling_leaves_a_running_actor_alone() -> None:
     world = World(FIVE)
     reply = world.claim(A)
-    assert isinstance(reply, Claimed)
+    assert isinstance(reply, SpawnReply)
     leader = world.members[world.leader(A.id)]
     assert leader._reconcile(reply.row, True, 0.0) == []
     world.run_until_quiet()
@@ -57,11 +57,11 @@ def test_claiming_a_live_name_returns_its_actor() -> None:
     first, second = world.ask(A.id, "claim", A), world.ask(A.id, "claim", a_row("/a", claim="other"))
     world.run_until_quiet()
     one, two = world.answers[first], world.answers[second]
-    assert isinstance(one, Claimed)
-    assert isinstance(two, Claimed)
+    assert isinstance(one, SpawnReply)
+    assert isinstance(two, SpawnReply)
     assert (one.is_new, two.is_new) == (True, False)
     again = world.claim(a_row("/a", claim="third"))
-    assert isinstance(again, Claimed)
+    assert isinstance(again, SpawnReply)
     assert not again.is_new
     assert len(world.begun) == 1
 
@@ -74,7 +74,7 @@ def test_an_ended_row_is_forgotten_by_all_and_its_name_is_free() -> None:
     assert world.end(A.id) == Gone("stopped")
     assert world.holders_of(A.id) == []
     assert world.where(A.id) == Gone(None)
-    assert isinstance(world.claim(A), Claimed)
+    assert isinstance(world.claim(A), SpawnReply)
 
 
 def test_while_copies_learn_of_an_end_the_name_is_not_free() -> None:
@@ -148,8 +148,8 @@ def test_a_new_leader_repeats_its_requests() -> None:
     for _ in range(10):
         for node in sorted(world.members):
             world.do(node, world.members[node].flush())
-        lost += [message for _, _, message in world.wires if isinstance(message, Fetch)]
-        world.wires = [wire for wire in world.wires if not isinstance(wire[2], Fetch)]
+        lost += [message for _, _, message in world.wires if isinstance(message, FetchRows)]
+        world.wires = [wire for wire in world.wires if not isinstance(wire[2], FetchRows)]
         world.deliver()
     assert lost
     world.run_until_quiet()
@@ -189,12 +189,12 @@ def test_an_unplaceable_actor_waits_with_a_reason_until_a_host_fits() -> None:
     world = World(FIVE)
     world.homeless.add(A.id)
     reply = world.claim(A, is_held=True)
-    assert isinstance(reply, Claimed)
+    assert isinstance(reply, SpawnReply)
     assert reply.row.host is None
     leader = world.members[world.leader(A.id)]
     assert [(row.id, why) for row, why in leader.waiting()] == [(A.id, "no labels")]
     found = world.claim(a_row("/a", claim="other"))
-    assert isinstance(found, Claimed)
+    assert isinstance(found, SpawnReply)
     assert not found.is_new
     token = world.ask(A.id, "where", A.id)
     world.homeless.clear()
@@ -318,9 +318,9 @@ def test_children_stay_in_the_order_in_which_they_were_made() -> None:
 
 def test_an_actor_that_belongs_to_its_node_ends_with_it() -> None:
     world = World(FIVE)
-    local = Row(("t:A", "/l"), b"", PERMANENT, None, True, True, "c", ("b", 1), (0, 0))
+    local = RegistryRow(("t:A", "/l"), b"", PERMANENT, None, True, True, "c", ("b", 1), (0, 0))
     reply = world.claim(local)
-    assert isinstance(reply, Claimed)
+    assert isinstance(reply, SpawnReply)
     assert reply.row.host == ("b", 1)
     world.lose("b")
     assert world.where(local.id) == Gone(None)
@@ -328,12 +328,12 @@ def test_an_actor_that_belongs_to_its_node_ends_with_it() -> None:
 
 def test_a_non_leader_says_so_and_early_requests_wait() -> None:
     core = Leader("a")
-    assert core.where(1, A.id, 0.0) == [Answer(1, Moved())]
+    assert core.where(1, A.id, 0.0) == [ReplyEffect(1, Moved())]
     assert core.flush() == []
     assert core.tick(0.0) == []
     world = World(("a", "b"))
     other = "a" if world.leader(A.id) == "b" else "b"
-    assert world.members[other].where(1, A.id, 0.0) == [Answer(1, Moved())]
+    assert world.members[other].where(1, A.id, 0.0) == [ReplyEffect(1, Moved())]
     tokens = [world.ask(A.id, "where", A.id), world.ask(A.id, "ended", A.id, ("a", 1), "x")]
     tokens += [world.ask(A.id, "released", A.id, ("a", 1)), world.ask(A.id, "claim", A)]
     assert not any(token in world.answers for token in tokens), "the other member was not heard yet"
@@ -348,7 +348,7 @@ def test_a_run_that_is_over_answers_nobody_and_forgets() -> None:
     world.claim(A)
     leader = world.members[world.leader(A.id)]
     waiting = world.ask(A.id, "where", A.id)
-    assert leader.clear() == [Answer(waiting, Moved())]
+    assert leader.clear() == [ReplyEffect(waiting, Moved())]
     assert leader.replicas.view is None
     leader.install(view(3, *FIVE), 0.0)
     other = leader.install(View("m", 1, view(1, *FIVE).members), 0.0)
@@ -383,8 +383,8 @@ def test_rows_travel_as_plain_values() -> None:
     for row in (
         A,
         a_row("/a/b", is_named=False),
-        Row(A.id, b"", TRANSIENT, None, True, True, "", ("n", 2), (1, 2), "x"),
-        Row(A.id, b"", TRANSIENT, None, True, False, "", ("n", 2), (1, 2), notes=NOTES),
+        RegistryRow(A.id, b"", TRANSIENT, None, True, True, "", ("n", 2), (1, 2), "x"),
+        RegistryRow(A.id, b"", TRANSIENT, None, True, False, "", ("n", 2), (1, 2), notes=NOTES),
     ):
         assert row_from_wire(row.to_wire()) == row
 
@@ -459,7 +459,7 @@ def test_a_replica_whose_copy_is_not_complete_takes_no_rows() -> None:
 def test_a_recent_ack_postpones_the_resend() -> None:
     replicas = Replicas("a")
     replicas.install(view(1, "a", "b"), 0.0)
-    assert [effect for effect in replicas.tick(REPEAT) if isinstance(effect, Send)], "nothing was heard of it"
+    assert [effect for effect in replicas.tick(REPEAT) if isinstance(effect, SendToMember)], "nothing was heard of it"
     replicas.receive(PutAck(1, ()), "b", 1.5 * REPEAT)
     assert replicas.tick(2 * REPEAT) == []
     assert replicas.tick(3 * REPEAT) != []
@@ -504,7 +504,7 @@ def test_an_actors_notes_are_stored_in_its_row() -> None:
     token = world.ask(A.id, "noted", A.id, host, NOTES)
     found = world.ask(A.id, "where", A.id), world.ask(A.id, "claim", A)
     assert isinstance(world.answers[found[0]], Located), "it runs, whatever is written"
-    assert isinstance(world.answers[found[1]], Claimed)
+    assert isinstance(world.answers[found[1]], SpawnReply)
     assert token not in world.answers, "not before all replicas have it"
     world.run_until_quiet()
     assert world.answers[token] == Noted()
@@ -581,8 +581,8 @@ def test_a_host_that_begins_to_leave_makes_no_spawn_fail() -> None:
     world.do(world.leader(A.id), leader.placed(A.id, other, "", world.now))
     world.do(world.leader(A.id), leader.begun(other, {A.id: LEAVES}, world.now))
     world.run_until_quiet()
-    assert isinstance(world.answers[token], Claimed)
-    assert isinstance(world.answers[again], Claimed)
+    assert isinstance(world.answers[token], SpawnReply)
+    assert isinstance(world.answers[again], SpawnReply)
     assert world.host_of(A.id) is not None
 
 
@@ -622,7 +622,7 @@ def test_a_fetching_leader_names_the_nodes_that_it_waits_for() -> None:
     seen: set[tuple[str, ...]] = set()
     for _ in range(10):
         world.deliver()
-        world.wires = [wire for wire in world.wires if not isinstance(wire[2], Fetch)]
+        world.wires = [wire for wire in world.wires if not isinstance(wire[2], FetchRows)]
         seen |= {world.members["e"].awaited(row_id)[0] for row_id in led}
     assert any(len(nodes) == 1 for nodes in seen)
 

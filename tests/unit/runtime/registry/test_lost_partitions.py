@@ -9,9 +9,9 @@ import pytest
 
 from ringcast.actors.supervision import PERMANENT, TEMPORARY, Restart
 from ringcast.runtime.registry.claim_ids import ParentActivation, new_claim_id, parent_activation_of
-from ringcast.runtime.registry.decisions import Claimed, Gone
+from ringcast.runtime.registry.decisions import Gone, SpawnReply
 from ringcast.runtime.registry.messages import Message, Offer, RunningRows, from_wire, to_wire
-from ringcast.runtime.registry.rows import Row
+from ringcast.runtime.registry.rows import RegistryRow
 from ringcast.runtime.registry.running import RunningActors
 from tests.unit.runtime.registry_model import World, a_row, view
 
@@ -20,18 +20,18 @@ NODES = tuple("abcdef")
 
 @dataclass
 class Running:
-    row: Row | None
+    row: RegistryRow | None
 
 
-def start(world: World, row: Row, node: str) -> Row:
+def start(world: World, row: RegistryRow, node: str) -> RegistryRow:
     """Start an actor on a node, and add it to that node's index."""
     reply = world.claim(replace(row, host=(node, 1)))
-    assert isinstance(reply, Claimed)
+    assert isinstance(reply, SpawnReply)
     world.members[node].replicas.running.add(Running(reply.row))
     return reply.row
 
 
-def split_nodes(world: World, row: Row) -> tuple[list[str], list[str]]:
+def split_nodes(world: World, row: RegistryRow) -> tuple[list[str], list[str]]:
     """Return the holders of a row, and the other nodes, the next leader first."""
     holders = list(world.members["a"].replicas.holders(row.partition))
     others = [node for node in NODES if node not in holders]
@@ -51,11 +51,11 @@ def test_a_spawn_that_comes_first_finds_the_survivor(seed: int, host_index: int)
     survivor = start(world, row, others[host_index])
     world.loss = 0.3
     lose_without_waiting(world, holders)
-    assert world.claim(replace(row, claim="again")) == Claimed(survivor, is_new=False)
+    assert world.claim(replace(row, claim="again")) == SpawnReply(survivor, is_new=False)
     assert world.begun == [(others[host_index], row.id)]
 
 
-def rebuilding_leader() -> tuple[World, Row, str, str]:
+def rebuilding_leader() -> tuple[World, RegistryRow, str, str]:
     """Return a world, a lost row, its new leader, and its host, for whose rows the leader waits."""
     world, row = World(NODES), a_row("/feed")
     holders, (leader, host, third) = split_nodes(world, row)
@@ -115,7 +115,7 @@ def test_a_claim_id_tells_where_the_parent_of_an_unnamed_child_ran(ends: bool | 
     assert parent_activation_of(replace(child, claim="unknown")) is None
 
 
-def shop_with_child(restart: Restart, ends: bool | None) -> tuple[World, Row, str, str]:
+def shop_with_child(restart: Restart, ends: bool | None) -> tuple[World, RegistryRow, str, str]:
     """Return a world, the row of an unnamed child, its parent's node and its own. Neither node holds their rows."""
     world, shop = World(NODES), a_row("/shop", restart)
     _, (parent_node, child_node, _) = split_nodes(world, shop)

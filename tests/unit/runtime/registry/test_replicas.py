@@ -7,14 +7,14 @@ from dataclasses import replace
 import pytest
 
 from ringcast.discovery.member import MACHINE, View
-from ringcast.discovery.partitions.ring import Ring
+from ringcast.discovery.partitions.ring import HashRing
 from ringcast.runtime.registry.messages import Digests, Forget, InSync, Offer, OfferAck, Put, PutAck, Rows
-from ringcast.runtime.registry.replicas import LOSSES_KEPT, REPEAT, Acquired, Replicas, Send
+from ringcast.runtime.registry.replicas import LOSSES_KEPT, REPEAT, Acquired, Replicas, SendToMember
 from tests.unit.runtime.registry_model import World, a_row, view
 
 ROW = replace(a_row("/a"), version=(1, 1))
 PARTITION = ROW.partition
-LEADER, FOLLOWER = Ring(["a", "b"]).successors(PARTITION, 2)
+LEADER, FOLLOWER = HashRing(["a", "b"]).successors(PARTITION, 2)
 
 
 def member(node: str) -> Replicas:
@@ -26,7 +26,7 @@ def member(node: str) -> Replicas:
 def a_follower() -> Replicas:
     """Return a follower whose empty replica is in sync."""
     follower = member(FOLLOWER)
-    assert follower.receive(Digests(1, {PARTITION: 0}), LEADER, 0.0) == [Send(LEADER, InSync(1, (PARTITION,)))]
+    assert follower.receive(Digests(1, {PARTITION: 0}), LEADER, 0.0) == [SendToMember(LEADER, InSync(1, (PARTITION,)))]
     return follower
 
 
@@ -39,9 +39,9 @@ def test_a_write_is_sent_when_the_follower_first_reports_being_in_sync() -> None
     leader.receive(Offer(1, {PARTITION: (0, 0)}), FOLLOWER, 0.0)
     leader.receive(OfferAck(1), FOLLOWER, 0.0)
     leader.write(ROW)
-    assert leader.tick(REPEAT) == [Send(FOLLOWER, Digests(1, {PARTITION: ROW.digest}))]
+    assert leader.tick(REPEAT) == [SendToMember(FOLLOWER, Digests(1, {PARTITION: ROW.digest}))]
     leader.receive(InSync(1, (PARTITION,)), FOLLOWER, REPEAT)
-    assert leader.flush() == [Send(FOLLOWER, Put(1, 1, (ROW,)))]
+    assert leader.flush() == [SendToMember(FOLLOWER, Put(1, 1, (ROW,)))]
     leader.receive(InSync(1, (PARTITION,)), FOLLOWER, REPEAT)
     assert leader.flush() == []
 
@@ -50,7 +50,7 @@ def test_a_repeated_put_is_acknowledged_but_does_not_revive_a_forgotten_row() ->
     follower, put = a_follower(), Put(1, 1, (replace(ROW, ended="stopped"),))
     versions = ((ROW.id, ROW.version),)
     for _ in range(2):
-        assert follower.receive(put, LEADER, 0.0) == [Send(LEADER, PutAck(1, versions))]
+        assert follower.receive(put, LEADER, 0.0) == [SendToMember(LEADER, PutAck(1, versions))]
     follower.receive(Forget(1, versions), LEADER, 0.0)
     assert follower.receive(put, LEADER, 0.0) == []
     assert follower.row(ROW.id) is None
@@ -91,7 +91,7 @@ def placed(*machines: str) -> View:
 def test_the_holders_of_a_partition_are_on_as_many_machines_as_there_can_be(machines: str) -> None:
     replicas, whole = Replicas("a0"), placed(*machines)
     replicas.install(whole, 0.0)
-    ring = Ring([one.id for one in whole.members])
+    ring = HashRing([one.id for one in whole.members])
     for partition in range(0, 1024, 7):
         holders = replicas.holders(partition)
         assert (holders[0], len(set(holders))) == (ring.owners[partition], 3)
@@ -105,7 +105,7 @@ def test_beside_an_earlier_release_the_holders_follow_the_ring_and_can_be_lost_t
     whole = replace(whole, members=(replace(whole.members[0], features={}), *whole.members[1:]))
     assert not replicas.note_losses(whole, 0.0)
     replicas.install(whole, 0.0)
-    ring = Ring([one.id for one in whole.members])
+    ring = HashRing([one.id for one in whole.members])
     assert all(list(replicas.holders(partition)) == ring.successors(partition, 3) for partition in range(1024))
     on_b = {partition for partition in range(1024) if all(one[0] == "b" for one in replicas.holders(partition))}
     assert replicas.note_losses(replace(whole, members=whole.members[:4]), 0.0) == on_b != set()

@@ -6,21 +6,21 @@ import hashlib
 from dataclasses import replace
 
 from ringcast import TEMPORARY
-from ringcast.runtime.registry.decisions import Answer, Located
+from ringcast.runtime.registry.decisions import Located, ReplyEffect
 from ringcast.runtime.registry.leader import STEPS
 from ringcast.runtime.registry.messages import Digests, InSync, Offer, Put, Rows, Safe, from_wire, to_wire
-from ringcast.runtime.registry.replicas import BATCH, Replicas, Send
-from ringcast.runtime.registry.rows import Notes, Row
+from ringcast.runtime.registry.replicas import BATCH, Replicas, SendToMember
+from ringcast.runtime.registry.rows import Notes, RegistryRow
 from tests.unit.runtime.registry_model import World, a_row, view
 
 ROOT = a_row("/tree")
 
 
-def children(count: int) -> tuple[Row, ...]:
+def children(count: int) -> tuple[RegistryRow, ...]:
     return tuple(a_row(f"/tree/{number}") for number in range(count))
 
 
-def a_tree(rows: tuple[Row, ...]) -> World:
+def a_tree(rows: tuple[RegistryRow, ...]) -> World:
     world = World(("a", "b", "c"))
     world.claim(ROOT)
     for row in rows:
@@ -61,7 +61,7 @@ def test_a_replica_is_replaced_only_when_all_parts_have_arrived() -> None:
     for part in (second, first, last, replace(second, seq=2), last, second, second):
         assert replicas.receive(part, leader, 0.0) == []
         assert replicas.row(rows[0].id) is None
-    assert replicas.receive(last, leader, 0.0) == [Send(leader, InSync(1, (ROOT.partition,)))]
+    assert replicas.receive(last, leader, 0.0) == [SendToMember(leader, InSync(1, (ROOT.partition,)))]
     assert replicas.receive(first, leader, 0.0) == [], "a late duplicate changes nothing"
     replicas.receive(Safe(1, (ROOT.partition,)), leader, 0.0)  # a holder keeps its replica
     old = replicas.partitions[ROOT.partition]
@@ -83,10 +83,12 @@ def test_a_write_is_withheld_until_the_follower_is_in_sync() -> None:
     replicas.receive(Offer(1, {}), follower, 0.0)
     replicas.lead(ROOT.partition)
     replicas.write(ROOT)
-    assert not any(isinstance(effect, Send) and isinstance(effect.message, Put) for effect in replicas.tick(9.0))
+    assert not any(
+        isinstance(effect, SendToMember) and isinstance(effect.message, Put) for effect in replicas.tick(9.0)
+    )
     for _ in range(2):
         replicas.receive(InSync(1, (ROOT.partition,)), follower, 9.0)
-    assert replicas.flush() == [Send(follower, Put(1, 1, (ROOT,)))]
+    assert replicas.flush() == [SendToMember(follower, Put(1, 1, (ROOT,)))]
 
 
 def test_lost_rows_are_placed_in_slices_while_requests_wait() -> None:
@@ -97,7 +99,7 @@ def test_lost_rows_are_placed_in_slices_while_requests_wait() -> None:
     core, row_ids = world.members[leader], list(world.running[lost])
     world.install(view(2, *(node for node in world.ids if node != lost)))
     assert 0 < core.restarts <= STEPS < len(row_ids)
-    assert not any(isinstance(effect, Answer) for effect in core.where(-1, row_ids[-1], world.now))
+    assert not any(isinstance(effect, ReplyEffect) for effect in core.where(-1, row_ids[-1], world.now))
     world.run_until_quiet(20)
     assert world.answers[-1] == Located((world.host_of(row_ids[-1]) or "", 1))
     assert all(world.host_of(row.id) for row in rows)

@@ -7,7 +7,7 @@ from typing import Any
 
 from ringcast import Actor, DurableActor, Labels, handler, props
 from ringcast.runtime.reports.overview import Overview
-from ringcast.runtime.reports.shapes import ClassReport, Report
+from ringcast.runtime.reports.shapes import ClassReport, NodeReport
 from ringcast.runtime.reports.why import Why
 from ringcast.testing import ClusterNode
 
@@ -69,7 +69,7 @@ class Ledger(DurableActor[Balance], name="office:Ledger"):
 HOSTS = [__name__]
 
 
-async def report(node: ClusterNode) -> Report:
+async def report(node: ClusterNode) -> NodeReport:
     return await node.run(lambda it: it._run.reports.report())
 
 
@@ -81,5 +81,5 @@ async def why(node: ClusterNode, name: str) -> Why:
     return await node.run(lambda it: it._run.reports.observer.why(name))
 
 
-def of_class(found: Report, name: str) -> ClassReport:
+def of_class(found: NodeReport, name: str) -> ClassReport:
     return next(one for one in found["classes"] if one["name"].endswith(f":{name}"))

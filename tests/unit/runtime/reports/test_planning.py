@@ -8,7 +8,7 @@ import pytest
 from ringcast import Node, tell
 from ringcast.runtime.reports.planning import Observed, make_plan, predict, saturated
 from ringcast.runtime.reports.rates import Load
-from ringcast.runtime.reports.shapes import Report
+from ringcast.runtime.reports.shapes import NodeReport
 from ringcast.runtime.reports.validation import validator
 from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.reports.office import HOSTS, Clerk, report
@@ -77,7 +77,7 @@ async def test_actors_that_are_nearly_always_busy_are_named() -> None:
     async with cluster(1, hosts=HOSTS) as c:
         for _ in range(2):
             await tell(c.ref(Clerk, "stuck").work, 6)
-        reports: list[Report] = []
+        reports: list[NodeReport] = []
         for _ in range(5):
             await c.node(0).run(feed)
             reports.append(await report(c.node(0)))
@@ -133,7 +133,7 @@ async def test_a_plan_allows_for_the_calls_that_become_remote(nodes: int) -> Non
             del one["task_slots"], one["tasks_without_node"], one["cpu_limit"], one["cpu_throttled"]
             for of_class in one["classes"]:
                 del of_class["remote_messages"]
-            assert validator(Report)(one)
+            assert validator(NodeReport)(one)
     earlier = make_plan(observed, 1, [], None, 0.7)
     assert [node["busy_after"] for node in earlier["nodes"]] == [node["busy_after"] for node in plan["nodes"]]
     assert "earlier release" in earlier["caveats"][0]

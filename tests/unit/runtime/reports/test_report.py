@@ -13,7 +13,7 @@ import pytest
 from ringcast import Actor, CallTimeout, Node, Unreachable, WrongArguments, tell
 from ringcast.runtime.node.watchdog import Stall
 from ringcast.runtime.reports import meter, shared_result, timed, walk
-from ringcast.runtime.reports.shapes import Report
+from ringcast.runtime.reports.shapes import NodeReport
 from ringcast.runtime.reports.validation import validator
 from ringcast.runtime.routing.node_calls import NodeCalls
 from ringcast.testing import cluster, simulated
@@ -56,7 +56,7 @@ async def test_samples_are_scaled_to_exact_counts_and_measuring_ends_by_itself()
         assert await report(node) is await report(node)
         await node.run(load)
         found = await report(node)
-        assert validator(Report)(found)
+        assert validator(NodeReport)(found)
         clerks = of_class(found, "Clerk")
         assert (clerks["actors"], clerks["turns"]) == (1, 1005)
         assert clerks["handlers"]["work"]["counts"] == pytest.approx([0, 0, 1000, 0, 0, 0, 0])

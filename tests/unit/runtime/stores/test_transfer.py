@@ -28,7 +28,16 @@ from ringcast.runtime.stores.backup_file import BackupSource, BackupTarget
 from ringcast.runtime.stores.postgresql_transfer import PostgreSQLTransfer
 from ringcast.runtime.stores.redis_transfer import RedisTransfer
 from ringcast.runtime.stores.sqlite_transfer import SQLiteTransfer
-from ringcast.runtime.stores.transfer import BATCH, BATCH_BYTES, Batch, Record, Source, Table, Tally, transfer
+from ringcast.runtime.stores.transfer import (
+    BATCH,
+    BATCH_BYTES,
+    Batch,
+    Record,
+    RecordTally,
+    Table,
+    TransferSource,
+    transfer,
+)
 from tests.servers import Server, free_port, redis_server
 
 KINDS = "sqlite", "postgresql", "redis"
@@ -106,7 +115,7 @@ def end(address: str) -> SQLiteTransfer | PostgreSQLTransfer | RedisTransfer:
     return RedisTransfer(address, address) if address.startswith("redis") else PostgreSQLTransfer(address)
 
 
-def quietly(step: str, done: Tally) -> None:
+def quietly(step: str, done: RecordTally) -> None:
     pass
 
 
@@ -127,7 +136,7 @@ async def filled(address: str) -> str:
     return address
 
 
-async def records(source: Source) -> set[Record]:
+async def records(source: TransferSource) -> set[Record]:
     async with contextlib.aclosing(source):
         await source.open()
         return {record async for batch in source.read() for record in batch.records}
@@ -265,7 +274,7 @@ async def test_sqlite_files_that_nodes_use(new: New, tmp_path: Path) -> None:
 async def test_an_interrupted_copy_is_refused_until_it_is_run_again(kind: str, new: New, tmp_path: Path) -> None:
     source, target = await filled(await new("sqlite")), await new(kind)
 
-    def interrupt(step: str, done: Tally) -> None:
+    def interrupt(step: str, done: RecordTally) -> None:
         if done.counts["items"]:
             raise InterruptedError
 
@@ -296,7 +305,7 @@ async def test_of_two_copies_into_one_target_the_earlier_fails(kind: str, new: N
 async def test_a_target_that_changes_a_value_fails_verification(new: New) -> None:
     source, target = await filled(await new("sqlite")), await new("sqlite")
 
-    def spoil(step: str, done: Tally) -> None:
+    def spoil(step: str, done: RecordTally) -> None:
         if step == "copying":
             with contextlib.closing(sqlite3.connect(file_of(target))) as file, file:
                 file.execute("UPDATE ringcast_state SET due = 5 WHERE id = 'empty'")
@@ -371,7 +380,7 @@ async def test_a_backup_replaces_only_a_backup_and_only_when_it_is_whole(new: Ne
     assert "it is not a ringcast backup" in await refused("backup", itself, "--store", source, "--overwrite")
     whole = file.read_bytes()
 
-    def interrupt(step: str, done: Tally) -> None:
+    def interrupt(step: str, done: RecordTally) -> None:
         raise InterruptedError
 
     with pytest.raises(InterruptedError):
@@ -431,7 +440,7 @@ async def test_a_copy_ends_although_the_driver_loses_its_cancellation(new: New, 
             elif not task.cancelling():
                 task.cancel()
 
-        def progress(now: str, _: Tally) -> None:
+        def progress(now: str, _: RecordTally) -> None:
             if now == step:
                 count_down(ticks)
 

@@ -17,7 +17,7 @@ import pytest
 
 from ringcast import Executor, Labels, Local, WorkerLost
 from ringcast.runtime.tasks.loop_output import captured
-from ringcast.runtime.tasks.output import BURST_BYTES, Allowance
+from ringcast.runtime.tasks.output import BURST_BYTES, OutputAllowance
 from tests.unit.runtime.tasks.machines import Machine, both_ways, machine
 
 starting = both_ways()
@@ -141,7 +141,7 @@ async def test_capturing_takes_only_the_tasks_output_and_puts_everything_back(
     has_begun, may_end = asyncio.Event(), asyncio.Event()
 
     async def task() -> None:
-        with captured(lambda stream, text: sent.append((stream, text)), Allowance()):
+        with captured(lambda stream, text: sent.append((stream, text)), OutputAllowance()):
             sys.stdout.writelines(["of the ", "task\n"])
             has_begun.set()
             await may_end.wait()
@@ -163,7 +163,7 @@ async def test_what_a_tasks_thread_prints_keeps_its_place_although_the_loop_has_
         thread.join()
 
     sent: list[str] = []
-    with captured(lambda _, text: sent.append(text), Allowance()):
+    with captured(lambda _, text: sent.append(text), OutputAllowance()):
         print("one", end=" ")
         print_in_a_thread("line")
         print("two", end=" ")

@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import DurableActor, Node, StoreError
 from ringcast.runtime.stores import MemoryStore
-from ringcast.runtime.stores.versions import FORGET, INTERVAL, Versions
+from ringcast.runtime.stores.versions import FORGET, INTERVAL, RowVersions
 from ringcast.testing import cluster, simulated
 
 
@@ -22,7 +22,7 @@ class Server(MemoryStore):
         super().__init__()
         self.name = "postgresql://simulated"
         self.requests = 0
-        self.versions = Versions(self._read_versions)
+        self.versions = RowVersions(self._read_versions)
 
     async def _read_versions(self, ids: list[str]) -> dict[str, int]:
         self.requests += 1
@@ -118,7 +118,7 @@ async def test_versions_are_read_for_the_rows_in_use_and_are_unknown_in_an_outag
             raise StoreError("away")
         return dict.fromkeys(ids, len(requests))
 
-    versions = Versions(read)
+    versions = RowVersions(read)
     assert [await versions.of(row) for row in "aba"] == [1, None, 1]
     await asyncio.sleep(INTERVAL)
     assert [await versions.of(row) for row in "ab"] == [2, 2]

@@ -14,7 +14,7 @@ from ringcast.runtime.durable.access.server_use import ANSWER_TIMEOUT, ROW, Serv
 from ringcast.runtime.durable.access.store_user import AROUND, BY_NAME, NOBODY, StoreUser
 from ringcast.runtime.durable.rows.row_names import row_id
 from ringcast.runtime.stores import MemoryStore
-from ringcast.runtime.stores.versions import Versions
+from ringcast.runtime.stores.versions import RowVersions
 from ringcast.testing import simulated
 
 SHOP = StoreUser("one", "shop", ("t1",), AROUND)
@@ -22,11 +22,11 @@ OTHER = StoreUser("two", "other", ("t2",), AROUND)
 
 
 class Server(MemoryStore):
-    """A store that has `Versions`, as those on servers do."""
+    """A store that has `RowVersions`, as those on servers do."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.versions = Versions(self._read_versions)
+        self.versions = RowVersions(self._read_versions)
 
     async def _read_versions(self, ids: list[str]) -> dict[str, int]:
         return {id: self._rows[id].ver for id in ids}

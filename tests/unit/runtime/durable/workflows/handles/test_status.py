@@ -5,7 +5,14 @@ from __future__ import annotations
 import pytest
 
 from ringcast.runtime.durable.workflows.history.records import RunHeader
-from ringcast.runtime.durable.workflows.history.status import CRASHES_MAX, RunEvent, RunStatus, after, end_of, status_of
+from ringcast.runtime.durable.workflows.history.status import (
+    CRASHES_MAX,
+    RunStatus,
+    StatusEvent,
+    after,
+    end_of,
+    status_of,
+)
 
 HEAD = RunHeader("place", 1.0, crashes=2)
 STORED = {
@@ -34,21 +41,21 @@ COLUMNS, *ROWS = (line.split() for line in TABLE.strip().splitlines())
 NEXT = {(before, row[0]): (row[1 + 2 * n], int(row[2 + 2 * n])) for row in ROWS for n, before in enumerate(COLUMNS)}
 
 
-@pytest.mark.parametrize("event", RunEvent)
+@pytest.mark.parametrize("event", StatusEvent)
 @pytest.mark.parametrize("status", sorted(set(RunStatus) - {RunStatus.DONE, RunStatus.CANCELLED}))
-def test_each_event_in_each_status_of_a_stored_run(status: RunStatus, event: RunEvent) -> None:
+def test_each_event_in_each_status_of_a_stored_run(status: RunStatus, event: StatusEvent) -> None:
     header, metadata = STORED[status]
     assert status_of(header, **metadata) is status
     new = after(header, event, "out of stock", ["LookupError", "out of stock", "", None])
     assert (status_of(new, **metadata), new.crashes) == NEXT[status, event.value]
-    assert new.is_cancelled == (event is RunEvent.CANCELLED), "a cancellation reaches a run in every status"
+    assert new.is_cancelled == (event is StatusEvent.CANCELLED), "a cancellation reaches a run in every status"
     assert (new.error is None) == (new.failure is None)
 
 
 def test_only_crashes_of_a_running_run_put_it_aside() -> None:
     header = HEAD._replace(crashes=CRASHES_MAX)
-    assert "does it crash the process" in str(after(header, RunEvent.RESUMED).error)
-    assert status_of(after(header._replace(is_suspended=True), RunEvent.RESUMED)) is RunStatus.WAITING
+    assert "does it crash the process" in str(after(header, StatusEvent.RESUMED).error)
+    assert status_of(after(header._replace(is_suspended=True), StatusEvent.RESUMED)) is RunStatus.WAITING
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 from ringcast.runtime.durable.workflows.replay.stall import (
     REPLAY_TIMEOUT,
     STALL_MAX,
-    Decision,
+    StallDecision,
     StallRules,
     StallState,
     StrictStallRules,
@@ -85,7 +85,7 @@ def test_the_first_decision(case: str) -> None:
 
 def test_a_wait_counts_from_the_beginning_of_its_stall() -> None:
     rules = StallRules()
-    waiting = Decision(StallState.AWAITING_OUTSIDE, until=REPLAY_TIMEOUT)
+    waiting = StallDecision(StallState.AWAITING_OUTSIDE, until=REPLAY_TIMEOUT)
     assert [rules.decide(OUTSIDE, now) for now in (0.0, 3.0)] == [waiting, waiting]
     assert [rules.is_overdue(now) for now in (STALL_MAX, STALL_MAX + 1)] == [False, True]
     rules.end_stall()
@@ -126,7 +126,7 @@ def test_in_any_situation_a_stall_ends_unless_it_is_harmless_or_a_step_executes(
             continue
         last = rules.decide(situation, STALL_MAX + 1)
         if situation.runs_inserted_step:
-            assert last == Decision(StallState.AWAITING_INSERTED_STEPS)
+            assert last == StallDecision(StallState.AWAITING_INSERTED_STEPS)
         else:
             assert last.state in (StallState.SKIPPING, *FIRING)
 
