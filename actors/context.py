@@ -71,7 +71,6 @@ class Timer:
     __slots__ = ("_cancel",)
 
     def __init__(self, cancel: Callable[[], None]) -> None:
-        """Wrap the function that cancels the timer."""
         self._cancel = cancel
 
     def cancel(self, *, withdraw: bool = False) -> None:
@@ -144,7 +143,6 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
     __slots__ = ("_provider",)
 
     def __init__(self, opener: ActivationProvider) -> None:
-        """Bind the context to one activation."""
         self._provider = opener
 
     def __reduce__(self) -> NoReturn:

@@ -106,7 +106,6 @@ class Stored(Generic[C]):
     """
 
     def __init__(self, key: Any, of: Any, name: str | None, schema: int, migrate: Migrate | None) -> None:
-        """Check the options."""
         if name is not None and not (isinstance(name, str) and 0 < len(name) <= 200):
             raise TypeError(f"name={name!r:.100}: it takes a string of 1 to 200 characters")
         if type(schema) is not int or not 0 < schema < 1 << 31:

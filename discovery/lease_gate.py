@@ -37,7 +37,6 @@ class Gate:
     __slots__ = ("_granted", "_lock", "_runs_passed", "_runs_shut", "suppressed", "until")
 
     def __init__(self) -> None:
-        """Start without a lease."""
         self.until = self._granted = NEVER
         self.suppressed = 0
         self._runs_shut = self._runs_passed = 0

@@ -75,7 +75,6 @@ class Output:
     """
 
     def __init__(self) -> None:
-        """Start with no message."""
         self.has_text = False
         self._held: dict[object, list[str]] = {}
         """The messages that have begun and are not wholly emitted, oldest first, with the pieces that are held back."""

@@ -59,7 +59,6 @@ class Logger:
     __slots__ = ("_bound", "_follows_application", "_name", "_values")
 
     def __init__(self, name: str, values: dict[str, Any]) -> None:
-        """Store the logger's name and bound values."""
         self._name = name
         self._values = values
         self._bound: Any = None

@@ -35,7 +35,6 @@ class RepeatedLines:
     """The recent lines of all nodes of a process. It takes no lock, so a race of two threads can miscount."""
 
     def __init__(self) -> None:
-        """Start with no line seen."""
         self._periods: dict[tuple[object, Hashable], _Period] = {}
 
     def offer(self, node: object, kind: Hashable, write: Write, burst: int = BURST) -> None:

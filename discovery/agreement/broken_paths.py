@@ -57,7 +57,6 @@ class BrokenPaths:
     """The paths that members have reported to one voter."""
 
     def __init__(self, profile: Profile) -> None:
-        """Start without reports."""
         self._profile = profile
         self._paths: dict[tuple[Identity, Identity], BrokenPath] = {}
 

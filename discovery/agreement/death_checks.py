@@ -31,7 +31,6 @@ class DeathChecks:
     """Pending probes of members reported dead, and the requests that wait for the results."""
 
     def __init__(self, profile: Profile) -> None:
-        """Start with no pending probes."""
         self._profile = profile
         self._accusers: dict[tuple[Identity, str], float] = {}
         self._requests: list[_HeldRequest] = []

@@ -50,7 +50,6 @@ class DuplicateId:
     """Tracks another process that uses this node's id."""
 
     def __init__(self, profile: Profile) -> None:
-        """Start with no known duplicate."""
         self._grace = _GRACE_LEASES * profile.lease
         self._pause = profile.lease / 2
         self._other: _Other | None = None

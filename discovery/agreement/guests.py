@@ -82,7 +82,6 @@ class SeenGuests:
     """
 
     def __init__(self) -> None:
-        """Start with none."""
         self._seen: dict[tuple[str, str], None] = {}
         """The generation and the name of each guest, oldest first."""
 

@@ -41,7 +41,6 @@ class IdConflicts:
     """Tracks members whose id a second process claims."""
 
     def __init__(self, profile: Profile) -> None:
-        """Start with no conflicts."""
         self._lease = profile.lease
         self._conflicts: dict[str, _Conflict] = {}
 

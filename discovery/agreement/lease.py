@@ -47,7 +47,6 @@ class LeaseRenewer:
     """
 
     def __init__(self, profile: Profile, now: float) -> None:
-        """Start without a lease."""
         self.until = float("-inf")
         """When the lease ends, unless it is renewed; -inf if there is none."""
         self.renew_at = now

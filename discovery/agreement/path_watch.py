@@ -60,7 +60,6 @@ class PathWatch:
     """The paths from one member to the hosts of its view."""
 
     def __init__(self, profile: Profile) -> None:
-        """Start without a view."""
         self._profile = profile
         self._view: View | None = None
         self._node_id = ""

@@ -51,7 +51,6 @@ class Pins:
     """The pins that one member knows: its own, and those of the others. Events return the keys whose holders change."""
 
     def __init__(self) -> None:
-        """Start without a view."""
         self.holders: dict[Key, list[Identity]] = {}
         """The holders of each pinned key, the latest first. Always the same dict."""
         self.me: Identity | None = None

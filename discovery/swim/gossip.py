@@ -38,7 +38,6 @@ class GossipQueue:
     __slots__ = ("_order", "_waiting")
 
     def __init__(self) -> None:
-        """Create an empty queue."""
         self._waiting: dict[str, tuple[int, int, MemberClaim]] = {}
         self._order = 0
 

@@ -38,7 +38,6 @@ class Relays:
     __slots__ = ("_profile", "_relays")
 
     def __init__(self, profile: Profile) -> None:
-        """Create an empty table."""
         self._profile = profile
         self._relays: dict[int, _Relay] = {}
 

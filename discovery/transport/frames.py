@@ -26,7 +26,6 @@ class Frames:
     __slots__ = ("_held", "limit")
 
     def __init__(self, limit: int) -> None:
-        """Start with an empty buffer."""
         self.limit = limit
         self._held = bytearray()
 

@@ -38,7 +38,6 @@ class Knocks:
     """The tokens of recently received knocks. Lookups are thread-safe."""
 
     def __init__(self) -> None:
-        """Create an empty set."""
         self._tokens: dict[bytes, None] = {}
 
     def __contains__(self, token: object) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from types import CodeType, FrameType
 from typing import Any, cast
 
@@ -134,7 +134,7 @@ def suspended_at(coroutine: object, driver: CodeType) -> str | None:
     return place_of(own[-1]) if own else None
 
 
-def instance_suspended_in(coroutine: object, method: Callable[..., object], driver: CodeType) -> Any:
+def instance_suspended_in(coroutine: object, method: Any, driver: CodeType) -> Any:
     """Return the object in whose `method` a chain of coroutines waits, or None. For `driver`, see `suspended_at`."""
     for frame in _frames_through(coroutine, driver):
         if frame.f_code is method.__code__:

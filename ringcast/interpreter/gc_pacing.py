@@ -32,7 +32,6 @@ class Pacer:
     """An entry of `gc.callbacks` that raises the oldest generation's threshold for a while after a long collection."""
 
     def __init__(self, clock: Callable[[], float] = monotonic, cpu_clock: Callable[[], float] = thread_time) -> None:
-        """Start without a postponement."""
         self._clock, self._cpu_clock = clock, cpu_clock
         self._began = self._until = 0.0
         self._saved: tuple[int, int, int] | None = None

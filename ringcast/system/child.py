@@ -31,7 +31,7 @@ else:
     INTERRUPTING = signal.SIGUSR1
 
 
-class Entry(NamedTuple):
+class WorkerEntry(NamedTuple):
     """The code that a starter runs. Functions are named as ``module:function``.
 
     Attributes:
@@ -155,7 +155,6 @@ class Parent:
     """The process that has started this one, as a worker sees it."""
 
     def __init__(self, ends: Ends) -> None:
-        """Take over the ends."""
         self.data, self._control, self.shared, self.pipes = ends
         self._inherited: list[int] = []
 

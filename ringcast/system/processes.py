@@ -16,9 +16,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 
-from .child import Child, Entry, Exit, Parent, WorkerStarter
+from .child import Child, Exit, Parent, WorkerEntry, WorkerStarter
 
-__all__ = ["Child", "Entry", "Exit", "Parent", "WorkerStarter", "new_starter"]
+__all__ = ["Child", "Exit", "Parent", "WorkerEntry", "WorkerStarter", "new_starter"]
 
 FORKS = sys.platform not in ("darwin", "win32")
 """Whether workers are forked. On macOS, the system's libraries may crash in a child that has not called ``exec``."""
@@ -26,13 +26,13 @@ FORKS = sys.platform not in ("darwin", "win32")
 if sys.platform == "win32":
     from .worker_jobs import Jobs
 
-    def new_starter(entry: Entry, environment: Mapping[str, str]) -> WorkerStarter:
+    def new_starter(entry: WorkerEntry, environment: Mapping[str, str]) -> WorkerStarter:
         """Return a starter whose workers begin with this environment, or raise `OSError`."""
         return Jobs(entry, environment)
 
 else:
     from .worker_server import WorkerServer
 
-    def new_starter(entry: Entry, environment: Mapping[str, str]) -> WorkerStarter:
+    def new_starter(entry: WorkerEntry, environment: Mapping[str, str]) -> WorkerStarter:
         """Return a starter whose workers begin with this environment, or raise `OSError`."""
         return WorkerServer(entry, environment, forks=FORKS)

@@ -23,7 +23,7 @@ if sys.platform == "win32":
     from ctypes.wintypes import DWORD, HANDLE, UINT
     from typing import Any, cast
 
-    from .child import INTERRUPT, Child, Ends, Entry, Exit, Parent, calling
+    from .child import INTERRUPT, Child, Ends, Exit, Parent, WorkerEntry, calling
     from .pipes import POLL_SECONDS
     from .win32 import check, close_handle, function, msvcrt, winapi
 
@@ -70,8 +70,7 @@ if sys.platform == "win32":
     class Jobs:
         """Starts workers, and remembers them until they have ended."""
 
-        def __init__(self, entry: Entry, environment: Mapping[str, str]) -> None:
-            """Start nothing yet."""
+        def __init__(self, entry: WorkerEntry, environment: Mapping[str, str]) -> None:
             python, self._environment = interpreter(environment)
             self._command = [python, *calling(work, entry.work)]
             self._processes: list[subprocess.Popen[bytes]] = []

@@ -25,7 +25,7 @@ from collections.abc import Callable, Mapping
 
 from ..interpreter.memory import exempt_existing_objects
 from . import process_groups
-from .child import INTERRUPTING, PIPES, Child, Ends, Entry, Exit, Parent, calling, in_background
+from .child import INTERRUPTING, PIPES, Child, Ends, Exit, Parent, WorkerEntry, calling, in_background
 from .shared_files import allow_descriptors
 
 assert sys.platform != "win32"
@@ -46,7 +46,7 @@ _HANDLED = (signal.SIGCHLD, signal.SIGTERM)
 class WorkerServer:
     """The parent's handle to a server."""
 
-    def __init__(self, entry: Entry, environment: Mapping[str, str], *, forks: bool) -> None:
+    def __init__(self, entry: WorkerEntry, environment: Mapping[str, str], *, forks: bool) -> None:
         """Start a server that forks its workers, or else starts a new interpreter for each."""
         self._connection, theirs = socket.socketpair()
         self._forks = forks
@@ -162,7 +162,7 @@ class _Served(Child):
 
 def serve(descriptor: int, parent: int, fields: tuple[str, str, list[str]], forks: bool) -> None:
     """Run as the server of the process `parent`, and go on as a worker in each forked child."""
-    entry = Entry(*fields)
+    entry = WorkerEntry(*fields)
     remove = pkgutil.resolve_name(entry.remove)
     if forks:
         pkgutil.resolve_name(entry.work)

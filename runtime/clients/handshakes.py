@@ -21,7 +21,6 @@ class HandshakeWorker:
     """Runs handshake steps one at a time. Its thread starts with the first step."""
 
     def __init__(self) -> None:
-        """Create an idle worker."""
         self._thread = ThreadPoolExecutor(1, "ringcast handshakes")
         self._waiting: PriorityQueue[tuple[bool, int, Job, Job]] = PriorityQueue()
         self._submitted = 0

@@ -95,7 +95,6 @@ class Pace:
     """The round-robin scheduler for the input of one node's clients."""
 
     def __init__(self) -> None:
-        """Create an idle scheduler."""
         self._waiting: deque[Stepper] = deque()
         """The clients of the slice that is running."""
         self._backlog: deque[Stepper] = deque()

@@ -85,7 +85,6 @@ class ClientInbox(BufferedInbox[T]):
     """A client's subscription, which continues on another node when its own is lost."""
 
     def __init__(self, topic: ClientTopic[T], buffer: int, when_full: WhenFull, cursor: str | None) -> None:
-        """Start unsubscribed."""
         super().__init__(topic, buffer, when_full)
         self._topic, self._cursor = topic, cursor
         self._unpack = topic.router.host.codec.unpack

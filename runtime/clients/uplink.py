@@ -69,7 +69,6 @@ class GatewayLink(PeerLink):
     __slots__ = ("_uplink", "address", "expiry", "renewal_token", "shown", "takes_carried")  # see those of `LinkWriter`
 
     def __init__(self, router: Router, uplink: Uplink) -> None:
-        """Create a disconnected link."""
         kinds = router.host.kinds
         super().__init__(
             GATEWAY,

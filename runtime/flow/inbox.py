@@ -28,7 +28,6 @@ class BufferedInbox(Inbox[T]):
     """An inbox that is filled with `put`."""
 
     def __init__(self, topic: Topic[T], buffer: int, when_full: WhenFull) -> None:
-        """Start empty and unsubscribed."""
         self.topic, self.buffer, self.when_full = topic, buffer, when_full
         self.packed: deque[bytes] = deque()
         self.is_slow = False

@@ -58,7 +58,6 @@ class TurnTime:
     __slots__ = ("_longest", "_others", "count")
 
     def __init__(self) -> None:
-        """Start without a measurement."""
         self.count = self._longest = self._others = 0.0
 
     def add(self, seconds: float) -> None:
@@ -96,7 +95,6 @@ class Line:
     __slots__ = ("_expiring", "_handlers", "_late", "_late_at", "_running", "_seen", "_turns", "is_refusing")
 
     def __init__(self, now: float) -> None:
-        """Start measuring."""
         self.is_refusing = False
         self._turns = TurnTime()
         """From the end of one turn to the end of the next, however many run at once."""

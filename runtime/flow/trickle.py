@@ -23,7 +23,6 @@ class Trickle:
     """The credit lent for messages to one peer, by route."""
 
     def __init__(self) -> None:
-        """Start with no reserve."""
         self._reserve = 0
         self._lent = 0
         self._sizes: dict[object, deque[int]] = {}

@@ -16,7 +16,6 @@ class Signal:
     __slots__ = ("_waiters",)
 
     def __init__(self) -> None:
-        """Start with no waiters."""
         self._waiters: dict[asyncio.Future[None], None] = {}
 
     def __call__(self) -> None:
@@ -47,7 +46,6 @@ class WaitingLine:
     """Tasks that wait for the same thing, of which only the first watches it. Each has a signal of its own."""
 
     def __init__(self) -> None:
-        """Start empty."""
         self.places: OrderedDict[Signal, None] = OrderedDict()
 
     def join(self, me: Signal) -> bool:

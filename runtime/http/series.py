@@ -111,7 +111,6 @@ class ClassSeries:
     """
 
     def __init__(self) -> None:
-        """Start from zero."""
         self._reported: dict[Key, list[float]] = {}
         self._totals: dict[Key, list[float]] = {}
 

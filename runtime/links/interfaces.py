@@ -71,7 +71,7 @@ class RecoveryPort(Protocol):
         ...
 
 
-class RouterPort(Protocol):
+class LinkRouterPort(Protocol):
     """The sending side of a node or client: its outstanding calls, its routes and its limits."""
 
     calls: dict[int, OutstandingCall]

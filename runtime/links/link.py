@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
     from ..transport.connection import Connection
     from .frame_filters import FrameFilter
-    from .interfaces import IncomingPort, RouterPort
+    from .interfaces import IncomingPort, LinkRouterPort
 
 EARLY_CANCEL_TIMEOUT = 10.0
 """Seconds to remember a cancellation that arrived before its call."""
@@ -98,7 +98,7 @@ class PeerLink(LinkWriter):
         self,
         peer: str,
         node_id: str,
-        router: RouterPort,
+        router: LinkRouterPort,
         incoming: IncomingPort | None,
         codec: Codec,
         connect: Callable[[PeerLink], None],

@@ -57,7 +57,7 @@ from .receipts import TellReceipts, may_be_tell
 
 if TYPE_CHECKING:
     from ..transport.connection import Connection
-    from .interfaces import IncomingPort, RouterPort
+    from .interfaces import IncomingPort, LinkRouterPort
     from .link import PeerLink
     from .route import Route
 
@@ -154,7 +154,7 @@ class LinkWriter:
         self,
         peer: str,
         node_id: str,
-        router: RouterPort,
+        router: LinkRouterPort,
         incoming: IncomingPort | None,
         codec: Codec,
         class_blob: Callable[[str], bytes | None],

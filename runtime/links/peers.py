@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from ...security.trust import Trust
     from ..activation.host_services import HostServices
     from ..config import NodeConfig
-    from .interfaces import IncomingPort, RouterPort
+    from .interfaces import IncomingPort, LinkRouterPort
 
 FIRST_RETRY = 0.05
 """Seconds before a failed dial is first repeated."""
@@ -97,7 +97,7 @@ class PeerConnections:
         config: NodeConfig,
         codec: Codec,
         plain_codec: Codec,
-        router: RouterPort,
+        router: LinkRouterPort,
         host: HostServices,
         incoming: IncomingPort,
     ) -> None:

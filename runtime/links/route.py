@@ -67,7 +67,6 @@ class Route:
     """The version of a route that must be resolved again, although the table's version has not changed."""
 
     def __init__(self, kind: HostedClass, key: Any, node: str | None) -> None:
-        """Create an unresolved route."""
         self.kind = kind
         self.key = key
         self.node = node

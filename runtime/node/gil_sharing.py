@@ -28,7 +28,6 @@ class GilSharing:
     """Pauses one event loop while it is saturated. Use it on the loop's thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Start without pauses."""
         self._loop = loop
         self._cpu_time, self._checked_at = thread_time(), monotonic()
         self._timer: asyncio.TimerHandle | None = None

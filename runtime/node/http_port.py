@@ -65,7 +65,6 @@ class HttpPort:
     """The HTTP port of one run. It is open from before the node joins until it has left."""
 
     def __init__(self, option: HttpOption) -> None:
-        """Open nothing yet."""
         self._option = option
         self._server: Server | None = None
         self._reservation = ExitStack()

@@ -21,7 +21,6 @@ class ClassFetcher:
     """Requests missing by-value classes from other members, and serves this node's classes to them."""
 
     def __init__(self, host: HostServices, system: NodeCalls) -> None:
-        """Install the request handler."""
         self._host = host
         self._system = system
         self._fetching: set[str] = set()

@@ -81,7 +81,6 @@ class Leader:
     """The state machine for the rows that one member leads."""
 
     def __init__(self, node_id: str) -> None:
-        """Start with no rows and no view."""
         self.replicas = Replicas(node_id)
         self.why: dict[RowId, str] = {}
         """The human-readable reason why a row has no host."""

@@ -46,7 +46,6 @@ class Locator:
     """Looks up spawned actors for the messages of one node."""
 
     def __init__(self, host: HostServices, router: Router, system: NodeCalls, registry: Registry) -> None:
-        """Start with no held messages."""
         self._host = host
         self._router = router
         self._routes = router.routes

@@ -201,7 +201,6 @@ class Replicas:
     """All replicas on one member, and its state in the replication protocol."""
 
     def __init__(self, node_id: str) -> None:
-        """Start with no rows and no view."""
         self._me = node_id
         self.running = RunningActors()
         """The actors on this member. The caller keeps this index up to date."""

@@ -24,7 +24,6 @@ class RunningActors:
     """The actors on one node that have a row, from the creation of their cells to their removal."""
 
     def __init__(self) -> None:
-        """Create an empty index."""
         self._by_partition: dict[int, dict[RowId, RowOwner]] = {}
 
     def add(self, actor: RowOwner) -> None:

@@ -28,7 +28,6 @@ class Observer:
     """A view of a cluster: ``node._reports.observer`` inside a node, ``Observer(inquiry)`` in a command."""
 
     def __init__(self, cluster: ReportSource) -> None:
-        """Start with no history."""
         self._cluster = cluster
         self._overview = SharedResult(self._build)
         self._earlier: dict[tuple[str, int], deque[NodeReport]] = {}

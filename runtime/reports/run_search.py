@@ -23,7 +23,6 @@ class RunSearch:
     """One look at the runs of a cluster. Its methods raise `NoAnswerError`, or `RefusedError` with a node's reason."""
 
     def __init__(self, cluster: ReportSource) -> None:
-        """Ask nothing yet."""
         self._cluster = cluster
 
     async def hosts(self, wanted: str | None = None) -> dict[str, MemberRow]:

@@ -19,7 +19,6 @@ class Tally:
     __slots__ = ("counts", "loop_seconds", "seconds")
 
     def __init__(self) -> None:
-        """Start empty."""
         self.counts = [0.0] * (len(BUCKETS) + 1)
         self.seconds = self.loop_seconds = 0.0
 
@@ -77,7 +76,6 @@ class Estimate:
     """The histograms of probes whose events share one exact counter."""
 
     def __init__(self) -> None:
-        """Start with no probes."""
         self.probes: dict[object, Probe] = {}
         self.totals: Samples = defaultdict(Tally)
         self.counted: int | None = None

@@ -14,7 +14,6 @@ class LoopClock:
     __slots__ = ("depth", "nested")
 
     def __init__(self) -> None:
-        """Start outside any step."""
         self.depth = 0
         """The number of timed steps on the stack."""
         self.nested = 0.0

@@ -23,7 +23,6 @@ class Items(ABC):
     """Sorted values by key, and a small `head` that is committed with them."""
 
     def __init__(self) -> None:
-        """Start without changes."""
         self.changes: dict[str, bytes | None] = {}
 
     @property
@@ -134,7 +133,6 @@ class MemoryItems(Items):
     """Items that end with their actor."""
 
     def __init__(self) -> None:
-        """Start empty."""
         super().__init__()
         self._head: dict[str, Any] = {}
         self._items = SortedItems()

@@ -147,7 +147,6 @@ class OwnerLink(Generic[S]):
     """Sends a member's requests to the owner of one shard, with one ask under way at a time."""
 
     def __init__(self, service: OwnedService[S], shard: int, state: S) -> None:
-        """Start idle."""
         self.state = state
         self.changed = Signal()
         """Fires when an ask has ended or notices have arrived."""

@@ -33,7 +33,6 @@ class RollCallChannel:
     __slots__ = ("first", "received", "unacknowledged")
 
     def __init__(self, received: int = 0) -> None:
-        """Start with nothing to send."""
         self.unacknowledged: list[Entry] = []
         self.first = 0
         self.received = received
@@ -146,7 +145,6 @@ class MemberState(ABC):
     """A member's side of the protocol with one owner. `now` is the member's monotonic time."""
 
     def __init__(self) -> None:
-        """Start without an owner."""
         self.epoch = 0
         self.channel = RollCallChannel()
 

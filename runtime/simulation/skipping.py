@@ -37,7 +37,6 @@ class Skip:
     """One move of the wall clock."""
 
     def __init__(self, sim: Simulation) -> None:
-        """Prepare a move."""
         self._sim = sim
         self._wait_limits = {self._has_turns: TURNS_TIMEOUT, self._has_background: BACKGROUND_TIMEOUT}
         self._stride = 0.0

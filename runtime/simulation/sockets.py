@@ -37,7 +37,6 @@ class VirtualSocket:
     """
 
     def __init__(self, process: Process, family: int, kind: int) -> None:
-        """Create an unbound socket."""
         self.process = process
         self.machine = process.machine
         self.family = family

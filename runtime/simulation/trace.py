@@ -30,7 +30,6 @@ class Trace:
     """
 
     def __init__(self, is_kept: bool = False) -> None:
-        """Create an empty trace."""
         self.is_kept = is_kept
         self.entries: list[Entry] = []
         self.count = 0

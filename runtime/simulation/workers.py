@@ -41,7 +41,6 @@ class VirtualFiles(Files):
     """`Files` in memory."""
 
     def __init__(self) -> None:
-        """Start empty."""
         super().__init__(())
         self.contents: dict[str, bytearray] = {}
 
@@ -167,7 +166,6 @@ class VirtualPool:
     """Functions are called in the node's own process, so no modules are sent."""
 
     def __init__(self, world: World, node: str, data_dir: str | None) -> None:
-        """Start without workers."""
         self.files = VirtualFiles()
         self.busy: list[VirtualWorker] = []
         self._world, self._packer = world, Packer(node, self.files, detached_ref)

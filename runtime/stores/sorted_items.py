@@ -14,7 +14,6 @@ class SortedItems:
     __slots__ = ("_keys", "_values")
 
     def __init__(self) -> None:
-        """Start empty."""
         self._keys: list[str] = []
         self._values: dict[str, bytes] = {}
 

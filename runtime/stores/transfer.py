@@ -94,7 +94,6 @@ class RecordTally:
     """The number of records in each table, and a digest of them that does not depend on their order."""
 
     def __init__(self) -> None:
-        """Start with no records."""
         self.counts = {table.name.lower(): 0 for table in Table}
         self.digest = 0
 

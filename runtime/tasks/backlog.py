@@ -99,7 +99,6 @@ class Backlog:
     """The waiting tasks of one node."""
 
     def __init__(self) -> None:
-        """Start without tasks and without members."""
         self.capacities: dict[str, Capacity] = {}
         self.other_apps: dict[str, list[str]] = {}
         """The members that may have other code than the submitter, each with the applications that differ."""

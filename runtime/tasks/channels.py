@@ -35,7 +35,6 @@ class Channel:
     """Both directions between this node and one peer. `sent` and `received` are offsets in the streams."""
 
     def __init__(self, session: str) -> None:
-        """Start with empty streams."""
         self.session = session
         self.outbox, self.inbox = bytearray(), bytearray()
         self.sent = self.received = 0

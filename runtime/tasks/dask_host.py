@@ -116,7 +116,6 @@ class DaskHost:
         pool: WorkerPool,
         reserve: Callable[[int | None], AbstractAsyncContextManager[int]],
     ) -> None:
-        """Register the handlers of members' messages."""
         self._host, self._channels, self._roster = host, channels, roster
         self._packer, self._pool, self._reserve = packer, pool, reserve
         self._programs, programs.on_received = programs, self._follow

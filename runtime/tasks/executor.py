@@ -41,7 +41,6 @@ class TaskFuture(concurrent.futures.Future[R]):
     """The future of one task. Its callbacks run on the node's event loop, and must not block."""
 
     def __init__(self, executor: TaskExecutor) -> None:
-        """Create a pending future."""
         super().__init__()
         self._executor = executor
         self.is_cancelled = False

@@ -39,7 +39,6 @@ class Programs:
         *,
         is_real: bool,
     ) -> None:
-        """Register the handlers of submitters' messages."""
         self._channels, self._roster, self._packer, self._transfers = channels, roster, packer, transfers
         self._apps = {name: app for name, app in apps.items() if app.modules}
         self.is_real = is_real

@@ -49,7 +49,6 @@ class Runner:
         programs: Programs,
         pool: WorkerPool,
     ) -> None:
-        """Register the handlers of submitters' messages."""
         self._host, self._channels, self._roster, self._transfers = host, channels, roster, transfers
         self._packer, self._plain, self._programs, self._pool = packer, plain, programs, pool
         self.slots = Slots()

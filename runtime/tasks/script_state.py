@@ -169,7 +169,6 @@ class ScriptState:
     """The scripts' namespaces in one worker. `Packer.load` calls it in place of parts of cloudpickle."""
 
     def __init__(self) -> None:
-        """Start without any script."""
         self._scripts: dict[str, _Script] = {}
         self._classes: weakref.WeakSet[type] = weakref.WeakSet()
         self._skipped: list[tuple[_Script, str, Stamp, Callable[[], object]]] = []

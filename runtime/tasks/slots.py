@@ -55,7 +55,6 @@ class Slots:
     """The resources of one node, and the offers that compete for them."""
 
     def __init__(self) -> None:
-        """Start without resources."""
         self.total = self.used = Resources()
         self.pending: dict[int, SlotTicket] = {}
         """The tickets whose chunks have not started."""

@@ -92,7 +92,6 @@ class Sources:
     """The application's modules as one node sends them. A change replaces `modules` or `versions`."""
 
     def __init__(self) -> None:
-        """Read nothing yet."""
         self.modules: dict[str, Sent] = {}
         self.versions: dict[str, str] = {}
         self._files: dict[str, _File] = {}

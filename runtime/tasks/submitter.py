@@ -69,7 +69,6 @@ class Submitter:
         programs: Programs,
         task_bytes: int,
     ) -> None:
-        """Register the handlers of runners' messages."""
         self._channels, self._roster, self._transfers = channels, roster, transfers
         self._packer, self._plain, self._log = packer, plain, host.log
         self._programs, self._shuffles = programs, DiskShuffles(self._able)

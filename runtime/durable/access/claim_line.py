@@ -37,7 +37,6 @@ class ClaimLine:
     """The claims of one node."""
 
     def __init__(self) -> None:
-        """Start without any."""
         self._running: dict[Cell, float] = {}
         """The claims that are with the store, and since when."""
         self._waiting: OrderedDict[Cell, _Place] = OrderedDict()

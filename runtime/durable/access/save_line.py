@@ -33,7 +33,6 @@ class SaveLine:
     """
 
     def __init__(self, host: Host) -> None:
-        """Start without any."""
         self.pending = 0
         self.line: Line | None = None
         self._host = host

@@ -43,7 +43,6 @@ class Checks:
     """One node's checks of the indexes of one version of a class."""
 
     def __init__(self, entries: Entries, log: Any) -> None:
-        """Start with nothing checked."""
         self._entries, self._log = entries, log
         self._sampled: set[str] = set()
         self._wrong: dict[str, str] = {}

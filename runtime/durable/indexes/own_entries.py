@@ -37,7 +37,6 @@ class OwnEntries(TurnParticipant):
     stage = WriteStage.DERIVED
 
     def __init__(self, cell: TransactionalCell, entries: Entries) -> None:
-        """Start with none."""
         self._cell, self._entries = cell, entries
         self._decoded: EncodingCache | None = None
         """The records of the last copy of the state, while the actor is saved often."""

@@ -26,7 +26,6 @@ class SQLView:
     """
 
     def __init__(self, actor: ActorType, name: str, log: Any) -> None:
-        """Start without an attempt."""
         self._actor, self._name, self._log = actor, name, log
         self.was_tried = asyncio.Event()
         self.lack = ""

@@ -26,7 +26,6 @@ class Wholeness:
     """
 
     def __init__(self, of_set: str, of_indexes: Collection[str]) -> None:
-        """Start without a view."""
         self.generation, self.view = "", 0
         self.whole: set[str] = set()
         self.since: dict[str, int] = {}

@@ -41,7 +41,6 @@ class Orphans:
     """Logs each orphaned class of a store once."""
 
     def __init__(self, host: HostServices, store: NodeStore) -> None:
-        """Start without having read the store."""
         self._host, self._store = host, store
         self._examples: dict[str, Any] | None = None
         """One key for each class name in the store."""

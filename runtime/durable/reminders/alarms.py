@@ -47,7 +47,6 @@ class Alarms:
     """
 
     def __init__(self, host: Host, store: NodeStore) -> None:
-        """Start with nothing scheduled and no timer."""
         self._host, self._store = host, store
         self._callbacks: Agenda[Callable[[], None]] = Agenda()
         self._idle: Agenda[tuple[HostedClass, Any]] = Agenda()

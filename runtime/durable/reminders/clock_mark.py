@@ -30,7 +30,6 @@ class ClockMark:
     """One node's use of the mark."""
 
     def __init__(self, wall_clock: WallClock, node: str) -> None:
-        """Start without having seen a mark."""
         self._wall_clock, self._node = wall_clock, node
         self._seen = 0.0
         """The mark's time at the last poll; 0 if there was none."""

@@ -90,7 +90,6 @@ class Reminders(TurnParticipant):
     )
 
     def __init__(self, cell: TransactionalCell, alarms: Alarms) -> None:
-        """Start with no reminders."""
         self._cell = cell
         self._alarms = alarms
         self.known = NO_REMINDERS

@@ -40,7 +40,6 @@ class AgreedDate:
     """One node's knowledge of the wall clocks of others."""
 
     def __init__(self, host: Host, store: NodeStore) -> None:
-        """Start without having asked."""
         self._host, self._store = host, store
         self._offsets: dict[str, float | None] = {}
         """Each witness's wall-clock time minus the boot time; None for a member that has not answered yet."""

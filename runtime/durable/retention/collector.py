@@ -90,7 +90,6 @@ class Collector:
     """One node's share of the collection."""
 
     def __init__(self, host: Host, node_store: NodeStore, store: RemovingStore) -> None:
-        """Work on the node's open store."""
         self.store, self.sender_rows = store, SenderRows(store, node_store.codec)
         self._host, self._node_store = host, node_store
         self._rows: _Noted[str, tuple[HostedClass, Any]] = _Noted(ROUND)

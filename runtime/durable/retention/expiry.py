@@ -55,7 +55,6 @@ class Expiry:
     """The expiry of one node's actors."""
 
     def __init__(self, retention: Retention) -> None:
-        """Start without work."""
         self._retention, self._host, self._store = retention, retention.host, retention.store
         self._waiting: dict[tuple[HostedClass, Any], bool] = {}
         self._in_hand: set[tuple[HostedClass, Any]] = set()

@@ -46,7 +46,6 @@ class RowMarks:
     """
 
     def __init__(self, store: Store, node: str) -> None:
-        """Use an open store."""
         self._store, self._node = store, node
 
     async def of(self, row: str) -> bytes | None:
@@ -69,7 +68,6 @@ class FormerKeys:
     """The subclasses of `str` in this process whose instances 0.1.0 did not name by their values."""
 
     def __init__(self) -> None:
-        """Start without having looked."""
         self._modules = 0
         self._texts: dict[str, list[str]] = {}
         self._members: dict[str, Enum] = {}

@@ -30,7 +30,6 @@ class StoredRefs:
     """Converts the refs of one node to and from their stored form."""
 
     def __init__(self, kinds: HostedClasses) -> None:
-        """Work with the node's classes and view."""
         self._kinds = kinds
         self._given: dict[str, str] = {}
         """The given names that were loaded, by wire name. They are stored again also if the class is missing."""

@@ -54,7 +54,6 @@ class Caches(SharedObjectService):
     name = "caches"
 
     def __init__(self, shared: Shared) -> None:
-        """Start empty."""
         super().__init__(shared)
         self.memories: defaultdict[str, _Memory] = defaultdict(_Memory)
         self.making: dict[tuple[str, str, str | None], tuple[asyncio.Future[bytes], Signal]] = {}

@@ -138,7 +138,6 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
     """
 
     def __init__(self) -> None:
-        """Start with nothing in memory."""
         self._recent = Lru[str]()
         """Values that were read from the items."""
         self._is_guarded = False

@@ -51,7 +51,6 @@ class Window:
     """The owner's record of one limiter."""
 
     def __init__(self, period: float) -> None:
-        """Start unused."""
         self.limit, self.period = 1, period
         self.used: deque[list[Any]] = deque()
         self.shares: dict[str, int] = {}
@@ -90,7 +89,6 @@ class LimiterRules(Rules):
     """The owner's state machine, which hands out shares of each limit."""
 
     def __init__(self, epoch: int) -> None:
-        """Start with no limiters."""
         super().__init__(epoch)
         self.windows: dict[str, Window] = {}
         self._inherited: dict[str, Checkpoint] = {}
@@ -225,7 +223,6 @@ class Allowance:
     """
 
     def __init__(self, on_changed: Callable[[], None]) -> None:
-        """Start without a share."""
         self.on_changed = on_changed
         self.size = self.left = 0
         self.request: Entry | None = None
@@ -236,7 +233,6 @@ class LimiterState(MemberState):
     """A member's state machine, which requests shares and reports their use."""
 
     def __init__(self) -> None:
-        """Start with no limiters."""
         super().__init__()
         self.allowances: dict[str, Allowance] = {}
         """By name. One may be removed when it has neither a share nor a request."""

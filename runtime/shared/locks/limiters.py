@@ -104,7 +104,6 @@ class Limiters(OwnedService[LimiterState]):
     owner_class = "ringcast:Limiters"
 
     def __init__(self, shared: Shared) -> None:
-        """Start with no limiters."""
         super().__init__(shared, LimiterState)
         self.queues: dict[str, WaitQueue] = {}
         self._replaced: dict[tuple[str, float], float] = {}

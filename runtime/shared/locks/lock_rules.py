@@ -27,7 +27,6 @@ class Places:
     __slots__ = ("count", "holders", "waiters")
 
     def __init__(self) -> None:
-        """Start free."""
         self.count = 1
         self.holders: set[TicketId] = set()
         self.waiters: OrderedDict[TicketId, bool] = OrderedDict()
@@ -38,7 +37,6 @@ class LockRules(Rules):
     """The owner's state machine, which queues tickets and grants places."""
 
     def __init__(self, epoch: int) -> None:
-        """Start with no locks."""
         super().__init__(epoch)
         self.locks: dict[str, Places] = {}
         self.claim = epoch >> 32
@@ -175,7 +173,6 @@ class Ticket:
     __slots__ = ("error", "fence", "is_refused", "on_decided", "rank", "request")
 
     def __init__(self, request: list[Any], on_decided: Callable[[], None]) -> None:
-        """Start undecided."""
         self.request, self.on_decided = request, on_decided
         self.rank = self.fence = 0
         self.is_refused = False
@@ -191,7 +188,6 @@ class LockState(MemberState):
     """A member's state machine, which tracks the member's waiting and granted tickets."""
 
     def __init__(self) -> None:
-        """Start with no tickets."""
         super().__init__()
         self.tickets: dict[int, Ticket] = {}
         self._number = 0

@@ -146,7 +146,6 @@ class Locks(OwnedService[LockState]):
     owner_class = "ringcast:Locks"
 
     def __init__(self, shared: Shared) -> None:
-        """Start with no locks."""
         super().__init__(shared, LockState)
         self.holds: dict[tuple[asyncio.Task[Any], str], list[Hold]] = {}
         self.released = Signal()

@@ -55,7 +55,6 @@ class Balancer:
     """One node's counts for one pool."""
 
     def __init__(self) -> None:
-        """Start without actors."""
         self.actors: list[ActorRef] = []
         self.waiting: deque[_Place] = deque()
         self._line: Line | None = None
@@ -157,7 +156,6 @@ class Pools(SharedObjectService):
     name = "pools"
 
     def __init__(self, shared: Shared) -> None:
-        """Start with none."""
         super().__init__(shared)
         self.balancers: dict[Any, Balancer] = {}
         self.serve(rpc.SURVEY, self._survey)

@@ -43,7 +43,6 @@ class Inventory:
     """One node's counts."""
 
     def __init__(self, shared: Shared) -> None:
-        """Start with no queues."""
         self._shared, self._host = shared, shared.host
         self._register_key = f"ringcast:queues of {shared.cluster}", 0
         self._register_row = row_id(_DICT, self._register_key)

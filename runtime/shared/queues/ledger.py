@@ -113,7 +113,6 @@ class Ledger(ABC):
     """An owner's decisions, made as changes to its `Items`. After an error it must be discarded and loaded anew."""
 
     def __init__(self, items: Items) -> None:
-        """Start unloaded."""
         self.items, self.head = items, items.head
         self.accounts: dict[str, Account] = {}
         self.now: float = self.head.get("clock", 0.0)

@@ -219,7 +219,6 @@ class MemoryQueueOwner(LedgerOwner, name="ringcast:MemoryQueue"):
     """The owner of a queue with ``durable=False``. It goes idle only when it has no items, and remembers no ids."""
 
     def __init__(self) -> None:
-        """Start with nothing that expires."""
         super().__init__()
         self._sweeper: Timer | None = None
 

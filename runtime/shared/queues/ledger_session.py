@@ -437,7 +437,6 @@ class Sessions(SharedObjectService):
     name = "queues"
 
     def __init__(self, shared: Shared) -> None:
-        """Start with none."""
         super().__init__(shared)
         self.sessions: dict[tuple[str, Any], LedgerSession] = {}
         self.numbers = itertools.count(1)

@@ -50,7 +50,6 @@ class LogLedger(Ledger):
     """The decisions of a log's owner. An entry is ``[value, ordering key, seconds to keep]``."""
 
     def __init__(self, items: Items) -> None:
-        """Start with nothing read."""
         super().__init__(items)
         for offset in ("first", "end"):
             self.head.setdefault(offset, 0)

@@ -67,7 +67,6 @@ class QueueLedger(Ledger):
     """The decisions of a queue's owner. An entry is ``[value, delay, id, max_waiting]``."""
 
     def __init__(self, items: Items) -> None:
-        """Start with nothing read."""
         super().__init__(items)
         for counter in ("serial", "waiting", "failed"):
             self.head.setdefault(counter, 0)

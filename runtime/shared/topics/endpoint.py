@@ -41,7 +41,6 @@ class EndpointInbox(LiveInbox[Any]):
     """An inbox that is also bounded in bytes, because a client decides how fast it is read."""
 
     def __init__(self, topic: LiveTopic[Any], buffer: int, bytes_max: int) -> None:
-        """Start unsubscribed."""
         super().__init__(topic, buffer, "drop", needs_streams=True)
         self._room_bytes = bytes_max
 
@@ -64,7 +63,6 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
     """Publishes and subscribes for a client."""
 
     def __init__(self) -> None:
-        """Start with nothing delivered."""
         self._shared, self._cell = shared_of(self), cell_of(self)
         self._name: str = self.context.key[0]
         self._seal = self._shared.router.routes.incoming.seals.seal

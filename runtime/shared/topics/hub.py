@@ -22,7 +22,6 @@ class Hub:
     """One node's subscribers to a topic."""
 
     def __init__(self) -> None:
-        """Start with no inboxes."""
         self.inboxes: dict[BufferedInbox[Any], None] = {}
         """The inboxes whose subscription is confirmed."""
         self.entered = 0

@@ -38,7 +38,6 @@ class KeptNames(SharedObjectService):
     name = "kept_names"
 
     def __init__(self, shared: Shared) -> None:
-        """Start with no names."""
         super().__init__(shared)
         self.known: dict[str, dict[str, float]] = {}
         """For each name, the nodes that keep it, and the monotonic time until which each is believed."""

@@ -19,7 +19,6 @@ class Listing:
     """The owner's record of one topic. All tables are keyed by node id."""
 
     def __init__(self) -> None:
-        """Start with no nodes."""
         self.version = 0
         self.subscribers: dict[str, int] = {}
         """The `Subscribing.window` of each."""
@@ -33,7 +32,6 @@ class TopicRules(Rules):
     """The owner's state machine, which sends the list of subscribing nodes to the publishers."""
 
     def __init__(self, epoch: int) -> None:
-        """Start with no topics."""
         super().__init__(epoch)
         self.topics: dict[str, Listing] = {}
 
@@ -118,7 +116,6 @@ class TopicState(MemberState):
     """A member's state machine, which registers the member as a publisher or subscriber."""
 
     def __init__(self) -> None:
-        """Start with no topics."""
         super().__init__()
         self.publishing: dict[str, Publishing] = {}
         self.subscribing: dict[str, Subscribing] = {}

@@ -63,7 +63,6 @@ class Topics(OwnedService[TopicState]):
     owner_class = "ringcast:Topics"
 
     def __init__(self, shared: Shared) -> None:
-        """Start with no topics."""
         super().__init__(shared, TopicState)
         self.publishers: dict[str, Publisher] = {}
         self.hubs: dict[str, Hub] = {}
@@ -272,7 +271,6 @@ class LiveInbox(BufferedInbox[T]):
     """An inbox on a node."""
 
     def __init__(self, topic: LiveTopic[T], buffer: int, when_full: WhenFull, *, needs_streams: bool = False) -> None:
-        """Start unsubscribed."""
         super().__init__(topic, buffer, when_full)
         self._connect, self._needs_streams = topic.connect, needs_streams
         self._topics: Topics | None = None

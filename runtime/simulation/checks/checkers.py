@@ -13,7 +13,6 @@ class Checker:
     """The base class of checkers: an observer that collects violations."""
 
     def __init__(self) -> None:
-        """Start without violations."""
         self.objections: list[str] = []
 
     def viewed(self, now: float, machine: str, run: int, view: View, node_id: str) -> None:
@@ -42,7 +41,6 @@ class OneViewPerNumber(Checker):
     """
 
     def __init__(self) -> None:
-        """Start without views."""
         super().__init__()
         self.views: dict[tuple[str, int], tuple[str, tuple[tuple[str, int], ...]]] = {}
         self._latest: dict[tuple[str, int], tuple[str, int, Identity | None]] = {}

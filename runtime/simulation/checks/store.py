@@ -215,7 +215,6 @@ class RowChecker(Checker):
     """
 
     def __init__(self) -> None:
-        """Start with an empty history."""
         super().__init__()
         self.claims = self.writes = self.removals = 0
         self._removed: set[str] = set()

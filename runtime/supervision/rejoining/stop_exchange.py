@@ -55,7 +55,6 @@ class StopExchange:
     """One node's log of stops, and its exchange with the other members."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handlers."""
         self.log = StopLog()
         self._host = host
         self._system = system

@@ -62,7 +62,6 @@ class TreeChanges:
     """Sends the changes of the trees that one node knew, and applies those for its own supervisors."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handler."""
         self._host = host
         self._system = system
         self._lifecycle = lifecycle

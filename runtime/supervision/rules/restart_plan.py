@@ -27,7 +27,6 @@ class RestartPlan:
     __slots__ = ("starts", "stops")
 
     def __init__(self) -> None:
-        """Create an empty plan."""
         self.stops: list[ChildRecord] = []
         self.starts: list[ChildRecord] = []
 

@@ -30,7 +30,6 @@ class FirstStarts:
     """Both ends of the RPC method `FIRST_START`, which starts a new child and returns how that went."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handler."""
         self._host = host
         self._lifecycle = lifecycle
         self._outcomes: dict[Cell, asyncio.Future[_Outcome]] = {}

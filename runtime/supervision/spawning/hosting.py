@@ -37,7 +37,6 @@ class SpawnedCells:
     """Creates the cells of one node's spawned actors, and answers other nodes' questions about them."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry

@@ -38,7 +38,6 @@ class ChildSide:
     """Starts, halts and ends the spawned actors of one node. It also carries out the stops of its keyed actors."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
         self._order_count = 0

@@ -82,7 +82,6 @@ class MovedChildren:
     """Both ends of the RPC method `RETURNED`, with which a child that has moved asks its supervisor for a start."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handler."""
         self._host = host
         self._system = system
         self._lifecycle = lifecycle

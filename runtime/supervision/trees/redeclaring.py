@@ -59,7 +59,6 @@ class ChildRedeclarer:
     """Both ends of the RPC methods `REDECLARE` and `RENEW`, which give a child new settings and arguments."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handlers."""
         self._host = host
         self._system = system
         self._lifecycle = lifecycle

@@ -31,7 +31,6 @@ class ReportHandler:
     """Receives the reports for the supervisors on one node, and for its root."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry

@@ -57,7 +57,6 @@ class WatchBackups:
     """The records that one node has sent to its backups, and those that it stores as a backup of other nodes."""
 
     def __init__(self, host: HostServices, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
         self._registry = lifecycle.registry

@@ -41,7 +41,6 @@ class RecentStops:
     """The last stops of keyed actors on one node, and the way to ask other nodes for theirs."""
 
     def __init__(self, host: HostServices, system: NodeCalls) -> None:
-        """Install the request handler."""
         self._host = host
         self._system = system
         self._stops: OrderedDict[ActorId, _RecentStop] = OrderedDict()

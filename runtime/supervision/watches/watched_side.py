@@ -45,7 +45,6 @@ class WatchedSide:
     """The watches that others hold on the actors of one node."""
 
     def __init__(self, host: HostServices, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Install the request handlers."""
         self._host = host
         self._lifecycle = lifecycle
         self._system = system

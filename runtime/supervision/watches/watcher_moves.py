@@ -47,7 +47,6 @@ class WatcherMoves:
     """Sends the watches of the watchers that leave one node, and receives those of the watchers that arrive."""
 
     def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle, watchers: WatcherSide) -> None:
-        """Install the request handlers."""
         self._host = host
         self._system = system
         self._lifecycle = lifecycle
