@@ -15,7 +15,7 @@ import threading
 import zlib
 from collections.abc import Callable
 
-from ringcast.system.processes import Entry, WorkerStarter, new_starter
+from ringcast.system.processes import WorkerEntry, WorkerStarter, new_starter
 from ringcast.system.shared_files import MEMORY_FOLDER
 
 from .execution import Scope, Worker
@@ -165,7 +165,7 @@ class WorkerPool:
             if seed in self._servers and not self._servers[seed].is_alive():
                 self._servers.pop(seed).kill()
             if seed not in self._servers:
-                entry = Entry(_name_of(work), _name_of(remove_folder), self._folders)
+                entry = WorkerEntry(_name_of(work), _name_of(remove_folder), self._folders)
                 self._servers[seed] = new_starter(entry, {**os.environ, "PYTHONHASHSEED": str(seed)})
             return self._servers[seed]
 
