@@ -7,7 +7,7 @@ due, so whichever node owns the sender keeps it active. A message goes through t
 2. *Planned*: it is part of a write that is under way.
 3. *Stored*: the write has committed, and the `OutboxDispatcher` delivers it.
 4. *Delivered*: it has taken effect, and the sender's next write deletes it. Or *dead-lettered*: its last try has
-   failed, and it stays in the row until an operator retries or drops it. Logs and the manual call that "put aside".
+   failed, and it stays in the row until an operator retries or drops it. Logs and commands call that "put aside".
 
 Exactly once rests on the message's *number*. It is made from the row's version, so it only ever grows, and a durable
 target saves the number of each sender's last message with that message's effect. Delivering again is therefore always
