@@ -113,11 +113,16 @@ class Route:
 
     @property
     def is_waiting_for_ping(self) -> bool:
-        """Whether queued messages wait for a sign of life from the peer, rather than for room in the mailbox."""
+        """Whether queued messages wait for a sign of life from the peer, rather than for room in the mailbox.
+
+        A call that times out in the queue asks this, so that its error names the right cause.
+        """
         link = self.link
         if link is None:
             return False
-        # A ping may also be under way for another route, while this one has no credit or is under backpressure.
+        # A *silent* peer is suspected to be gone, and all of its routes are held until it is heard again. A *ping* is
+        # routine before an ask to a peer that was not heard lately. It may be under way for another route, so it only
+        # counts if this route has credit and is not under backpressure, and would be sending otherwise.
         return link.is_silent or (link.is_pinged and self.hidden_credit > 0 and not link.is_held)
 
     # ---- messages ----------------------------------------------------------------------------------

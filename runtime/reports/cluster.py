@@ -1,4 +1,4 @@
-"""`ReportSource`: how an observer reaches the members. A node uses its links (`Reports`), a command the control channel."""
+"""`ReportSource`: how an observer reaches the members: a node by its links, a command by the control channel."""
 
 from __future__ import annotations
 

@@ -488,6 +488,8 @@ def _set_weight_and_deadline(envelope: Envelope, link: PeerLink | None, ttl_ms: 
     if ttl_ms is not None:
         envelope.deadline = monotonic() + ttl_ms * 0.001
         if envelope.message.streams:
+            # A stream may last longer than any timeout. The deadline covers its wait in the mailbox, and after that
+            # `item_limit` is the number of seconds that each of its items may take.
             envelope.item_limit = ttl_ms * 0.001
 
 

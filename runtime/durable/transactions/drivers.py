@@ -1,4 +1,4 @@
-"""`TransactionDriver`: the port to the library that an application's transaction comes from, and the driver for fakes."""
+"""`TransactionDriver`: the port to the library of an application's transaction, and the driver for fakes."""
 
 from __future__ import annotations
 

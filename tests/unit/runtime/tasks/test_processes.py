@@ -75,7 +75,7 @@ def test_a_worker_is_a_copy_only_where_forking_is_safe() -> None:
 async def test_workers_that_start_at_once_do_not_run_out_of_descriptors(tmp_path: Path) -> None:
     resource, count = pytest.importorskip("resource"), 8
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    starter = processes.new_starter(processes.Entry("builtins:id", "builtins:id", []), os.environ)
+    starter = processes.new_starter(processes.WorkerEntry("builtins:id", "builtins:id", []), os.environ)
     children: list[processes.Child] = []
     limit = len(os.listdir("/dev/fd")) + 6 * count + 16
     resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limits[1]))
