@@ -114,6 +114,7 @@ class Message:
         has_company: Whether it is a side turn, or may share a commit. Other turns then need only one test.
         may_begin: Whether a turn may start inline on delivery. Streams, background calls and runs start from the
             mailbox.
+        is_bare: Whether the handler's coroutine is the whole turn: it neither streams nor has a timeout.
         waits_for_readers: Whether a turn starts only after the running `read_only` handlers. `on_terminated` does not
             wait, because a reader may be waiting for that very notice.
     """
@@ -132,6 +133,7 @@ class Message:
     is_side: bool = field(init=False)
     has_company: bool = field(init=False)
     may_begin: bool = field(init=False)
+    is_bare: bool = field(init=False)
     waits_for_readers: bool = field(init=False)
 
     def __post_init__(self) -> None:
@@ -141,6 +143,7 @@ class Message:
         object.__setattr__(self, "has_company", self.is_side or self.is_shared)
         is_queued = self.streams or options.background or options.resumable
         object.__setattr__(self, "may_begin", self.function is not None and not is_queued)
+        object.__setattr__(self, "is_bare", not self.streams and options.timeout is None)
         object.__setattr__(self, "waits_for_readers", not options.read_only and self.name != "on_terminated")
 
 

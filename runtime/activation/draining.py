@@ -173,10 +173,10 @@ async def _run_mailbox(cell: Cell, mailbox: Queue) -> None:
         # Take it, and release what it held for flow control. A large message stays charged until its turn has ended.
         envelope = mailbox.popleft()
         message = envelope.message
-        if envelope.weight is not None:
+        weight = envelope.weight
+        if weight is not None:
             # It is from a peer, whose account limits the memory of its messages. A small one counts as `LIGHT` bytes.
             # For a large one, `leave` only returns any credit that was due when it left the mailbox.
-            weight = envelope.weight
             if weight.is_light:
                 weight.account.remove(LIGHT)
             else:

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import Context
+from operator import itemgetter
 from typing import TypeAlias
 
 from ..transport.frames import CALL, LOST, TELL, TELL_X
@@ -25,6 +26,9 @@ DELAY = 0.02
 
 _TELL_TYPES = frozenset({TELL, TELL_X, LOST, 0})
 """The second bytes of the frames that may be tells. A 0 begins the length of a frame with very many fields."""
+
+_TELL_OR_CALL_TYPES = _TELL_TYPES | {CALL}
+_second_byte = itemgetter(1)
 
 
 def may_be_tell(frame: bytes) -> bool:
@@ -58,19 +62,26 @@ class TellReceipts:
         self._timer: asyncio.TimerHandle | None = None
         """Sends the next request. It is set exactly while `_not_requested` has tells."""
 
-    def written(self, frames: Iterable[bytes]) -> None:
+    def written(self, frames: Sequence[bytes]) -> None:
         """Remember the tells among frames that are being written, and schedule a request for their receipt."""
+        if _TELL_OR_CALL_TYPES.isdisjoint(map(_second_byte, frames)):
+            return  # most batches have only asks and replies, which this finds out without a loop in Python
+        tells = self._not_requested
         for frame in frames:
             if frame[1] in _TELL_TYPES or (frame[1] == CALL and frame[2] == 0):  # `may_be_tell`, without a call
-                self._not_requested.append(frame)
-        if self._not_requested and self._timer is None:
-            # The empty context keeps the timer from holding on to the variables of whoever sent the tell.
-            self._timer = self._loop.call_later(DELAY, self.request, context=Context())
+                tells.append(frame)
+        if tells:
+            self._request_soon()
 
     def add(self, tell: Tell) -> None:
         """Remember one tell that is being written, and schedule a request for its receipt."""
         self._not_requested.append(tell)
-        self.written(())
+        self._request_soon()
+
+    def _request_soon(self) -> None:
+        if self._timer is None:
+            # The empty context keeps the timer from holding on to the variables of whoever sent the tell.
+            self._timer = self._loop.call_later(DELAY, self.request, context=Context())
 
     def request(self, *, is_ping: bool = False) -> None:
         """Ask for a receipt now, if tells were written since the last request. As a ping, ask in any case."""

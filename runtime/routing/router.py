@@ -265,11 +265,11 @@ class Router:
             The reply in a tuple of one if the handler has finished inline, and otherwise the future of the reply.
         """
         message = envelope.message
-        args = envelope.args
-        kwargs = envelope.kwargs
-        for arg in (*args, *kwargs.values()) if kwargs else args:
+        for arg in (*envelope.args, *envelope.kwargs.values()) if envelope.kwargs else envelope.args:
             if type(arg) not in SCALARS:  # it may be mutable, so the actor gets copies
-                envelope.args, envelope.kwargs = self.isolate_arguments(tuple(args), kwargs or {}, route, message)
+                envelope.args, envelope.kwargs = self.isolate_arguments(
+                    tuple(envelope.args), envelope.kwargs or {}, route, message
+                )
                 break
         host = self.local
         cell = route.kind.cells.get(route.key) or host.activate(route.kind, route.key)
@@ -277,10 +277,11 @@ class Router:
         # Inline turns get a window of time in each loop iteration, so that a caller in a loop cannot starve others.
         # `run_now` returns the reply, NOT_NOW if the actor is busy, or SUSPENDED if the handler continues in a task.
         # Streams, background calls and workflows never `may_begin` inline.
-        value = NOT_NOW
         in_window = now < host.inline_until or host.open_window(now)
         if message.may_begin and idempotency_key is None and (in_window or self._may_save_inline(envelope, now)):
             value = cell.run_now(envelope, now)
+        else:
+            value = NOT_NOW
         # Return the reply at once if the lease still holds. After the window, its caller first yields to the loop.
         if value is not NOT_NOW and value is not SUSPENDED and boot_time() < self.gate.until:
             if type(value) not in SCALARS:

@@ -200,13 +200,13 @@ class RunnerPool:
         """
         # Make the runner the current task. Python 3.11 has no function for that, only a dict.
         loop = self.loop
-        swap = swap_task
-        if swap is not None:
-            caller = swap(loop, runner.task)
+        if swap_task is not None:
+            caller = swap_task(loop, runner.task)
         else:
             caller = CURRENT_TASKS.get(loop)
             CURRENT_TASKS[loop] = runner.task
-        self.depth += 1
+        depth = self.depth
+        self.depth = depth + 1
         try:
             yielded = runner.context.run(runner.step, (turn, running))
         except BaseException as error:
@@ -214,10 +214,10 @@ class RunnerPool:
             return raising(error)
         finally:
             # Make the caller's task current again.
-            self.depth -= 1
-            if swap is not None:
+            self.depth = depth
+            if swap_task is not None:
                 try:
-                    swap(loop, caller)
+                    swap_task(loop, caller)
                 except RuntimeError:
                     # If the handler has forked, the child has no loop. The router says so to its caller.
                     if running_loop() is loop:

@@ -30,8 +30,6 @@ Invoke = Callable[["Cell", Envelope], Awaitable[Any]]
 def call_handler(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
     """Return the coroutine that handles a message. It raises `WrongArguments` if the arguments do not fit."""
     message = envelope.message
-    args = envelope.args
-    kwargs = envelope.kwargs
     actor = cell.actor
 
     # The function was found when the class was defined. A test may have patched the class since.
@@ -41,15 +39,17 @@ def call_handler(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
 
     # Calling an `async def` only binds its arguments.
     try:
-        if kwargs:
-            running = function(actor, *args, **kwargs)
-        elif len(args) == 1:  # unpacking one argument would take a tenth of the turn's time
-            running = function(actor, args[0])
+        if envelope.kwargs:
+            running = function(actor, *envelope.args, **envelope.kwargs)
+        elif len(envelope.args) == 1:  # unpacking one argument would take a tenth of the turn's time
+            running = function(actor, envelope.args[0])
         else:
-            running = function(actor, *args)
+            running = function(actor, *envelope.args)
     except TypeError as error:
         return raising(classify_error(cell, message, error))
 
+    if message.is_bare and cell.host.instrument is None:
+        return running
     if message.streams:
         return serve_stream(cell, envelope, running)
     instrument = cell.host.instrument
