@@ -59,7 +59,7 @@ from .interfaces import (
 )
 from .patched_payloads import PATCH_FROM_BYTES, PatchedPayload
 from .postgresql_address import PostgreSQLAddress
-from .postgresql_compression import should_use_lz4
+from .postgresql_compression import is_refusal_of_lz4, should_use_lz4
 from .postgresql_enqueued import VERSIONS_AND_WAITING, PostgreSQLEnqueued
 from .postgresql_floor import guard_floor, renew_guard
 from .postgresql_register import PostgreSQLRegister
@@ -243,9 +243,8 @@ class PostgreSQLStore:
         if write.items and not self._has_items:
             await self._require_items()
         statement, parts = sql.writing(write)
-        statement = self._text_of_write(statement)
         try:
-            ver = await self._execute(lambda connection: connection.fetchval(statement, *parts))
+            ver = await self._execute_write(statement, lambda connection, text: connection.fetchval(text, *parts))
             if ver is not None:
                 self._acknowledged(write.id, ver)
                 return COMMITTED
@@ -260,8 +259,7 @@ class PostgreSQLStore:
         if self._has_items or not any(write.items for write in writes):
             statement, columns = sql.writing_all(writes)
             try:
-                statement = self._text_of_write(statement)
-                rows = await self._execute(lambda connection: connection.fetch(statement, *columns))
+                rows = await self._execute_write(statement, lambda connection, text: connection.fetch(text, *columns))
             except _OutcomeUnknown as lost:
                 return [Written(Outcome.UNKNOWN, str(lost))] * len(writes)
             except StoreError as error:
@@ -283,6 +281,23 @@ class PostgreSQLStore:
                         self._acknowledged(write.id, write.ver + 1)
                 return [found.get(write.op_id, COMMITTED) for write in writes]
         return await asyncio.gather(*(_or_error(self._write(write)) for write in writes))
+
+    async def _execute_write(self, statement: str, run: Callable[[Any, str], Awaitable[T]]) -> T:
+        """Like `_execute`, for a write. `run` gets a connection and the final text of `statement`."""
+        uses_lz4 = self._uses_lz4
+        text = self._text_of_write(statement)
+        try:
+            return await self._execute(lambda connection: run(connection, text))
+        except StoreError as error:
+            if not (uses_lz4 and is_refusal_of_lz4(error.__cause__)):
+                raise
+        self._give_up_lz4()
+        return await self._execute_write(statement, run)
+
+    def _give_up_lz4(self) -> None:
+        if self._uses_lz4:
+            self._uses_lz4 = False
+            self._log.warning("the server no longer offers lz4, so large values get its default compression")
 
     async def _find_outcomes(self, writes: list[Write]) -> list[Written]:
         """Return the outcomes of writes whose version did not match. An earlier attempt may have committed."""
@@ -308,7 +323,12 @@ class PostgreSQLStore:
         statement = qualified_in(self._text_of_write(statement), self._schema)
         idle_limit = str(idle_milliseconds(transaction.idle_seconds))
         await transaction.fetch_value(sql.BEFORE_WRITE_IN_TRANSACTION, [idle_limit, None, None, None])
-        ver = await transaction.fetch_value(statement, parts)
+        try:
+            ver = await transaction.fetch_value(statement, parts)
+        except Exception as error:
+            if is_refusal_of_lz4(error):  # the error has aborted this transaction, so only later ones are helped
+                self._give_up_lz4()
+            raise
         if ver is None:
             return False
         await transaction.commit_transaction()

@@ -5,6 +5,8 @@ transaction only. Unlike ``ALTER TABLE … SET COMPRESSION``, that needs no lock
 a dump. Unlike a session setting, it also works through a pooler, and on an application's connection. The server
 decompresses, so clients of any release read the values.
 
+A store asks once, when it opens. If its address later leads to a server that refuses lz4, it goes on without.
+
 References:
     PostgreSQL documentation, "TOAST"; "default_toast_compression".
 """
@@ -15,7 +17,7 @@ from typing import Any, cast
 
 import asyncpg
 
-__all__ = ["WITH_LZ4", "should_use_lz4"]
+__all__ = ["WITH_LZ4", "is_refusal_of_lz4", "should_use_lz4"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
@@ -33,3 +35,11 @@ async def should_use_lz4(connection: Any) -> bool:
         return bool(await connection.fetchval(_IS_AVAILABLE_AND_UNSET))
     except (_asyncpg.SyntaxOrAccessError, _asyncpg.FeatureNotSupportedError):
         return False  # the role may not read the settings, or the server is only PostgreSQL-compatible
+
+
+def is_refusal_of_lz4(error: BaseException | None) -> bool:
+    """Return whether a statement failed at `WITH_LZ4`. The error may be that of asyncpg, psycopg or SQLAlchemy."""
+    reported = getattr(error, "orig", error)  # SQLAlchemy wraps the driver's error
+    # A server that was built without lz4 finds the value invalid, and one before version 14 does not know the setting.
+    # The message is localized, but the setting's name in it is not.
+    return getattr(reported, "sqlstate", None) in ("22023", "42704") and "toast_compression" in str(reported)

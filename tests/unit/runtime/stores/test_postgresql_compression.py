@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from typing import Any, cast
 
 import asyncpg
 import pytest
 import pytest_asyncio
+from sqlalchemy.exc import DBAPIError
+from sqlalchemy.ext.asyncio import AsyncConnection, create_async_engine
 
+from ringcast.runtime.stores.postgresql import PostgreSQLStore
 from ringcast.stores import Claim, Reply, Write, commit, store_at
 from tests.postgresql_pair import pgbouncer
 from tests.servers import Server
@@ -37,8 +40,8 @@ async def admin(postgresql: Server) -> AsyncIterator[Any]:
     await connection.close()
 
 
-async def methods_of_writes(address: str, admin: Any) -> set[str]:
-    """Write one row alone and some in a group, and return the methods by which their values are compressed."""
+async def methods_of_writes(address: str, admin: Any, first_ids: str = "a") -> set[str]:
+    """Write the rows `first_ids` at once, then the others, and return the methods that compress their values."""
     store = store_at(address)
     await store.open()
     writes: list[Write] = []
@@ -47,8 +50,8 @@ async def methods_of_writes(address: str, admin: Any) -> set[str]:
         assert claimed is not None
         replies = (Reply("key", LARGE, 1e12),)
         writes.append(Write(id, claimed.ver, os.urandom(16), 1, LARGE, None, replies, items=(("key", LARGE),)))
-    await commit(store, writes[0], 10)
-    await asyncio.gather(*(commit(store, write, 10) for write in writes[1:]))
+    await asyncio.gather(*(commit(store, write, 10) for write in writes if write.id in first_ids))
+    await asyncio.gather(*(commit(store, write, 10) for write in writes if write.id not in first_ids))
     await store.close()
     return {row[0] for row in await admin.fetch(_METHODS)}
 
@@ -70,6 +73,60 @@ async def test_a_server_without_the_setting_is_not_asked_for_it(postgresql: Serv
         proxy.change = b"default_toast_compression", b"no_such_toast_compression"
         address = postgresql.address.replace(f":{postgresql.port}", f":{proxy.port}")
         assert await methods_of_writes(address, admin) == {"pglz"}
+
+
+# The question with which a store opens has neither text, so the server seems to change after that.
+REFUSALS = {
+    "built without lz4": (b"'lz4', true", b"'lz5', true"),
+    "before version 14": (b"set_config('default_toast", b"set_config('no_such_toast"),
+}
+
+
+@pytest.mark.parametrize("refusal", REFUSALS)
+@pytest.mark.parametrize("first_ids", ["a", "abcd"], ids=["one write", "a group"])
+async def test_writes_go_on_when_the_server_no_longer_has_lz4(
+    postgresql: Server, admin: Any, refusal: str, first_ids: str
+) -> None:
+    async with proxy_before(postgresql.port) as proxy:
+        proxy.change = REFUSALS[refusal]
+        address = postgresql.address.replace(f":{postgresql.port}", f":{proxy.port}")
+        assert await methods_of_writes(address, admin, first_ids) == {"pglz"}
+
+
+class Transaction:
+    """An application's transaction, in which SQLAlchemy runs a store's statements."""
+
+    idle_seconds = 10.0
+
+    def __init__(self, connection: AsyncConnection) -> None:
+        self._connection = connection
+
+    async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
+        return (await self._connection.exec_driver_sql(statement, tuple(parameters))).scalar()
+
+    async def commit_transaction(self) -> None:
+        await self._connection.commit()
+
+
+async def test_only_one_transaction_fails_when_the_server_no_longer_has_lz4(postgresql: Server, admin: Any) -> None:
+    store = PostgreSQLStore(postgresql.address)
+    await store.open()
+    await store.prepare_transactions()
+    claimed = await store.claim(Claim("a", "one", 1, "node"))
+    assert claimed is not None
+    write = Write("a", claimed.ver, os.urandom(16), 1, LARGE)
+    async with proxy_before(postgresql.port) as proxy:
+        proxy.change = REFUSALS["built without lz4"]
+        address = postgresql.address.replace(f":{postgresql.port}", f":{proxy.port}")
+        engine = create_async_engine(address.replace("postgresql:", "postgresql+asyncpg:"))
+        async with engine.connect() as connection:
+            with pytest.raises(DBAPIError, match="lz5"):
+                await store.write_and_commit(write, Transaction(connection))
+        async with engine.connect() as connection:
+            assert await store.write_and_commit(write, Transaction(connection))
+        await engine.dispose()
+    await store.close()
+    assert await admin.fetchval("SELECT pg_column_compression(payload) FROM ringcast_state WHERE id = 'a'") == "pglz"
 
 
 @pytest.mark.parametrize(("sees_settings", "method"), [(True, "lz4"), (False, "pglz")])
