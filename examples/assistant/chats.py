@@ -29,7 +29,7 @@ def with_all_results(messages: list[ModelMessage]) -> list[ModelMessage]:
     return [*messages, ModelRequest(stopped)] if stopped else messages
 
 
-class Chat(DurableActor[int], name="assistant.Conversation"):
+class Chat(DurableActor[None], name="assistant.Conversation"):
     agent = provided(Agent)
     questions = stored_list(tuple[str, str])  # the id of the answer's run, and the text
     exchanges = stored_list(bytes)  # the messages of each answer, for the model
