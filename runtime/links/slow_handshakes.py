@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import ipaddress
 import socket
 from collections.abc import AsyncGenerator, Callable
@@ -109,11 +110,24 @@ class SlowDial:
 def may_run_at(member: Member, host: str) -> bool:
     """Return whether a connection from the IP address `host` may be a member's. That is so for any with a DNS name."""
     advertised, _ = split_address(member.address)
+    advertised_ip = _canonical_ip(advertised)
+    return advertised_ip is None or advertised_ip == _canonical_ip(host)
+
+
+# Cached, because each stranger that is cut off has the addresses of all unconnected members compared.
+@functools.lru_cache(maxsize=4096)
+def _canonical_ip(host: str) -> bytes | None:
+    """Return the bytes of an IP address, which are the same for all its spellings; None for a DNS name.
+
+    A zone such as ``%eth0`` is left out, because each machine has its own name for it.
+    """
     try:
-        ipaddress.ip_address(advertised)
+        ip = ipaddress.ip_address(host)
     except ValueError:
-        return True
-    return advertised == host.removeprefix("::ffff:")
+        return None
+    if isinstance(ip, ipaddress.IPv6Address) and ip.ipv4_mapped is not None:
+        return ip.ipv4_mapped.packed
+    return ip.packed
 
 
 async def connect_in_thread(call_in_thread: CallInThread, address: str, seconds: float) -> socket.socket:

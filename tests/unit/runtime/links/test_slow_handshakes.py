@@ -135,6 +135,12 @@ def test_a_slow_dial_keeps_the_right_of_way_once_and_only_after_its_hello() -> N
         ("10.0.0.1:7400", "::ffff:10.0.0.1", True),
         ("10.0.0.1:7400", "10.0.0.2", False),
         ("[fd00::1]:7400", "fd00::1", True),
+        ("[FD00:0:0::0001]:7400", "fd00::1", True),
+        ("[fd00::1]:7400", "fd00::2", False),
+        ("[::ffff:10.0.0.1]:7400", "10.0.0.1", True),
+        ("[::ffff:a00:1]:7400", "::ffff:10.0.0.1", True),
+        ("[fe80::1%en0]:7400", "fe80::1%eth0", True),
+        ("10.0.0.1:7400", "", False),
         ("shop-0.shop:7400", "10.0.0.2", True),
     ],
 )
