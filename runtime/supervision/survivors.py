@@ -108,9 +108,10 @@ class SurvivorRepair:
     def _has_lost_its_parent(self, row: RegistryRow) -> bool:
         """Return whether a row is that of an unnamed child which must end, because its parent's node is gone."""
         # Only the row of an unnamed child of a spawned actor names its parent's node. `ends_child` is False if the
-        # parent is temporary or node-local, and None if an earlier release has spawned the child.
+        # parent is temporary or node-local, and None if an earlier release has spawned the child. Such a child runs on,
+        # because its parent may have been temporary, and nothing would replace it then.
         parent = parent_activation_of(row)
-        if parent is None or parent.ends_child is False:
+        if parent is None or not parent.ends_child:
             return False
         parent_node, _ = parent.host
         return self._registry.identity_of(parent_node) != parent.host
