@@ -26,7 +26,7 @@ def claim_id_of_an_earlier_release(node: Identity, number: int, *, ends_with_par
 def test_a_child_whose_parents_node_is_gone_is_stopped_only_if_its_claim_says_so(
     ends: bool | None, is_stopped: bool
 ) -> None:
-    without_members: Any = SimpleNamespace(identity_of=lambda node: None)
+    without_members: Any = SimpleNamespace(identity_of=dict[str, Identity]().get)
     repair = SurvivorRepair(without_members, without_members, without_members)
     child = a_row("/shop/1", is_named=False, claim=new_claim_id(("a", 1), 0, ends_with_parent=ends))
     assert repair._has_lost_its_parent(child) == is_stopped
