@@ -34,6 +34,7 @@ import asyncpg
 from ringcast.errors import ConfigError
 
 from .postgresql_address import PostgreSQLAddress
+from .untraced import without_root_spans
 
 __all__ = ["FAILURES", "TIMEOUT", "ErrorMeaning", "PostgreSQLServer", "qualified_in", "verdict"]
 
@@ -139,6 +140,11 @@ class _Connection(asyncpg.Connection):  # type: ignore[misc]
     schema = ""
     """The quoted name of the tables' schema, or an empty string if the ``search_path`` finds them."""
 
+    execute = without_root_spans(asyncpg.Connection, "execute")
+    fetch = without_root_spans(asyncpg.Connection, "fetch")
+    fetchrow = without_root_spans(asyncpg.Connection, "fetchrow")
+    fetchval = without_root_spans(asyncpg.Connection, "fetchval")
+
     def qualified(self, text: str) -> str:
         """Return a statement or a name, with `schema` before the name of each of the store's tables."""
         return qualified_in(text, self.schema) if self.schema else text
@@ -158,7 +164,7 @@ class _Connection(asyncpg.Connection):  # type: ignore[misc]
 
 
 def _qualifying(name: str) -> Any:
-    method = getattr(_asyncpg.Connection, name)
+    method = getattr(_Connection, name)
 
     def call(self: _Connection, query: str, *parts: Any, **options: Any) -> Any:
         return method(self, self.qualified(query), *parts, **options)
