@@ -4,8 +4,8 @@ All actors with a message take a turn in one iteration of the loop. If those tur
 sockets so seldom that requests grow old before they reach a mailbox, and no mailbox looks long.
 
 So once an iteration has used up a part of a call's time, the node is *overloaded*. Actors then wait here in order for
-each time slice of turns, and only a few are released in each *round*. A call that would not get through this queue in
-time is refused. `Line`, from `flow.overload`, measures the slices and decides that.
+each time slice of turns, and only a few are released in each *round*; see `rounds`. A call that would not get through
+this queue in time is refused. `Line`, from `flow.overload`, measures the slices and decides that.
 
 A call from a running turn, which has a `chain`, skips the queue, because its caller has already waited in it.
 
@@ -30,6 +30,7 @@ from ..messages.call_errors import node_is_overloaded
 from ..messages.envelope import Envelope
 from ..tasks.runner import WHOLE_SLICES, RunnerPool
 from .backlog import drop_head
+from .rounds import ROUND, RoundPacing
 
 if TYPE_CHECKING:
     from ..cell import Cell
@@ -37,17 +38,8 @@ if TYPE_CHECKING:
 LONG_ITERATION: Final = 0.05
 """The node is overloaded when one iteration has lasted this fraction of the time that a call has left."""
 
-ROUND: Final = 0.02
-"""Seconds of turns in each round. At least one actor is released."""
-
-ROUND_ACTORS_MAX: Final = 32
-"""The most actors that are released in one round, in case their turns are longer than the last ones."""
-
 SLICES_FOR_ESTIMATE: Final = 10
 """Measured slices after which an estimate that calls will be late counts like a missed deadline."""
-
-PAUSE_ITERATIONS: Final = 8
-"""Iterations without turns after a long round. A request takes several to get from its socket to an actor."""
 
 _SLICE: Final = "slice"
 """`Line` keeps its measurements by handler. Here all slices are measured together, under this name."""
@@ -71,6 +63,9 @@ class TurnQueue:
         self._newest_deadline = 0.0
         """The deadline of the newest call."""
         self._is_round_scheduled = False
+        self._pacing = RoundPacing()
+        self._turns_began = 0.0
+        """When the first actor of the current round was about to run."""
         self._was_busy = False
         """Whether others were waiting when the last slice began, so that the time since was spent on that slice."""
         self._measured_slices = 0
@@ -173,23 +168,36 @@ class TurnQueue:
         if line is not None:
             if line.wait(count) > ROUND:
                 self._last_long_at = now
-            slice_seconds = line.wait(1)  # 0 until enough slices were measured
-            fitting = max(int(ROUND / slice_seconds), 1) if slice_seconds else 1
-            count = min(count, ROUND_ACTORS_MAX, fitting)
+            count = min(count, self._pacing.round_size(line.wait(1)))
             # The overload ends once the queue has been short for `CALM` seconds, and this round empties it.
             if now >= self._last_long_at + CALM and count == len(self._waiting):
                 self.line = None
                 self._was_busy = False
+        # The released actors run in the next iteration, between these two callbacks.
+        self._runners.loop.call_soon(self._before_turns, context=Context())
         for _ in range(count):
             _, released = self._waiting.popitem(last=False)
             if not released.done():
                 released.set_result(None)
-        self._runners.loop.call_soon(self._after_round, now, PAUSE_ITERATIONS, context=Context())
+        self._runners.loop.call_soon(self._after_turns, now, count, context=Context())
 
-    def _after_round(self, began: float, iterations: int) -> None:
-        """Start the next round. If the last, which `began` then, was long, first leave some `iterations` to I/O."""
-        if iterations and monotonic() - began >= ROUND / 2:
-            self._runners.loop.call_soon(self._after_round, began, iterations - 1, context=Context())
+    def _before_turns(self) -> None:
+        self._turns_began = monotonic()
+
+    def _after_turns(self, released_at: float, actors: int) -> None:
+        now = monotonic()
+        self._pacing.round_ended(actors, now - self._turns_began, now - released_at)
+        self._go_on(now)
+
+    def _after_paused_iteration(self, began: float) -> None:
+        now = monotonic()
+        self._pacing.paused(now - began)
+        self._go_on(now)
+
+    def _go_on(self, now: float) -> None:
+        """Leave the next iteration to I/O during a pause, and otherwise start the next round if any actor waits."""
+        if self._pacing.is_pausing:
+            self._runners.loop.call_soon(self._after_paused_iteration, now, context=Context())
         elif self._waiting:
             self._run_round()
         else:

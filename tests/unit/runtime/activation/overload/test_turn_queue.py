@@ -66,3 +66,21 @@ async def test_a_burst_that_fits_into_its_timeout_is_answered(cls: Any) -> None:
         for _ in range(3):
             burst = await c.node(0).run(lambda node: offer(node, cls, 1e6, 1.4e-6))
             assert [error for error, _ in burst] == [None] * len(burst)
+
+
+@pytest.mark.parametrize("other_work", [0.2, 1.0])
+@simulated
+async def test_other_work_on_the_loop_does_not_starve_the_actors(other_work: float) -> None:
+    async def serve_routes() -> None:
+        while True:
+            cast("Any", asyncio.get_running_loop()).block(other_work)
+            await asyncio.sleep(0)
+
+    async def ask_many(node: Node) -> None:
+        routes = asyncio.create_task(serve_routes())
+        for _ in range(3):
+            await asyncio.gather(*(node.ref(Page, key).render() for key in range(60)))
+        routes.cancel()
+
+    async with cluster(1, config=NodeConfig(ask_timeout=60 * other_work)) as c:
+        await c.node(0).run(ask_many)
