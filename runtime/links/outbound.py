@@ -380,7 +380,7 @@ class LinkWriter:
         self._writes_at_once = False
         batch = self._batch
         self._batch = []
-        has_traffic = len(batch) > self._control_frames
+        has_traffic = not self._control_frames or len(batch) > self._control_frames
         self._control_frames = 0
         connection = self.connection
         if batch and connection is not None:

@@ -49,7 +49,7 @@ def call_handler(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
         return raising(classify_error(cell, message, error))
 
     if message.is_bare and cell.host.instrument is None:
-        return running
+        return running  # type: ignore[no-any-return]
     if message.streams:
         return serve_stream(cell, envelope, running)
     instrument = cell.host.instrument
