@@ -51,7 +51,7 @@ class RoundPacing:
         return max(int(min(fitting, ROUND_ACTORS_MAX)), 1)
 
     def round_ended(self, actors: int, turn_seconds: float, iteration_seconds: float) -> None:
-        """Record a round in which some actors have held the loop for `turn_seconds`, and begin a pause if one is due."""
+        """Record a round whose actors have held the loop for `turn_seconds`, and begin a pause if one is due."""
         self._direct_slice_seconds = turn_seconds / max(actors, 1)
         if iteration_seconds - turn_seconds < ROUND:
             self._other_work = 0.0

@@ -87,6 +87,12 @@ class EnqueuedBacklog:
         """Note that a poll has left messages in the store."""
         self._is_outdated = True
 
+    def note_nothing_waits(self) -> None:
+        """Note that a poll has found no waiting message. After a slow survey, the next would show that only late."""
+        if self.survey.waiting:
+            put_aside = [trouble for trouble in self.survey.troubles if not trouble.get("is_stranded")]
+            self.survey = BacklogSurvey(put_aside=self.survey.put_aside, troubles=put_aside)
+
     def oldest_seconds(self) -> float:
         """Return the age of the oldest message that is known to wait, in the outbox or in the store."""
         outbox = self._row.outbox

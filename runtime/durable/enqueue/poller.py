@@ -103,6 +103,8 @@ class Poller:
             self._backlog.note_leftovers()
             return False
         page = await row.page(WAITING, self._cursor, self._page_size)
+        if self._cursor == WAITING and not page.keys:
+            self._backlog.note_nothing_waits()
         messages = row.messages_in(page)
         is_last_page = len(messages) == len(page.keys) < self._page_size
 

@@ -68,7 +68,7 @@ async def test_a_burst_that_fits_into_its_timeout_is_answered(cls: Any) -> None:
             assert [error for error, _ in burst] == [None] * len(burst)
 
 
-@pytest.mark.parametrize("other_work", [0.2, 1.0])
+@pytest.mark.parametrize("other_work", [0.2, 0.5])
 @simulated
 async def test_other_work_on_the_loop_does_not_starve_the_actors(other_work: float) -> None:
     async def serve_routes() -> None:

@@ -169,6 +169,17 @@ async def test_stuck_slow_and_failed_messages_keep_no_other_out(small_window: No
         assert total(c, "messages_unsent") == total(c, "messages_put_aside") == 0
 
 
+@simulated
+async def test_a_slow_count_of_the_backlog_does_not_outlive_it(small_window: None) -> None:
+    async with cluster(1, hosts=HOSTS) as c:
+        await c.degrade_store(delay=1.0)
+        await commit(c.node(0), [(c.ref(Bell, 1).ring, number) for number in range(12)])
+        await c.until(lambda: total(c, "messages_unsent") > 4, 30, "a count of the messages in the store")
+        await c.heal_store()
+        await c.until(lambda: len(rung) == 12, 5, "the deliveries")
+        await c.until(lambda: total(c, "messages_unsent") == 0, 2, "a count of 0")
+
+
 def outbox_of(node: ClusterNode) -> Any:
     return cast("Any", node.node._parts.durable.enqueuing._row).outbox
 
