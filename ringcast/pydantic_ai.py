@@ -432,7 +432,8 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
                     answer = await take_step(run, step, partial(self._ask_model, agent_run, call, unreported), **config)
                     if not agent_run.is_inside_tool:
                         agent_run.note_answer(numbered_step, _tool_calls_in(answer))
-                    return answer
+                    # The record may be that of a stream: from release 0.4, or from before a change of `stream`.
+                    return answer if operation_id.streaming else _response_in(answer)
                 case durable_exec.ToolsetCallToolId():
                     step = f"{prefix}: tool {cache_key[0]}"
                     question = _tool_call.get()
@@ -477,9 +478,14 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
         return payload
 
 
+def _response_in(payload: Any) -> Any:
+    """Return the response in the record of a model call. That of a stream may have further fields around it."""
+    return payload.get("response", payload)
+
+
 def _parts_in(payload: Any) -> list[dict[str, Any]]:
     """Return the parts of the response in the record of a model call."""
-    parts: list[dict[str, Any]] = payload.get("response", payload).get("parts", [])
+    parts: list[dict[str, Any]] = _response_in(payload).get("parts", [])
     return parts
 
 

@@ -30,11 +30,12 @@ from langgraph.types import Command, Send, interrupt
 from pydantic_ai.capabilities import HandleDeferredToolCalls
 from pydantic_ai.external_events import ExternalEventError, wait_for_external_event
 from pydantic_ai.mcp import MCPToolset
-from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.fallback import FallbackModel
+from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from pydantic_ai.models.openai import OpenAIChatModel
 from pydantic_ai.providers.openai import OpenAIProvider
 
-from ringcast import DurableActor, Node, RunCancelled, RunHandle, handler, provided, start
+from ringcast import DurableActor, Node, RunCancelled, RunHandle, current_run, handler, provided, start
 from ringcast.langgraph import RingcastSaver, idempotency_key, invoke
 from ringcast.openai_agents import RingcastSession, durable
 from ringcast.pydantic_ai import RingcastDurability, fail_external_event, resolve_external_event
@@ -97,6 +98,40 @@ async def test_runs_of_one_agent_side_by_side_keep_their_answers(node: Node, cli
 
     assert await told(node, story) == ["You said: one", "You said: four"]
     assert (len(provider.requests), min(passes.values()) > 1) == (2, True)
+
+
+@pytest.mark.parametrize("streams_first", [True, False])
+@simulated
+async def test_an_answer_is_replayed_whether_or_not_it_was_streamed(streams_first: bool) -> None:
+    """Release 0.4 has streamed also for an agent that judges its responses, and a deployment may change `stream`."""
+    requests: list[str] = []
+
+    async def respond(*_: Any) -> pydantic_ai.ModelResponse:
+        requests.append("whole")
+        return pydantic_ai.ModelResponse([pydantic_ai.ToolCallPart("final_result", {"response": 7})])
+
+    async def stream(*_: Any) -> AsyncIterator[Any]:
+        requests.append("streamed")
+        yield {0: DeltaToolCall("final_result", '{"response": 7}')}
+
+    model = FallbackModel(FunctionModel(respond, stream_function=stream))
+    streams = streams_first
+
+    async def story() -> int:
+        agent = pydantic_ai.Agent(model, name="a", output_type=int, capabilities=[RingcastDurability(stream=streams)])
+        result = await agent.run("go")
+        run = current_run()
+        assert run is not None
+        await run.sleep(3600, name="pause")
+        return result.output
+
+    async with cluster(1) as c:
+        run = await begin(c, story)
+        await asyncio.sleep(900)
+        assert c.node(0).stats()["actors"] == 0
+        streams = not streams_first
+        await c.skip(3600)
+        assert (await run.result(), requests) == (7, ["streamed" if streams_first else "whole"])
 
 
 async def test_a_sub_agent_in_the_same_run_takes_its_own_steps(node: Node, client: Any, provider: Provider) -> None:
