@@ -142,8 +142,9 @@ class _Calls:
                 output = await self._call_tool(call, input_type, own_runtime)
             except ParentCommand as jump:
                 # A graph inside the tool has addressed its parent. That is the node, and not this task.
-                if jump.args[0].graph in (task_namespace, recast_checkpoint_ns(task_namespace)):
-                    jump.args = (replace(jump.args[0], graph=namespace),)
+                [command] = cast("Any", jump).args
+                if command.graph in (task_namespace, recast_checkpoint_ns(task_namespace)):
+                    jump.args = (replace(command, graph=namespace),)
                 raise
             # LangGraph streams the messages in a task's result, unless they lie this deep. The node will stream them.
             return {_OUTPUT: [[output]]}

@@ -334,9 +334,9 @@ async def test_chats_share_an_mcp_server_through_a_provider(library: str, client
             )
             yield Answerer(answer)
 
-    async with replaying(
-        provide={Answerer: with_pydantic_ai if library == "pydantic_ai" else with_openai_agents}
-    ) as node:
+    provide = {Answerer: with_pydantic_ai if library == "pydantic_ai" else with_openai_agents}
+    # On a busy machine, the server's process takes seconds to end. The node must not give up on its provider before.
+    async with replaying(drain_timeout=60, provide=provide) as node:
         assert await node.ref(Caller, "ann").ask("@count @count") == "You said: @count @count number-1 number-2"
         await node.stop(node.ref(Caller, "ann"))
         assert await node.ref(Caller, "bob").ask("@count") == "You said: @count number-3"

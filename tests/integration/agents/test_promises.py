@@ -26,8 +26,8 @@ pytestmark = pytest.mark.slow
 
 
 @contextlib.asynccontextmanager
-async def replaying(**options: Any) -> AsyncIterator[Node]:
-    config = NodeConfig(task_slots=0, drain_timeout=1)
+async def replaying(drain_timeout: float = 1, **options: Any) -> AsyncIterator[Node]:
+    config = NodeConfig(task_slots=0, drain_timeout=drain_timeout)
     async with Node(cluster=new_cluster(), discovery=[], store="memory:", config=config, **options) as node:
         node._parts.durable.runs.replays = True  # as cluster(replay=True) does, where no socket could be used
         yield node
