@@ -89,6 +89,12 @@ _PROBE_INTERVAL = 3.0
 _RECENT_LEASES = 2
 """Lease durations for which a connection proves a path. A member is removed only for a path that has failed longer."""
 
+_SLOW_PACE = 3.0
+"""The `Pace.factor` from which a node says that it lacks CPU time."""
+
+_SLOW_WARNING_INTERVAL = 300.0
+"""Minimum seconds between two such warnings."""
+
 _SNAPSHOT_INTERVAL = 0.2
 """Minimum seconds between snapshots of the counters, which other threads read."""
 
@@ -149,6 +155,7 @@ class Driver:
         self._waiting_reason = WaitingReason(View("", 0, (me,)))
         self._log_throttle = LogThrottle(2 * profile.discovery_window + profile.lease)
         self._dial_at = 0.0
+        self._warn_of_pace_at = 0.0
         is_detected = is_wildcard(bound.host) and not setup.doubts_address
         self._own_address = OwnAddress(split_address(me.address)[0]) if is_detected else None
         self._check_address_at = 0.0
@@ -292,6 +299,8 @@ class Driver:
     def _on_time(self) -> None:
         assert self._participant is not None
         if self._timer is not None:
+            if (delay := asyncio.get_running_loop().time() - self._timer.when()) >= 0:
+                self._participant.pace.record_delay(delay)
             self._timer.cancel()  # still pending when `_on_found` is the caller
             self._timer = None
         if self._tags != self._trust.tags:  # see `Trust.follow`
@@ -308,10 +317,21 @@ class Driver:
             self._dial_at = now + self._profile.lease
             self._open_watches()
             self._check_certificate()
+            self._warn_if_slow(now)
         if now >= self._check_address_at:
             self._check_address_at = now + self._profile.renewal
             self._check_address(now)
         self._set_timer()
+
+    def _warn_if_slow(self, now: float) -> None:
+        assert self._participant is not None
+        if self._participant.pace.factor >= _SLOW_PACE and now >= self._warn_of_pace_at:
+            self._warn_of_pace_at = now + _SLOW_WARNING_INTERVAL
+            self._log.warning(
+                "the membership thread keeps running late, so this node may lose its lease: give it more CPU time, "
+                "or give all nodes longer leases with RINGCAST_CONFIG=profile=wan",
+                lease=self._profile.lease,
+            )
 
     def _check_address(self, now: float) -> None:
         """Advertise another address if the detected one has gone, or does not lead peers here."""
@@ -354,8 +374,11 @@ class Driver:
             self.change(lambda member: replace(member, features={**member.features, REACHES: host}))
 
     async def _try_connect(self, address: str) -> None:
+        began = boot_time()
         if await accepts_connection(address, self._profile.lease):
             self._do(lambda participant, now: participant.accepted(address))
+        else:
+            self._do(lambda participant, now: participant.not_accepted(address, began, now))
 
     def _check_certificate(self) -> None:
         """Mark this node as leaving while its certificate is expired.

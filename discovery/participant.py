@@ -54,6 +54,7 @@ from .messages.membership import (
     Ping,
     WrongCluster,
 )
+from .pace import Pace
 from .partitions.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Shares, Tell
 from .partitions.table import Share
 from .profile import Profile
@@ -94,7 +95,9 @@ class Participant:
         doubts_address: bool = False,
     ) -> None:
         """Start at `now`; see `Agreement` and `Handoff`. With `doubts_address`, its own is dialled like any other."""
-        self._swim = Swim(MemberClaim(me.id, me.address, me.incarnation), profile, rng, now)
+        self.pace = Pace(profile)
+        """The caller records in it how late each call of `tick` is."""
+        self._swim = Swim(MemberClaim(me.id, me.address, me.incarnation), profile, rng, now, self.pace)
         self._agreement = Agreement(
             me,
             profile,
@@ -104,14 +107,15 @@ class Participant:
             charter=charter,
             record=record,
             trusts_refusal=trusts_refusal,
+            pace=self.pace,
         )
-        self._handoff = Handoff(shares_of, profile, rng)
+        self._handoff = Handoff(shares_of, profile, rng, self.pace)
         self._contacts = Contacts("" if doubts_address else me.address, profile, rng, is_eager=continues(me))
         has_named_peers = founding is not None and founding.has_named_peers
-        self._address_faults = AddressFaults(me.address, profile, has_named_peers=has_named_peers)
+        self._address_faults = AddressFaults(me.address, profile, has_named_peers=has_named_peers, pace=self.pace)
         self._profile = profile
-        self._entry = EntryCheck(me, profile, self._swim.is_alive)
-        self._paths = PathWatch(profile)
+        self._entry = self._new_entry_check(me)
+        self._paths = PathWatch(profile, self.pace)
         self._whole_record: Member | None = None
         """This node's record with all that it would host, while it takes part without keys."""
         self._has_stood_by = False
@@ -285,6 +289,11 @@ class Participant:
         self._paths.accepted(address)
         return []
 
+    def not_accepted(self, address: str, began: float, now: float) -> list[Effect]:
+        """Handle the failure of a `TryConnect` that was begun at `began`."""
+        self._paths.not_accepted(address, began, now)
+        return []
+
     def dial_failed(self, address: str, now: float) -> list[Effect]:
         """Handle the runtime's failure to connect to a member's address."""
         self._paths.failed(address, now)
@@ -419,6 +428,9 @@ class Participant:
 
     # Paths to and from the other members
 
+    def _new_entry_check(self, me: Member) -> EntryCheck:
+        return EntryCheck(me, self._profile, self._swim.is_alive, self.pace)
+
     def _learn_paths(self, message: Message, sender: MemberClaim, dialled: str | None, now: float) -> list[Effect]:
         """Tell the entry check what a message that came over TCP shows."""
         if isinstance(message, DialBackSeen) and dialled == sender.address:
@@ -433,7 +445,7 @@ class Participant:
         """Advance the entry check, and apply with the record that its state allows."""
         entry, before = self._entry, self._entry.state
         if entry.view is not None and entry.view.lineage != self._agreement.generation:
-            entry = self._entry = EntryCheck(self.me, self._profile, self._swim.is_alive)  # it has given that one up
+            entry = self._entry = self._new_entry_check(self.me)  # it has given that one up
         effects = entry.advance(self.me, now)
         if entry.state is not before:
             effects += self._publish(self.me, now)
@@ -583,8 +595,8 @@ class Participant:
                     self._runs.add(me.incarnation)
                     self._swim.set_incarnation(me.incarnation)
                     self._handoff.fence()
-                    self._entry = EntryCheck(me, self._profile, self._swim.is_alive)
-                    self._paths = PathWatch(self._profile)
+                    self._entry = self._new_entry_check(me)
+                    self._paths = PathWatch(self._profile, self.pace)
                     queue.extend(self._publish(self.me, now))
                     outward.append(effect)
                 case Notify(MemberLost(member)):

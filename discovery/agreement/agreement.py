@@ -61,6 +61,7 @@ from ..messages.effects import (
     Send,
     Warn,
 )
+from ..pace import Pace
 from ..profile import Profile
 from .arbiter import Arbiter, Taken
 from .continuing import MajorityWait, all_continue
@@ -101,6 +102,7 @@ class Agreement:
         charter: Charter | None = None,
         record: Record | None = None,
         trusts_refusal: bool = True,
+        pace: Pace | None = None,
     ) -> None:
         """Start looking for a generation, or resume the generation stored in `record`.
 
@@ -113,12 +115,14 @@ class Agreement:
             charter: Settings that all members must share. The clock drift bound is taken from `profile`.
             record: The voter record read from disk, if any.
             trusts_refusal: Whether refused connections count as proof of death.
+            pace: This node's pace; by default it is always on time.
         """
         self.me = me
         self.view: View | None = None
         self.death_proofs = DeathProofs(profile, trusts_refusal=trusts_refusal)
         self.fences = 0
         self._profile = profile
+        self._pace = pace
         self._rng = rng
         self._founding = founding if founding is not None else Founding()
         self._charter = replace(
@@ -137,13 +141,13 @@ class Agreement:
         self._majority_wait = MajorityWait(profile.lease, now)
         self._highest = self._founding.highest
         timeout = self._founding.row_timeout
-        self.arbiter = None if timeout is None else Arbiter(timeout, profile, rng, self._founding, now)
+        self.arbiter = None if timeout is None else Arbiter(timeout, profile, rng, self._founding, now, pace)
         self._held: dict[tuple[str, type], tuple[Accept | Apply, MemberClaim, float]] = {}
         """By sender and type: the messages that wait for the store's next answers, and until when."""
         self._rowless = self._warned_of = ""
         """The last other generation that was found to do without the row, and the last that has a row of its own."""
         if record is not None and record.view is not None and record.view.member(me.id) is not None:
-            self._state = GenerationState(me, profile, rng, [record.view], self.death_proofs, self._charter, now)
+            self._state = GenerationState(me, profile, rng, [record.view], self.death_proofs, self._charter, now, pace)
             self._state.voting.restore(record, now)
         else:
             self._start_joining(now)
@@ -300,6 +304,8 @@ class Agreement:
                 return self._conclude(self._on_hello(message, sender, now), now)
             case Meet():
                 return self._conclude(self._on_meet(message, sender, now), now)
+            case Unfit(why) if why == COPY and self.arbiter and not self.arbiter.own_entry.believes_refusal(now):
+                return []  # the members repeat it for as long as they miss the entry
             case Unfit(why):
                 return [Excluded(why, sender.id, sender.address)]
             case _ if self._state is not None and message.generation == self._state.view.lineage:
@@ -406,7 +412,7 @@ class Agreement:
 
     def _start_joining(self, now: float) -> Joiner:
         self._state = None
-        joiner = Joiner(self.me, self._profile, self._rng, self._founding, self._charter, now)
+        joiner = Joiner(self.me, self._profile, self._rng, self._founding, self._charter, now, self._pace)
         joiner.former_addresses = {member.id: member.address for member in (self.view.members if self.view else ())}
         joiner.set_peers(self._peers(), now)
         self._joiner = joiner
@@ -450,7 +456,9 @@ class Agreement:
 
     def _enter(self, views: tuple[View, ...], now: float) -> list[Effect]:
         self._joiner = None
-        self._state = GenerationState(self.me, self._profile, self._rng, views, self.death_proofs, self._charter, now)
+        self._state = GenerationState(
+            self.me, self._profile, self._rng, views, self.death_proofs, self._charter, now, self._pace
+        )
         self._meet_at = now + self._profile.renewal
         return [*self._state.begin(now), *self._state.believe(self._claims, now)]
 

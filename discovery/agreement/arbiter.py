@@ -16,7 +16,8 @@ is a read too. With any row:
 While all members ask that the store decide:
 
 * *Anchor.* A member acts only within T of a time before the last write of its generation's row.
-* *Take over.* A node without a lease takes a stale row, and founds a generation.
+* *Take over.* A node without a lease takes a stale row, and founds a generation. It waits longer if takers
+  may be too slow to keep the row (`takeover_patience.py`).
 * *Step aside.* A member whose anchor has expired while the others go on serving ends its run. It joins again when the
   store answers.
 * *Open.* A voter accepts a view with a member that does not ask only after the row says that the store does not decide.
@@ -51,13 +52,15 @@ from ..cluster_row import (
 from ..member import Member, View, once_per_view
 from ..messages.agreement import Meet, Seeking
 from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
+from ..pace import Pace
 from ..profile import Profile
 from .generation import GenerationState
 from .guard import announces_next, is_ahead, is_guarded
-from .guests import SeenGuests, Unproven, checks_guests, kept_guests, with_guest
+from .guests import OwnEntry, SeenGuests, Unproven, checks_guests, kept_guests, with_guest
 from .joining import Founding, Joiner
 from .lease import promise_seconds
 from .row_watch import RowWatch
+from .takeover_patience import TakeoverPatience
 
 __all__ = ["REQUESTS", "Arbiter", "Taken"]
 
@@ -117,16 +120,27 @@ class Arbiter:
     setting `GenerationState.ending`.
     """
 
-    def __init__(self, timeout: float, profile: Profile, rng: random.Random, founding: Founding, now: float) -> None:
+    def __init__(
+        self,
+        timeout: float,
+        profile: Profile,
+        rng: random.Random,
+        founding: Founding,
+        now: float,
+        pace: Pace | None = None,
+    ) -> None:
         """Start with a read that is due at `now`. `timeout` is this node's T in seconds."""
         self.watch = RowWatch(timeout, profile.clock_drift)
         self.takeovers = 0
+        self.own_entry = OwnEntry(timeout)
         self._timeout = timeout
         self._is_founder = founding.is_allowed
         self._classes = founding.classes
         self._unproven = Unproven(timeout)
         self._seen_guests = SeenGuests()
         self._profile = profile
+        self._pace = pace or Pace(profile)
+        self._patience = TakeoverPatience(timeout, self._pace)
         self._rng = rng
         self._mark = f"{rng.getrandbits(64):016x}"
         """The beginning of this process's nonces."""
@@ -153,7 +167,9 @@ class Arbiter:
         """Make the next request if it is due. `new_generation` makes up a name for a generation that is founded now."""
         if isinstance(standing, GenerationState):
             self._has_started, self._member_at = True, now
-        if self._request is not None:
+        elif self._pace.factor > 1:
+            self.own_entry.was_slow()
+        if self._request is not None or (now < self._ask_at and self._is_routine(standing, now)):
             return []
         request = self._next_request(standing, new_generation, now)
         if request.new is not None and self._is_urgent(standing, request, now):
@@ -164,10 +180,21 @@ class Arbiter:
             return []
         return [self._ask(request), *self._look_around(standing, now)]
 
+    def _is_routine(self, standing: GenerationState | Joiner, now: float) -> bool:
+        """Return whether the next request is a plain beat or read. It runs after each message, so builds no row."""
+        row, awaited = self.watch.row, self._awaited
+        if isinstance(standing, Joiner) or row is None or row.is_foreign or standing.is_lease_overdue(now):
+            return False
+        view = standing.view
+        if awaited is not None and (awaited.lineage, awaited.number) == (view.lineage, view.number + 1):
+            return False
+        is_up_to_date = _subject(row) == (view.lineage, view.number, is_decided_by_store(view), False)
+        return is_up_to_date and not self._is_anchor_short(standing, now)
+
     def hurry(self, seconds: float = _HASTE) -> None:
         """Make the next request due so long after the last one, unless that has failed."""
         if not self.watch.trouble:
-            self._ask_at = min(self._ask_at, self._sent_at + seconds)
+            self._ask_at = min(self._ask_at, self._sent_at + max(seconds, _HASTE * self._pace.factor))
 
     def next_deadline(self) -> float:
         """Return when `step` must be called again at the latest."""
@@ -217,6 +244,8 @@ class Arbiter:
         """Return whether this node wants the row for a new generation, and may take it."""
         row = self.watch.row
         if not self._is_founder or not self._is_free(standing, now):
+            return False
+        if not self.watch.is_empty() and self.watch.stale_at <= now < self.watch.stale_at + self._patience.seconds(now):
             return False
         takes_over = row is not None and row.decides and has_store(standing.me)
         if isinstance(standing, GenerationState):
@@ -282,7 +311,10 @@ class Arbiter:
         row, new = self.watch.row, request.new
         if isinstance(standing, Joiner) or row is None or new is None or _subject(row) != _subject(new):
             return True
-        return is_decided_by_store(standing.view) and standing.anchored_until < now + self._timeout / 2
+        return self._is_anchor_short(standing, now)
+
+    def _is_anchor_short(self, state: GenerationState, now: float) -> bool:
+        return is_decided_by_store(state.view) and state.anchored_until < now + self._timeout / 2
 
     def _look_around(self, standing: GenerationState | Joiner, now: float) -> list[Effect]:
         """Ask the other members whether they serve, if this one cannot for want of the store."""
@@ -332,12 +364,15 @@ class Arbiter:
         row = self.watch.row
         if row is None:
             return []
+        self._patience.saw(row, now)
         if isinstance(standing, Joiner):
+            self.own_entry.saw(row, standing.me, now)
             if standing.generation not in (None, row.generation) and row.decides and self.watch.is_live(now):
                 standing.abandon(now)
             dials = self._dials(row, standing.me, now, with_guests=standing.needs_votes)
             if standing.generation == row.generation and standing.hears_target(now):
-                dials = dials[:1]  # it has found them, and each dial costs both ends a list of all nodes
+                # It has found them, and each dial costs both ends a list of all nodes.
+                dials = [] if standing.is_in_crowd else dials[:1]
             return [*dials, *self._stand_by(standing, now), *self._warn(row, now)]
         if self._names(standing.view):
             if self._seen_guests.add(row):

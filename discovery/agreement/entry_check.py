@@ -25,6 +25,7 @@ from collections.abc import Callable
 from ..member import Identity, Member, View
 from ..messages.effects import Effect, Send, SendDirect
 from ..messages.membership import DialBack
+from ..pace import Pace
 from ..profile import Profile
 from ..reachability import PATHS, checks_paths, hosts_actors
 from .waiting_reason import format_members
@@ -50,25 +51,30 @@ class Entry(enum.Enum):
 class EntryCheck:
     """What one run of a node knows of the paths between itself and the members."""
 
-    def __init__(self, me: Member, profile: Profile, is_alive: Callable[[Identity], bool]) -> None:
+    def __init__(
+        self, me: Member, profile: Profile, is_alive: Callable[[Identity], bool], pace: Pace | None = None
+    ) -> None:
         """Start without a view. A node without the feature `PATHS` checks nothing.
 
         Args:
             me: This node.
             profile: The protocol's timing parameters.
             is_alive: Returns whether SWIM, which also hears from third nodes, takes a run to be alive.
+            pace: This node's pace, by which it asks less often and waits longer.
         """
         self._is_alive = is_alive
         self.state = Entry.CHECKING if PATHS in me.features else Entry.PASSED
         self.view: View | None = None
         """The latest view of the generation that the node applies to, or is a member of."""
         self._profile = profile
+        self._pace = pace or Pace(profile)
         self._is_member = False
         self._asked_since: dict[Identity, float] = {}
         self._dialled: set[Identity] = set()
         """The runs that have answered at their advertised address."""
         self._dialled_by: set[Identity] = set()
         """The runs that have connected to this node's advertised address."""
+        self._rounds = 0
         self._repeat_at = float("inf")
 
     @property
@@ -84,6 +90,7 @@ class EntryCheck:
         is_later = known is None or known.lineage != view.lineage or known.number < view.number
         if is_later and self.state is not Entry.PASSED:
             self.view = view
+            self._rounds = 0
             self._repeat_at = now
 
     def admitted(self, view: View, now: float) -> None:
@@ -121,7 +128,11 @@ class EntryCheck:
             self.state = Entry.CHECKING
         if now < self._repeat_at:
             return []
-        self._repeat_at = now + (self._profile.retry if self.state is Entry.CHECKING else self._profile.renewal)
+        self._rounds += 1
+        # A request that is still unanswered is rarely lost. More often its receiver is behind.
+        checking_pause = min(self._rounds * self._profile.retry, self._profile.lease / 2)
+        pause = checking_pause if self.state is Entry.CHECKING else self._profile.renewal
+        self._repeat_at = now + pause * self._pace.factor
         return self._requests(me, {*undialled, *not_dialled_by})
 
     def next_deadline(self) -> float:
@@ -168,7 +179,7 @@ class EntryCheck:
 
     def _is_overdue(self, members: list[Member], now: float) -> bool:
         """Return whether one of these members lives, and has not answered in time. A dead one leaves the view soon."""
-        asked_by = now - _ANSWER_LEASES * self._profile.lease
+        asked_by = now - _ANSWER_LEASES * self._profile.lease * self._pace.factor
         return any(self._asked_since[one.identity] <= asked_by and self._is_alive(one.identity) for one in members)
 
     def _requests(self, me: Member, missing: set[Member]) -> list[Effect]:

@@ -51,6 +51,7 @@ from ..messages.agreement import (
 )
 from ..messages.claims import MemberClaim
 from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Send, Warn
+from ..pace import Pace
 from ..profile import Profile
 from ..reachability import PATHS, Paths, checks_paths, hosts_actors
 from .broken_paths import Evidence
@@ -82,6 +83,7 @@ class GenerationState:
         death_proofs: DeathProofs,
         charter: Charter,
         now: float,
+        pace: Pace | None = None,
     ) -> None:
         """Start from the last of `views`. Call `begin` or `restore` next."""
         self.me = me
@@ -103,7 +105,7 @@ class GenerationState:
         self._rng = rng
         self._charter = charter
         self._death_proofs = death_proofs
-        self._planner = NextViewPlanner(me, profile, self.log, now)
+        self._planner = NextViewPlanner(me, profile, self.log, now, pace)
         self._lease = LeaseRenewer(profile, now)
         self.voting = Voting(profile, rng, self._planner, death_proofs, now)
         self._left: set[str] = set()

@@ -4,7 +4,7 @@ A dump, a branch, a restore and a logical subscriber all keep a store's id, and 
 So the proof goes the other way: the applicant writes itself into the cluster's row as a *guest*, and a member takes its
 application only after reading that entry. An applicant is refused if neither its entry nor any other new one appears
 for T. Entries count only for the generation that the row names, and end with it, because a copy of the row has the
-original's guests.
+original's guests. An applicant that is slow to write its entry does not believe a refusal yet (`OwnEntry`).
 
 No proof is asked where none can be had: of a node that does not follow the row, in a view whose voters do not, and
 while another cluster has the row. A process that has been a member has given its proof. A voter that returns with its
@@ -24,13 +24,16 @@ from .generation import GenerationState
 from .next_view import fits_store
 from .quorum import voters_of
 
-__all__ = ["COPY", "SeenGuests", "Unproven", "checks_guests", "kept_guests", "needs_proof", "with_guest"]
+__all__ = ["COPY", "OwnEntry", "SeenGuests", "Unproven", "checks_guests", "kept_guests", "needs_proof", "with_guest"]
 
 GUESTS_MAX = 16
 """The most guests in a row. A beat keeps half as many, so guests can spoil only so many swaps between two beats."""
 
 _SEEN_MAX = 1024
 """The most guests that a member remembers."""
+
+_DISBELIEF_MAX = 12
+"""How many times T a slow applicant disbelieves refusals at most. Its store may take no writes at all."""
 
 COPY = (
     "its store is a copy, a branch or a restore of theirs: what it writes does not arrive there. To run beside them, "
@@ -95,6 +98,39 @@ class SeenGuests:
     def has(self, name: str, generation: str) -> bool:
         """Return whether a guest was seen in a generation's row."""
         return (generation, name) in self._seen
+
+
+class OwnEntry:
+    """What an applicant knows of its own entry, and so whether a refusal can be about its store.
+
+    Members cannot tell an entry that went to a copy from one that was never written. The applicant can.
+    """
+
+    def __init__(self, timeout: float) -> None:
+        """Start without an entry. `timeout` is T in seconds."""
+        self._timeout = timeout
+        self._generation: str | None = None
+        self._written_by = float("inf")
+        """When the entry was first seen in the row of that generation."""
+        self._refused_at = float("inf")
+        self._was_slow = False
+
+    def saw(self, row: ClusterRowContents, me: Member, now: float) -> None:
+        """Record the row that the store has answered with."""
+        if row.generation != self._generation:
+            self._generation, self._written_by = row.generation, float("inf")
+        if guest_of(me) in row.guests:
+            self._written_by = min(self._written_by, now)
+
+    def was_slow(self) -> None:
+        """Record that this node's timers have run late."""
+        self._was_slow = True
+
+    def believes_refusal(self, now: float) -> bool:
+        """Record a refusal; return whether the members have had T to read the entry, or it cannot be written."""
+        self._refused_at = min(self._refused_at, now)
+        patience = self._timeout * (_DISBELIEF_MAX if self._was_slow else 1)
+        return now >= min(self._written_by + self._timeout, self._refused_at + patience)
 
 
 class Unproven:

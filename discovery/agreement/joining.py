@@ -24,6 +24,7 @@ from ..member import Member, View
 from ..messages.agreement import Apply, Charter, Meet, Seeking
 from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Send
+from ..pace import Pace
 from ..profile import Profile
 from .waiting_reason import WaitingReason
 
@@ -38,6 +39,10 @@ _EARLY_ROUNDS = 8
 """Rounds of requests in one retry interval that a change of target may start. Answers can change it back and forth."""
 _BYSTANDERS_MAX = 2
 """How many peers beside the target's voters get each round of applications, among many peers."""
+_STRETCH_MAX = 4
+"""The largest factor by which the retry interval is stretched. Votes for a founder would expire beyond it."""
+_ANSWERED_STRETCH_MAX = 2
+"""The same while the target answers at once. Its voters would let the application expire beyond it."""
 _FEW_PEERS = 8
 """Up to this many peers, each round goes to all of them."""
 
@@ -100,10 +105,12 @@ class Joiner:
         founding: Founding,
         charter: Charter,
         now: float,
+        pace: Pace | None = None,
     ) -> None:
         """Look for a generation from `now` on."""
         self.me = me
         self._profile = profile
+        self._pace = pace or Pace(profile)
         self._rng = rng
         self._founding = founding
         self._charter = charter
@@ -116,6 +123,7 @@ class Joiner:
         self._early_since, self._early_rounds = now, 0
         self._peers: tuple[str, ...] = ()
         self._next_bystander = 0
+        self._unanswered_rounds = 0
         self._given_up: set[str] = set()
         self.former_addresses: dict[str, str] = {}
         """The addresses in this node's last view, by id. Voters are known by these, although they may have moved."""
@@ -135,6 +143,11 @@ class Joiner:
         """The name of the target generation, if one was found."""
         return self._target.generation if self._target is not None else None
 
+    @property
+    def is_in_crowd(self) -> bool:
+        """Whether this node knows so many others that they could overload a member by asking it all at once."""
+        return len(self._peers) > _FEW_PEERS
+
     def hears_target(self, now: float) -> bool:
         """Return whether a member of the target generation has spoken to this node within the last lease."""
         target = self._target
@@ -153,9 +166,9 @@ class Joiner:
         return {address, self.former_addresses.get(node_id, address)}
 
     def set_peers(self, addresses: Collection[str], now: float) -> None:
-        """Replace the known peer addresses. New peers are contacted on the next tick, without delay."""
+        """Replace the known peer addresses. New peers are contacted on the next tick, unless this node is slow."""
         peers = tuple(sorted(addresses))
-        if set(peers) - set(self._peers):
+        if set(peers) - set(self._peers) and self._pace.factor == 1:
             self._retry_at = now
         self._peers = peers
 
@@ -175,6 +188,7 @@ class Joiner:
         if target is None:
             target = self.set_target(meet.generation, meet.voters, now)
         target.heard_at, target.voters = now, meet.voters
+        self._unanswered_rounds = 0
         target.announcers.add(sender.id)
         target.left -= self._addresses_of(sender.id, sender.address)
 
@@ -212,12 +226,21 @@ class Joiner:
     def tick(self, now: float) -> list[Effect]:
         """Abandon a silent target, and resend `Seeking` or `Apply` when due."""
         target = self._target
-        if target is not None and now >= target.heard_at + _SILENCE_LEASES * self._profile.lease:
+        if target is not None and now >= target.heard_at + _SILENCE_LEASES * self._profile.lease * self._pace.factor:
             self._target, self._since = None, now
         if now < self._retry_at:
             return []
-        self._retry_at = now + self._profile.retry * self._rng.uniform(0.75, 1.5)
+        self._retry_at = now + self._profile.retry * self._stretch() * self._rng.uniform(0.75, 1.5)
+        self._unanswered_rounds += 1
         return self._requests(now)
+
+    def _stretch(self) -> float:
+        """Return the factor for the next pause. It is above 1 if this node is slow, or a crowd's target is."""
+        if self._target is None:
+            return min(self._pace.factor, _STRETCH_MAX)
+        # A founder has all applicants to answer, so it can be overloaded while each of them is on time.
+        waiting = 1 + self._unanswered_rounds if self.is_in_crowd else 1
+        return max(min(waiting, _STRETCH_MAX), min(self._pace.factor, _ANSWERED_STRETCH_MAX))
 
     def _requests(self, now: float) -> list[Effect]:
         if self._target is None:
@@ -234,7 +257,7 @@ class Joiner:
         together would otherwise send each other so many requests that slow ones never form a cluster.
         """
         others = [address for address in self._peers if address not in target.voters]
-        if len(self._peers) <= _FEW_PEERS or len(others) <= _BYSTANDERS_MAX or not target.voters:
+        if not self.is_in_crowd or len(others) <= _BYSTANDERS_MAX or not target.voters:
             return others
         first = self._next_bystander
         self._next_bystander += _BYSTANDERS_MAX

@@ -22,6 +22,7 @@ from dataclasses import dataclass, replace
 
 from ..member import Identity, Member, View, store_of
 from ..messages.claims import MemberClaim
+from ..pace import Pace
 from ..profile import Profile
 from .broken_paths import BrokenPaths
 from .death_proofs import is_same_process
@@ -43,6 +44,8 @@ class Application:
 
     member: Member
     until: float
+    extension: float = 0.0
+    """The seconds that were added to `until`, because this node is slow to read the next application."""
 
 
 def fits_store(member: Member, others: Iterable[Member]) -> bool:
@@ -54,12 +57,13 @@ def fits_store(member: Member, others: Iterable[Member]) -> bool:
 class NextViewPlanner:
     """Tracks a generation's members and applicants, and derives the members of the next view."""
 
-    def __init__(self, me: Member, profile: Profile, log: ViewLog, now: float) -> None:
+    def __init__(self, me: Member, profile: Profile, log: ViewLog, now: float, pace: Pace | None = None) -> None:
         """Start with the members of the log's last view, none of them suspect."""
         self.me = me
         self.released: set[Identity] = set()
         self.broken_paths = BrokenPaths(profile)
         self._profile = profile
+        self._pace = pace or Pace(profile)
         self._log = log
         self._installed_at = now
         self._applications: dict[str, Application] = {}
@@ -155,8 +159,9 @@ class NextViewPlanner:
                 return False
         elif held.key != member.key:
             return False
-        until = now + _APPLICATION_RETRIES * self._profile.retry
-        self._applications[member.id] = Application(member, until)
+        lifetime = _APPLICATION_RETRIES * self._profile.retry
+        extension = lifetime * (self._pace.factor - 1)
+        self._applications[member.id] = Application(member, now + lifetime + extension, extension)
         return True
 
     def has_applied(self, who: Identity, now: float) -> bool:
@@ -189,7 +194,8 @@ class NextViewPlanner:
 
     def _is_displaced(self, application: Application) -> bool:
         """Return whether a member has spoken from a newcomer's address since it applied: the newcomer has ended."""
-        member, applied = application.member, application.until - _APPLICATION_RETRIES * self._profile.retry
+        member = application.member
+        applied = application.until - application.extension - _APPLICATION_RETRIES * self._profile.retry
         return self.view.member(member.id) is None and any(
             held.address == member.address and self._heard.get(held.identity, applied) > applied
             for held in self.view.members

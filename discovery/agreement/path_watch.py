@@ -8,11 +8,13 @@ watch has a state for each host, and sends nothing while the host answers:
 | (none) | The host has sent a message, or accepted a connection. | nothing |
 | AWAITED | A request has gone to the host over TCP. | nothing |
 | DOUBTED | No message has come since, or the runtime has failed to connect. | new connections are tried |
-| BROKEN | None of those was accepted. | the same, and the voters get `Unreached` |
+| BROKEN | None of those was accepted, and one has failed. | the same, and the voters get `Unreached` |
 
 A try ends as soon as TCP has connected. The host's kernel does that however slow its process is, so a host that is
 starved, blocked or paused never counts as unreachable. Only a new connection ends a doubt, because a firewall may
 let the old ones live, and the runtime needs its own.
+
+This node may be the starved one, so time alone proves nothing: a try must have ended without a connection.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from dataclasses import dataclass
 from ..member import Identity, Member, View
 from ..messages.agreement import Unreached
 from ..messages.effects import Effect, Send, TryConnect, Warn
+from ..pace import Pace
 from ..profile import Profile
 from ..reachability import checks_paths, hosts_actors
 from .quorum import voters_of
@@ -53,14 +56,16 @@ class _Path:
     state: PathState
     since: float
     """When the answer was first awaited, or else when the doubt began."""
+    has_failed_try: bool = False
     is_logged: bool = False
 
 
 class PathWatch:
     """The paths from one member to the hosts of its view."""
 
-    def __init__(self, profile: Profile) -> None:
+    def __init__(self, profile: Profile, pace: Pace | None = None) -> None:
         self._profile = profile
+        self._pace = pace or Pace(profile)
         self._view: View | None = None
         self._node_id = ""
         self._hosts: dict[str, Member] = {}
@@ -107,6 +112,16 @@ class PathWatch:
         if (host := self._hosts.get(address)) is not None:
             self._forget(host.identity)
 
+    def not_accepted(self, address: str, began: float, now: float) -> None:
+        """Record that a try which began at `began` has ended without a connection."""
+        host = self._hosts.get(address)
+        path = self._paths.get(host.identity) if host is not None else None
+        if path is None or path.state is not PathState.DOUBTED or began < path.since:
+            return
+        path.has_failed_try = True
+        if now >= path.since + _DOUBTED_LEASES * self._profile.lease:
+            self._check_at = now
+
     def _forget(self, who: Identity) -> None:
         self._paths.pop(who, None)
         if not self._paths:
@@ -118,7 +133,10 @@ class PathWatch:
         """Try the doubted paths again, and report the broken ones, if that is due."""
         if now < self._check_at:
             return []
-        self._check_at = now + self._profile.renewal if self._paths else float("inf")
+        # Voters forget a report that is not repeated within a lease.
+        is_reporting = any(path.has_failed_try for path in self._paths.values())
+        pause = self._profile.renewal * (1 if is_reporting else self._pace.factor)
+        self._check_at = now + pause if self._paths else float("inf")
         effects: list[Effect] = []
         for path in self._paths.values():
             effects += self._advance(path, now)
@@ -131,14 +149,14 @@ class PathWatch:
     def _advance(self, path: _Path, now: float) -> list[Effect]:
         leases = (now - path.since) / self._profile.lease
         if path.state is PathState.AWAITED:
-            if leases < _AWAITED_LEASES:
+            if leases < _AWAITED_LEASES * self._pace.factor:
                 return []
             path.state, path.since = PathState.DOUBTED, now
             return [TryConnect(path.host.address)]
-        if leases >= _DOUBTED_LEASES:
+        if leases >= _DOUBTED_LEASES and path.has_failed_try:
             path.state = PathState.BROKEN
         effects: list[Effect] = [TryConnect(path.host.address)]
-        if leases >= _WARN_LEASES and not path.is_logged:
+        if leases >= _WARN_LEASES and path.state is PathState.BROKEN and not path.is_logged:
             path.is_logged = True
             what = (
                 f"this node, {self._node_id}, cannot connect to member {path.host.id}, so its calls to that member's "

@@ -64,7 +64,7 @@ class SendDirect:
 
 @dataclass(frozen=True, slots=True)
 class TryConnect:
-    """Open a TCP connection to the address and close it again. Report only if it was accepted."""
+    """Open a TCP connection to the address and close it again. Report whether it was accepted."""
 
     address: str
 

@@ -27,6 +27,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from ..member import Identity, Member, View
+from ..pace import Pace
 from ..profile import Profile
 from .table import PARTITIONS, Place, Share
 
@@ -103,7 +104,7 @@ HandoffEffect = Tell | Open
 class Handoff:
     """One member's state machine for opening and draining partitions."""
 
-    def __init__(self, shares_of: Shares, profile: Profile, rng: random.Random) -> None:
+    def __init__(self, shares_of: Shares, profile: Profile, rng: random.Random, pace: Pace | None = None) -> None:
         """Start with no view and no partitions.
 
         Args:
@@ -114,6 +115,7 @@ class Handoff:
         self.shares: dict[str, Share] = {}
         self._shares_of = shares_of
         self._profile = profile
+        self._pace = pace or Pace(profile)
         self._rng = rng
         self._me: Identity | None = None
         self._view: View | None = None
@@ -261,7 +263,7 @@ class Handoff:
         assert self._view is not None, "a report requires a view"
         report = Drained(self._view.lineage, self._view.number, self._seq, self._held)
         unacknowledged = [member for member in self._others() if self._seen.get(member.identity, 0) < self._seq]
-        again = now + self._profile.retry * self._rng.uniform(0.75, 1.5)
+        again = now + self._profile.retry * self._pace.factor * self._rng.uniform(0.75, 1.5)
         self._repeat_at = again if unacknowledged else float("inf")
         return [Tell(member, report) for member in unacknowledged]
 

@@ -23,6 +23,7 @@ from ..address import split_address
 from ..member import Identity, Member
 from ..messages.claims import MemberClaim
 from ..messages.effects import AddressFault, Effect
+from ..pace import Pace
 from ..profile import Profile
 
 __all__ = ["AddressFaults"]
@@ -59,7 +60,9 @@ class _Unreached:
 class AddressFaults:
     """One node's observations of its own address, of discovered addresses and of those of its members."""
 
-    def __init__(self, own_address: str, profile: Profile, *, has_named_peers: bool = False) -> None:
+    def __init__(
+        self, own_address: str, profile: Profile, *, has_named_peers: bool = False, pace: Pace | None = None
+    ) -> None:
         """Start with nothing seen. See `Founding` for `has_named_peers`."""
         self._awaits_first_peer = has_named_peers
         self._bypass: tuple[str, float] | None = None
@@ -67,6 +70,7 @@ class AddressFaults:
         self._address = own_address
         self._host = _host_of(own_address)
         self._profile = profile
+        self._pace = pace or Pace(profile)
         self._discovered: dict[str, _Discovered] = {}
         self._unreached: dict[Identity, _Unreached] = {}
         self._shared_at = self._unanswered_at = self._checked_at = float("-inf")
@@ -146,7 +150,7 @@ class AddressFaults:
         faults: list[Effect] = []
         for member in members:
             seen = self._unreached[member.identity] = before.get(member.identity) or _Unreached(now)
-            is_alive = seen.heard_at >= seen.since + _UNREACHABLE_LEASES * self._profile.lease
+            is_alive = seen.heard_at >= seen.since + _UNREACHABLE_LEASES * self._profile.lease * self._pace.factor
             if is_alive and not seen.is_reported and member.address != self._address:
                 seen.is_reported = True
                 what = (

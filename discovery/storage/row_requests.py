@@ -17,12 +17,13 @@ from ringcast.system.machine import has_ended, process_name
 
 from ...security.trust import Trust
 from ..cluster_row import ClusterRowContents, Register
+from ..own_time import timeout_of_own_time
 from .row_json import counted_on, decode_row, encode_row
 
 __all__ = ["RowRequests", "count_on"]
 
 _TIMEOUT_SHARE = 0.4
-"""The share of T after which a request is given up."""
+"""The share of T after which a request is given up. Delays of this thread do not count."""
 
 _CLOSE_TIMEOUT = 1.0
 """Seconds for each of the two steps of closing: the last request, and the connection."""
@@ -67,7 +68,7 @@ class RowRequests:
         keys = [key for _, key in self._trust.gossip_keys]
         data = None if new is None else encode_row(replace(new, process=new.process or self._process), keys[0])
         try:
-            async with asyncio.timeout(self._request_timeout):
+            async with timeout_of_own_time(self._request_timeout):
                 is_swapped, found = await self._register.swap(self._seen, data)
         except TimeoutError:
             self._on_failure(

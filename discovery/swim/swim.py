@@ -32,6 +32,7 @@ from dataclasses import dataclass, field, replace
 from ..messages.claims import MemberClaim, Status
 from ..messages.effects import Changed, Effect, Send, SendUdp, Warn
 from ..messages.membership import Ack, DatagramMessage, Exchange, Gossip, MembershipPacket, Ping, PingRequest, ProbeNack
+from ..pace import Pace
 from ..profile import Profile
 from ..transport.seal import OVERHEAD_BYTES_MAX
 from .gossip import GossipQueue, retransmit_limit, wire_bytes
@@ -86,11 +87,14 @@ class _Probe:
 class Swim:
     """One member's part in failure detection and gossip."""
 
-    def __init__(self, me: MemberClaim, profile: Profile, rng: random.Random, now: float) -> None:
+    def __init__(
+        self, me: MemberClaim, profile: Profile, rng: random.Random, now: float, pace: Pace | None = None
+    ) -> None:
         """Start alone at `now`; others are learned from messages."""
         self.me = me
         self.health = Health(profile.health_limit)
         self._profile = profile
+        self._pace = pace or Pace(profile)
         self._rng = rng
         self._peers: dict[str, _Peer] = {}
         self._timed: set[str] = set()
@@ -380,7 +384,7 @@ class Swim:
         peer = self._next_target()
         if peer is None:
             return []
-        scale = self.health.multiplier
+        scale = max(self.health.multiplier, self._pace.factor)
         probe = self._probe = _Probe(
             target=peer.claim.id,
             seq=self._next_seq(),
@@ -473,7 +477,7 @@ class Swim:
     def _gossip(self, now: float) -> list[Effect]:
         if now < self._next_gossip_at:
             return []
-        self._next_gossip_at = now + self._profile.gossip_interval
+        self._next_gossip_at = now + self._profile.gossip_interval * self._pace.factor
         if not self._queue:
             return []
         others = self.alive()

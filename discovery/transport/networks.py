@@ -15,12 +15,10 @@ from collections.abc import Sequence
 
 from ..address import split_address
 from ..cluster_row import ClusterRowContents
+from ..own_time import timeout_of_own_time
 from .sockets import connected, host_toward
 
 __all__ = ["accepts_connection", "reached_only_at", "reported_host", "shared_host"]
-
-_PROBE_STEPS = 8
-"""The number of parts in which a probe's time is counted."""
 
 _PROBE_TIMEOUT = 1.0
 
@@ -56,22 +54,9 @@ async def reached_only_at(row: ClusterRowContents, own: Sequence[str]) -> str | 
 
 async def accepts_connection(address: str, seconds: float = _PROBE_TIMEOUT) -> bool:
     """Return whether an address accepts a TCP connection within some seconds. Nothing is sent over it."""
-
-    async def connects() -> bool:
-        try:
-            (await connected(address)).close()
-        except OSError:
-            return False
-        return True
-
-    attempt = asyncio.create_task(connects())
     try:
-        # Connecting takes several iterations of this loop. If they are slow, one timeout would end before that, and
-        # blame the path. Each of these waits takes at least an iteration.
-        for _ in range(_PROBE_STEPS):
-            await asyncio.wait([attempt], timeout=seconds / _PROBE_STEPS)
-            if attempt.done():
-                return attempt.result()
+        async with timeout_of_own_time(seconds):
+            (await connected(address)).close()
+    except OSError:
         return False
-    finally:
-        attempt.cancel()
+    return True

@@ -6,8 +6,10 @@ import asyncio
 import contextlib
 import errno
 import socket
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
+from typing import Any
 
 from ringcast.errors import ConfigError
 from ringcast.system.sockets import believe_refusal, claim_port, set_timeouts
@@ -234,7 +236,7 @@ async def connected(address: str) -> socket.socket:
     host, port = split_address(address)
     loop = asyncio.get_running_loop()
     trouble: OSError | None = None
-    for family, kind, protocol, _, where in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+    for family, kind, protocol, _, where in await _resolved(host, port):
         connection = socket.socket(family, kind, protocol)
         try:
             connection.setblocking(False)
@@ -251,6 +253,15 @@ async def connected(address: str) -> socket.socket:
         else:
             return connection
     raise trouble or OSError(f"{host!r} has no address")
+
+
+async def _resolved(host: str, port: int) -> Sequence[tuple[int, int, int, str, tuple[Any, ...]]]:
+    """Resolve a host for TCP. An IP address needs no resolver, whose thread is slow to answer in a starved process."""
+    with contextlib.suppress(ValueError):
+        if "%" not in host:  # only the resolver turns an interface's name into its number
+            family = socket.AF_INET6 if ip_address(host).version == 6 else socket.AF_INET
+            return [(family, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (host, port))]
+    return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
 
 
 def fail_fast(connection: socket.socket) -> None:

@@ -187,8 +187,12 @@ async def _many_starved(count: int, split_brain: str, profile: str) -> list[Figu
 
 
 async def many_starved(count: int) -> AsyncGenerator[Figure, None]:
-    """Start so many nodes together under one quota, and then replace each once its successor is ready."""
-    for settings in (("store", "wan"), ("majority", "lan"), ("store", "lan")):
+    """Start so many nodes together under one quota, and then replace each once its successor is ready.
+
+    They have the profile that the manual advises for this. With the default one, renewing their leases can alone take
+    two thirds of the quota.
+    """
+    for settings in (("store", "wan"), ("majority", "wan")):
         what = f"{count} nodes under one CPU limit, {', '.join(settings)}"
         for figure in await _where_possible(what, partial(_many_starved, count, *settings)):
             yield figure

@@ -125,6 +125,8 @@ def test_a_failed_dial_of_the_runtime_has_the_path_tried_until_it_accepts() -> N
     bench = member(B)
     bench.core.dial_failed(B.address, bench.now)
     assert of(TryConnect, bench.run(0.1)) == [TryConnect(B.address)]
+    bench.core.not_accepted(B.address, bench.now, bench.now)
+    assert of(TryConnect, bench.run(0.25)) == [TryConnect(B.address)]
     bench.core.accepted(B.address)
     assert of(TryConnect, bench.run(0.3)) == []
 

@@ -127,9 +127,13 @@ def watching(*members: Member) -> PathWatch:
 
 
 def run(watch: PathWatch, until: float) -> list[Effect]:
+    """Run the watch's timers. Each try fails at once."""
     effects: list[Effect] = []
     while (now := watch.next_deadline()) <= until:
-        effects += watch.tick(now)
+        for effect in watch.tick(now):
+            effects.append(effect)
+            if isinstance(effect, TryConnect):
+                watch.not_accepted(effect.address, now, now)
     return effects
 
 
@@ -168,6 +172,17 @@ def test_only_a_new_connection_ends_a_doubt() -> None:
     assert watch.state_of(A.identity) is PathState.BROKEN
     watch.accepted("a:1")
     assert run(watch, 100.0) == []
+
+
+def test_a_path_is_not_reported_before_a_try_of_this_doubt_has_ended() -> None:
+    watch = watching(A)
+    watch.not_accepted("z:1", 0.0, 1.0)
+    watch.failed("a:1", 1.0)
+    watch.not_accepted("a:1", 0.5, 2.5)
+    while (now := watch.next_deadline()) <= 20.0:
+        assert watch.tick(now) == [TryConnect("a:1")]
+    watch.not_accepted("a:1", 1.0, 20.1)
+    assert Send(A.address, Unreached("x", (A.identity,))) in watch.tick(20.1)
 
 
 def test_an_earlier_release_gets_no_report() -> None:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.death_proofs import DeathProofs
 from ringcast.discovery.agreement.generation import GenerationState
+from ringcast.discovery.agreement.guests import OwnEntry
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.cluster_row import ROW, ClusterRowContents, guest_of
 from ringcast.discovery.member import Member, View
@@ -44,6 +45,25 @@ def test_an_applicant_is_refused_only_after_no_new_guest_has_appeared_for_a_time
         reader.read(OTHERS[-1])
         verdicts.append(reader.arbiter.is_on_copy(LAST, VIEW, reader.now))
     assert verdicts == [False, False, False, False, True]
+
+
+def test_an_applicant_believes_a_refusal_once_its_entry_has_been_readable_for_a_timeout() -> None:
+    entry = OwnEntry(T)
+    entry.was_slow()
+    entry.saw(replace(EMPTY, generation="earlier", guests=(guest_of(LAST),)), LAST, 0.0)
+    entry.saw(EMPTY, LAST, 1.0)
+    assert not entry.believes_refusal(10.0)
+    entry.saw(replace(EMPTY, guests=(guest_of(LAST),)), LAST, 20.0)
+    entry.saw(EMPTY, LAST, 21.0)
+    assert not entry.believes_refusal(24.0)
+    assert entry.believes_refusal(25.0)
+
+
+def test_an_applicant_that_can_write_no_entry_believes_a_refusal_in_the_end() -> None:
+    on_time, slow = OwnEntry(T), OwnEntry(T)
+    slow.was_slow()
+    assert [on_time.believes_refusal(now) for now in (0.0, T)] == [False, True]
+    assert [slow.believes_refusal(now) for now in (0.0, 11 * T, 12 * T)] == [False, False, True]
 
 
 def test_a_proof_outlasts_its_entry() -> None:

@@ -107,4 +107,4 @@ def test_a_wait_is_logged_after_a_delay_and_rarely_repeated() -> None:
     assert [throttle.due(other, at) for at in (70.0, 634.0, 635.0)] == ["", "", "b and c"]
     assert throttle.due(WaitingReason(VIEW), 640.0) == ""
     assert [throttle.due(waits, at) for at in (641.0, 646.0, 665.0)] == ["", "b", ""]
-    assert throttle.due(replace(waits, view=replace(VIEW, generation="another")), 700.0) == ""
+    assert throttle.due(replace(waits, view=replace(VIEW, lineage="another")), 700.0) == ""
