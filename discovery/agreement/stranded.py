@@ -18,6 +18,7 @@ from ..member import CALLER, ROLE, Member, View
 from ..messages.agreement import Apply, Seeking
 from ..messages.effects import Effect, Send
 from ..profile import Profile
+from ..reachability import PATHS, Paths
 from .quorum import callers_of
 
 __all__ = ["is_new_host", "is_stranded", "stand_aside"]
@@ -35,7 +36,9 @@ def is_stranded(me: Member, view: View, seconds_without_lease: float, profile: P
 
 def is_new_host(request: Seeking | Apply) -> bool:
     """Return whether the request comes from a node that has no view and is no caller."""
-    has_view = isinstance(request, Apply) and request.number > 0
+    # An applicant that checks its paths names the view that it was shown, without being in it.
+    is_checking = request.member.features.get(PATHS) == Paths.UNCHECKED
+    has_view = isinstance(request, Apply) and request.number > 0 and not is_checking
     return not has_view and request.member.features.get(ROLE) != CALLER
 
 
