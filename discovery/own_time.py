@@ -20,6 +20,7 @@ async def timeout_of_own_time(seconds: float) -> AsyncGenerator[None, None]:
     attempt, however fast the other side is. Here each part of the time begins only when the previous one has ended.
     """
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def count_down(steps_left: int) -> None:
         nonlocal timer

@@ -7,11 +7,17 @@ from collections.abc import Callable
 
 import pytest
 
-from ringcast import Node
+from ringcast import Actor, Node
 from ringcast.discovery.storage.row_requests import RowRequests
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.testing import Cluster, ClusterNode, cluster, run, simulated
 from tests.simulation.shared_cpu import SharedCpu
+
+
+class Bell(Actor, name="starved.Bell"):
+    """Makes the nodes hosts, since only the paths to those are checked."""
+
+    async def ring(self) -> None: ...
 
 
 async def is_ready(node: Node) -> bool:

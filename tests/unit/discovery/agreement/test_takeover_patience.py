@@ -1,7 +1,14 @@
 """A stale row is taken at once, unless the taker is slow or founders keep losing the row to their applicants."""
 
+import random
+
+from ringcast.discovery.agreement.arbiter import Arbiter
+from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.agreement.takeover_patience import TakeoverPatience
-from ringcast.discovery.cluster_row import ClusterRowContents, Guest
+from ringcast.discovery.cluster_row import DECIDER, ClusterRowContents, Guest
+from ringcast.discovery.member import Member
+from ringcast.discovery.messages.agreement import Charter
+from ringcast.discovery.messages.effects import AskStore
 from ringcast.discovery.pace import Pace
 from ringcast.discovery.profile import LAN
 
@@ -36,8 +43,21 @@ def test_losses_are_forgotten_once_a_founder_has_admitted_somebody_or_after_a_wh
     assert after(row(0), row(1)).seconds(12 * T) == 0
 
 
-def test_a_slow_node_waits_longer() -> None:
-    pace = Pace(LAN)
-    for _ in range(20):
-        pace.record_delay(1.0)
-    assert T < TakeoverPatience(T, pace).seconds(0.0) <= 7 * T
+def seconds_until_takeover(timer_delay: float) -> float:
+    """Return when a node whose timers are so late tries to take a row that never changes."""
+    pace, rng = Pace(LAN), random.Random(1)
+    for _ in range(30):
+        pace.record_delay(timer_delay)
+    me = Member("m", "m:1", {}, 1, features={DECIDER: str(T)})
+    joiner = Joiner(me, LAN, rng, Founding(), Charter(), 0.0, pace)
+    arbiter = Arbiter(T, LAN, rng, Founding(), 0.0, pace)
+    while True:
+        now = arbiter.next_deadline()
+        if arbiter.step(joiner, lambda _: "new", now) != [AskStore(None)]:
+            return now
+        arbiter.answered(row(0), now, is_swapped=False)
+
+
+def test_only_a_slow_node_waits_longer() -> None:
+    assert T < seconds_until_takeover(0.01) < 1.3 * T
+    assert 2 * T < seconds_until_takeover(1.0) < 8.5 * T
