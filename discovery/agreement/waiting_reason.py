@@ -53,6 +53,7 @@ class LogThrottle:
         self._since: float | None = None
         self._generation = ""
         self._logged = ""
+        self._has_logged_path = False
         self._logged_at = float("-inf")
 
     def due(self, waiting_reason: WaitingReason, now: float) -> str:
@@ -64,7 +65,9 @@ class LogThrottle:
         if self._since is None or waiting_reason.view.lineage != self._generation:
             self._since, self._generation = now, waiting_reason.view.lineage
         pause = _REPEATED_AFTER if what == self._logged else _CHANGED_AFTER if self._logged else 0.0
+        if waiting_reason.is_for_path and not self._has_logged_path:
+            pause = 0.0  # it takes about as long to find as the first line to appear, and says what to do
         if now < self._since + self._seconds or now < self._logged_at + pause:
             return ""
-        self._logged, self._logged_at = what, now
+        self._logged, self._logged_at, self._has_logged_path = what, now, waiting_reason.is_for_path
         return what
