@@ -90,7 +90,7 @@ _RECENT_LEASES = 2
 """Lease durations for which a connection proves a path. A member is removed only for a path that has failed longer."""
 
 _SLOW_PACE = 3.0
-"""The `Pace.factor` from which a node says that it lacks CPU time."""
+"""The `MembershipPace.factor` from which a node says that it lacks CPU time."""
 
 _SLOW_WARNING_INTERVAL = 300.0
 """Minimum seconds between two such warnings."""

@@ -2,7 +2,7 @@
 
 Requests are repeated at fixed intervals, and an answer that is missing for a fixed time raises a doubt. Among nodes
 that lack CPU time, each repetition and each doubt makes more work, and so more answers late. They may never recover.
-Such a node therefore stretches those intervals by `Pace.factor`, which is 1 on a node whose timers run on time.
+Such a node therefore stretches those intervals by a factor, which is 1 on a node whose timers run on time.
 
 Leases, promises and the other times on which safety rests are never stretched. Probes use this factor or that of
 `swim/health.py`, whichever is larger.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from .profile import Profile
 
-__all__ = ["Pace"]
+__all__ = ["MembershipPace"]
 
 _ON_TIME_RETRIES = 0.15
 """The share of the retry interval by which timers may be late on average, without any effect."""
@@ -21,7 +21,7 @@ _FACTOR_MAX = 8.0
 """The largest factor. It is also the number of timers in the average, so that a single pause changes nothing."""
 
 
-class Pace:
+class MembershipPace:
     """One node's average delay. Its state machines share one instance.
 
     Attributes:

@@ -54,7 +54,7 @@ from .messages.membership import (
     Ping,
     WrongCluster,
 )
-from .pace import Pace
+from .pace import MembershipPace
 from .partitions.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Shares, Tell
 from .partitions.table import Share
 from .profile import Profile
@@ -95,7 +95,7 @@ class Participant:
         doubts_address: bool = False,
     ) -> None:
         """Start at `now`; see `Agreement` and `Handoff`. With `doubts_address`, its own is dialled like any other."""
-        self.pace = Pace(profile)
+        self.pace = MembershipPace(profile)
         """The caller records in it how late each call of `tick` is."""
         self._swim = Swim(MemberClaim(me.id, me.address, me.incarnation), profile, rng, now, self.pace)
         self._agreement = Agreement(

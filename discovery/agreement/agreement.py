@@ -61,7 +61,7 @@ from ..messages.effects import (
     Send,
     Warn,
 )
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from .arbiter import Arbiter, Taken
 from .continuing import MajorityWait, all_continue
@@ -102,7 +102,7 @@ class Agreement:
         charter: Charter | None = None,
         record: Record | None = None,
         trusts_refusal: bool = True,
-        pace: Pace | None = None,
+        pace: MembershipPace | None = None,
     ) -> None:
         """Start looking for a generation, or resume the generation stored in `record`.
 

@@ -52,7 +52,7 @@ from ..cluster_row import (
 from ..member import Member, View, once_per_view
 from ..messages.agreement import Meet, Seeking
 from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from .generation import GenerationState
 from .guard import announces_next, is_ahead, is_guarded
@@ -127,7 +127,7 @@ class Arbiter:
         rng: random.Random,
         founding: Founding,
         now: float,
-        pace: Pace | None = None,
+        pace: MembershipPace | None = None,
     ) -> None:
         """Start with a read that is due at `now`. `timeout` is this node's T in seconds."""
         self.watch = RowWatch(timeout, profile.clock_drift)
@@ -139,7 +139,7 @@ class Arbiter:
         self._unproven = Unproven(timeout)
         self._seen_guests = SeenGuests()
         self._profile = profile
-        self._pace = pace or Pace(profile)
+        self._pace = pace or MembershipPace(profile)
         self._patience = TakeoverPatience(timeout, self._pace)
         self._rng = rng
         self._mark = f"{rng.getrandbits(64):016x}"

@@ -25,7 +25,7 @@ from collections.abc import Callable
 from ..member import Identity, Member, View
 from ..messages.effects import Effect, Send, SendDirect
 from ..messages.membership import DialBack
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from ..reachability import PATHS, checks_paths, hosts_actors
 from .waiting_reason import format_members
@@ -52,7 +52,7 @@ class EntryCheck:
     """What one run of a node knows of the paths between itself and the members."""
 
     def __init__(
-        self, me: Member, profile: Profile, is_alive: Callable[[Identity], bool], pace: Pace | None = None
+        self, me: Member, profile: Profile, is_alive: Callable[[Identity], bool], pace: MembershipPace | None = None
     ) -> None:
         """Start without a view. A node without the feature `PATHS` checks nothing.
 
@@ -67,7 +67,7 @@ class EntryCheck:
         self.view: View | None = None
         """The latest view of the generation that the node applies to, or is a member of."""
         self._profile = profile
-        self._pace = pace or Pace(profile)
+        self._pace = pace or MembershipPace(profile)
         self._is_member = False
         self._asked_since: dict[Identity, float] = {}
         self._dialled: set[Identity] = set()

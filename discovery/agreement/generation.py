@@ -51,7 +51,7 @@ from ..messages.agreement import (
 )
 from ..messages.claims import MemberClaim
 from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Send, Warn
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from ..reachability import PATHS, Paths, checks_paths, hosts_actors
 from .broken_paths import Evidence
@@ -83,7 +83,7 @@ class GenerationState:
         death_proofs: DeathProofs,
         charter: Charter,
         now: float,
-        pace: Pace | None = None,
+        pace: MembershipPace | None = None,
     ) -> None:
         """Start from the last of `views`. Call `begin` or `restore` next."""
         self.me = me

@@ -24,7 +24,7 @@ from ..member import Member, View
 from ..messages.agreement import Apply, Charter, Meet, Seeking
 from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Send
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from .waiting_reason import WaitingReason
 
@@ -105,12 +105,12 @@ class Joiner:
         founding: Founding,
         charter: Charter,
         now: float,
-        pace: Pace | None = None,
+        pace: MembershipPace | None = None,
     ) -> None:
         """Look for a generation from `now` on."""
         self.me = me
         self._profile = profile
-        self._pace = pace or Pace(profile)
+        self._pace = pace or MembershipPace(profile)
         self._rng = rng
         self._founding = founding
         self._charter = charter

@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 
 from ..member import Identity, Member, View, store_of
 from ..messages.claims import MemberClaim
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from .broken_paths import BrokenPaths
 from .death_proofs import is_same_process
@@ -57,13 +57,15 @@ def fits_store(member: Member, others: Iterable[Member]) -> bool:
 class NextViewPlanner:
     """Tracks a generation's members and applicants, and derives the members of the next view."""
 
-    def __init__(self, me: Member, profile: Profile, log: ViewLog, now: float, pace: Pace | None = None) -> None:
+    def __init__(
+        self, me: Member, profile: Profile, log: ViewLog, now: float, pace: MembershipPace | None = None
+    ) -> None:
         """Start with the members of the log's last view, none of them suspect."""
         self.me = me
         self.released: set[Identity] = set()
         self.broken_paths = BrokenPaths(profile)
         self._profile = profile
-        self._pace = pace or Pace(profile)
+        self._pace = pace or MembershipPace(profile)
         self._log = log
         self._installed_at = now
         self._applications: dict[str, Application] = {}

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from ..member import Identity, Member, View
 from ..messages.agreement import Unreached
 from ..messages.effects import Effect, Send, TryConnect, Warn
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from ..reachability import checks_paths, hosts_actors
 from .quorum import voters_of
@@ -63,9 +63,9 @@ class _Path:
 class PathWatch:
     """The paths from one member to the hosts of its view."""
 
-    def __init__(self, profile: Profile, pace: Pace | None = None) -> None:
+    def __init__(self, profile: Profile, pace: MembershipPace | None = None) -> None:
         self._profile = profile
-        self._pace = pace or Pace(profile)
+        self._pace = pace or MembershipPace(profile)
         self._view: View | None = None
         self._node_id = ""
         self._hosts: dict[str, Member] = {}

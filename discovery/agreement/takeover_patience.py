@@ -12,7 +12,7 @@ A node on time that has seen no such loss takes the row as soon as it is stale. 
 from __future__ import annotations
 
 from ..cluster_row import ClusterRowContents
-from ..pace import Pace
+from ..pace import MembershipPace
 
 __all__ = ["TakeoverPatience"]
 
@@ -23,13 +23,13 @@ _RECENT_TIMEOUTS = 12
 """How many times T a founder's loss of the row counts. That is longer than the longest wait."""
 
 _SLOW_PACE = 2
-"""The `Pace.factor` above which a node waits longer. A CPU limit that only delays it a little stays below."""
+"""The `MembershipPace.factor` above which a node waits longer. A CPU limit that only delays it a little stays below."""
 
 
 class TakeoverPatience:
     """What one node has seen of takeovers."""
 
-    def __init__(self, timeout: float, pace: Pace) -> None:
+    def __init__(self, timeout: float, pace: MembershipPace) -> None:
         """Start without a row. `timeout` is T in seconds."""
         self._timeout = timeout
         self._pace = pace

@@ -27,7 +27,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 
 from ..member import Identity, Member, View
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from .table import PARTITIONS, Place, Share
 
@@ -104,7 +104,9 @@ HandoffEffect = Tell | Open
 class Handoff:
     """One member's state machine for opening and draining partitions."""
 
-    def __init__(self, shares_of: Shares, profile: Profile, rng: random.Random, pace: Pace | None = None) -> None:
+    def __init__(
+        self, shares_of: Shares, profile: Profile, rng: random.Random, pace: MembershipPace | None = None
+    ) -> None:
         """Start with no view and no partitions.
 
         Args:
@@ -115,7 +117,7 @@ class Handoff:
         self.shares: dict[str, Share] = {}
         self._shares_of = shares_of
         self._profile = profile
-        self._pace = pace or Pace(profile)
+        self._pace = pace or MembershipPace(profile)
         self._rng = rng
         self._me: Identity | None = None
         self._view: View | None = None

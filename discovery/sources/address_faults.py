@@ -23,7 +23,7 @@ from ..address import split_address
 from ..member import Identity, Member
 from ..messages.claims import MemberClaim
 from ..messages.effects import AddressFault, Effect
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 
 __all__ = ["AddressFaults"]
@@ -61,7 +61,7 @@ class AddressFaults:
     """One node's observations of its own address, of discovered addresses and of those of its members."""
 
     def __init__(
-        self, own_address: str, profile: Profile, *, has_named_peers: bool = False, pace: Pace | None = None
+        self, own_address: str, profile: Profile, *, has_named_peers: bool = False, pace: MembershipPace | None = None
     ) -> None:
         """Start with nothing seen. See `Founding` for `has_named_peers`."""
         self._awaits_first_peer = has_named_peers
@@ -70,7 +70,7 @@ class AddressFaults:
         self._address = own_address
         self._host = _host_of(own_address)
         self._profile = profile
-        self._pace = pace or Pace(profile)
+        self._pace = pace or MembershipPace(profile)
         self._discovered: dict[str, _Discovered] = {}
         self._unreached: dict[Identity, _Unreached] = {}
         self._shared_at = self._unanswered_at = self._checked_at = float("-inf")

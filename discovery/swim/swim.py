@@ -32,7 +32,7 @@ from dataclasses import dataclass, field, replace
 from ..messages.claims import MemberClaim, Status
 from ..messages.effects import Changed, Effect, Send, SendUdp, Warn
 from ..messages.membership import Ack, DatagramMessage, Exchange, Gossip, MembershipPacket, Ping, PingRequest, ProbeNack
-from ..pace import Pace
+from ..pace import MembershipPace
 from ..profile import Profile
 from ..transport.seal import OVERHEAD_BYTES_MAX
 from .gossip import GossipQueue, retransmit_limit, wire_bytes
@@ -88,13 +88,13 @@ class Swim:
     """One member's part in failure detection and gossip."""
 
     def __init__(
-        self, me: MemberClaim, profile: Profile, rng: random.Random, now: float, pace: Pace | None = None
+        self, me: MemberClaim, profile: Profile, rng: random.Random, now: float, pace: MembershipPace | None = None
     ) -> None:
         """Start alone at `now`; others are learned from messages."""
         self.me = me
         self.health = Health(profile.health_limit)
         self._profile = profile
-        self._pace = pace or Pace(profile)
+        self._pace = pace or MembershipPace(profile)
         self._rng = rng
         self._peers: dict[str, _Peer] = {}
         self._timed: set[str] = set()

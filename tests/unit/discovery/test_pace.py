@@ -1,11 +1,11 @@
 """A node whose timers keep running late stretches its pauses; one that is on time, or was paused once, does not."""
 
-from ringcast.discovery.pace import Pace
+from ringcast.discovery.pace import MembershipPace
 from ringcast.discovery.profile import LAN
 
 
 def after(*delays: float) -> float:
-    pace = Pace(LAN)
+    pace = MembershipPace(LAN)
     for delay in delays:
         pace.record_delay(delay)
     return pace.factor

@@ -5,14 +5,14 @@ import random
 from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Charter
-from ringcast.discovery.pace import Pace
+from ringcast.discovery.pace import MembershipPace
 from ringcast.discovery.profile import LAN
 
 ME = Member("m", "m:1", {}, 1)
 
 
 def rounds_in_five_seconds(*, peers: int, delay: float = 0.0, has_target: bool = True) -> int:
-    pace = Pace(LAN)
+    pace = MembershipPace(LAN)
     for _ in range(30):
         pace.record_delay(delay)
     joiner = Joiner(ME, LAN, random.Random(1), Founding(), Charter(), 0.0, pace)

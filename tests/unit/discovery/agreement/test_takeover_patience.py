@@ -9,7 +9,7 @@ from ringcast.discovery.cluster_row import DECIDER, ClusterRowContents, Guest
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Charter
 from ringcast.discovery.messages.effects import AskStore
-from ringcast.discovery.pace import Pace
+from ringcast.discovery.pace import MembershipPace
 from ringcast.discovery.profile import LAN
 
 T = 5.0
@@ -22,7 +22,7 @@ def row(generation: int, *, members: int = 1, guests: int = 8) -> ClusterRowCont
 
 
 def after(*rows: ClusterRowContents) -> TakeoverPatience:
-    patience = TakeoverPatience(T, Pace(LAN))
+    patience = TakeoverPatience(T, MembershipPace(LAN))
     for one in rows:
         patience.saw(one, 0.0)
     return patience
@@ -45,7 +45,7 @@ def test_losses_are_forgotten_once_a_founder_has_admitted_somebody_or_after_a_wh
 
 def seconds_until_takeover(timer_delay: float) -> float:
     """Return when a node whose timers are so late tries to take a row that never changes."""
-    pace, rng = Pace(LAN), random.Random(1)
+    pace, rng = MembershipPace(LAN), random.Random(1)
     for _ in range(30):
         pace.record_delay(timer_delay)
     me = Member("m", "m:1", {}, 1, features={DECIDER: str(T)})
