@@ -75,7 +75,7 @@ def test_a_slow_dialler_reports_no_path_and_advises_longer_leases(monkeypatch: p
         async with cluster(3, split_brain="store") as c:
             slow, healthy = c.node(2), {member.identity for member in c.node(0).members[:2]}
             cpu = SharedCpu(c, monkeypatch, cores=None)
-            end = slow_down(slow, 1.3)
+            end = slow_down(slow, 0.9)
             for _ in range(14):
                 slow.node._run.membership.dial_failed(c.node(0).members[0].address)
                 await asyncio.sleep(1)
