@@ -9,12 +9,20 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import re
 import sys
 from collections.abc import AsyncIterator, Generator, Iterator
 from contextvars import ContextVar
 from typing import Any
 
 _is_counting: ContextVar[bool] = ContextVar("ringcast_counting_tokens", default=False)
+
+_UNKNOWN_FIELD = re.compile(
+    r"stream_options|include_usage|(unknown|unrecogni[sz]ed|unexpected|unsupported|extra|additional)[ _]"
+    r"(request |keyword )?(field|param|argument|propert|input|key|name)",
+    re.IGNORECASE,
+)
+"""How servers say that a request has a field which they do not know. Not all of them name it."""
 
 
 @contextlib.contextmanager
@@ -83,6 +91,7 @@ def _unless_refused() -> Generator[None]:
     try:
         yield
     except Exception as error:
-        names_option = "stream_options" in str(error) or "include_usage" in str(error)
-        if not (names_option and getattr(error, "status_code", None) in (400, 422)):
+        status = getattr(error, "status_code", None)
+        # 422 always means that the body's form was refused. Most 400s have other causes, and must not be repeated.
+        if not (status == 422 or (status == 400 and _UNKNOWN_FIELD.search(str(error)))):
             raise

@@ -55,7 +55,8 @@ class Provider:
         holds: Prompts whose next answer stops after two words, until `released` is set.
         pace: Seconds between two words.
         is_silent: Whether it sends no answer at all until `released` is set.
-        refuses_stream_options: Whether it answers 400 to a request that asks for a stream's token counts.
+        stream_options_refusal: The message of the 400, if any, with which it answers a request that asks for a stream's
+            token counts.
     """
 
     url: str = ""
@@ -68,7 +69,7 @@ class Provider:
     released: threading.Event = field(default_factory=threading.Event)
     pace: float = 0.0
     is_silent: bool = False
-    refuses_stream_options: bool = False
+    stream_options_refusal: str = ""
 
     def rounds(self, prompt: str) -> list[int]:
         return [request.round for request in self.requests if request.prompt == prompt]
@@ -110,8 +111,8 @@ class _Handler(BaseHTTPRequestHandler):
         provider.requests.append(Request(prompt, number, questions, bool(body.get("stream")), time.monotonic()))
         if provider.is_silent:
             provider.released.wait(300)
-        if provider.refuses_stream_options and "stream_options" in body:
-            self._send(400, {"error": {"message": "Unrecognized request argument supplied: stream_options"}}, {})
+        if provider.stream_options_refusal and "stream_options" in body:
+            self._send(400, {"error": {"message": provider.stream_options_refusal}}, {})
             return
         if status >= 400:
             self._send(status, {"error": {"message": f"scripted {status}", "type": "error", "code": None}}, headers)

@@ -145,10 +145,11 @@ async def test_an_error_inside_a_stream_is_judged_like_its_status(
         assert len(provider.requests) == 1
 
 
+@pytest.mark.parametrize("refusal", ["Unrecognized request argument: stream_options", "Extra inputs are not permitted"])
 async def test_a_server_that_cannot_count_in_a_stream_still_answers(
-    node: Node, client: Any, provider: Provider
+    refusal: str, node: Node, client: Any, provider: Provider
 ) -> None:
-    provider.refuses_stream_options = True
+    provider.stream_options_refusal = refusal
     ask = with_langgraph(client, "chat", True)
     assert await told(node, lambda: ask("hello")) == ["You said: hello", 0]
 
