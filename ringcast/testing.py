@@ -47,7 +47,7 @@ from .runtime.clients.client import Client
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.node.node import Node
-from .runtime.simulation import Machine, Network, Process, ProcessGone, Quality, Simulation, SimulationObserver, Stalled
+from .runtime.simulation import Machine, Network, Observer, Process, ProcessGone, Quality, Simulation, Stalled
 from .runtime.simulation.checks.checkers import OneViewPerNumber
 from .runtime.simulation.checks.store import HEALTHY, Weather
 from .runtime.simulation.simulation import LIMIT, PORT
@@ -65,12 +65,12 @@ __all__ = [
     "ClusterNode",
     "Machine",
     "Network",
+    "Observer",
     "Party",
     "Process",
     "ProcessGone",
     "Quality",
     "Simulation",
-    "SimulationObserver",
     "Stalled",
     "cluster",
     "run",

@@ -8,7 +8,7 @@ import signal
 import sys
 from collections.abc import Callable
 
-__all__ = ["STOPPING", "ask_self_to_stop", "handle", "reset"]
+__all__ = ["STOPPING", "ask_self_to_stop", "handle", "reset", "resume_calls_after"]
 
 STOPPING = tuple(signal.Signals[name] for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name))
 
@@ -33,6 +33,12 @@ def reset(number: int) -> None:
     if sys.platform != "win32":
         asyncio.get_running_loop().remove_signal_handler(number)
     signal.signal(number, signal.SIG_DFL)  # without it SIGINT would be a KeyboardInterrupt
+
+
+def resume_calls_after(number: int) -> None:
+    """Let system calls continue after such a signal. `signal.signal` undoes that. Windows interrupts no calls."""
+    if sys.platform != "win32":
+        signal.siginterrupt(number, False)
 
 
 def ask_self_to_stop() -> None:

@@ -51,7 +51,7 @@ async def _serve(options: QueryOptions, address: str, token_file: str | None, op
     from ..http.ports import listen
     from ..http.server import Server
     from ..http.settings import parse_address, read_token
-    from ..reports.observer import Observer
+    from ..reports.observer import ClusterObserver
 
     (host, port), token = parse_address(address), read_token(token_file)
     if token is None and not is_loopback(host):
@@ -61,7 +61,7 @@ async def _serve(options: QueryOptions, address: str, token_file: str | None, op
     access = DashboardAccess(token, is_public=not is_loopback(host))
     stopping = asyncio.Event()
     on_stop(stopping.set)
-    server = Server(Starlette(routes=dashboard_routes(Observer(inquiry), access)), listen(host, port))
+    server = Server(Starlette(routes=dashboard_routes(ClusterObserver(inquiry), access)), listen(host, port))
     try:
         url = f"http://{server.address}/"
         text = f"Dashboard of cluster {options.cluster}: {url}\nIt is {access.audience}. Ctrl-C stops it."

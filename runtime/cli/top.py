@@ -13,7 +13,7 @@ from rich.live import Live
 
 from ringcast.system import signals, terminal
 
-from ..reports.observer import Observer
+from ..reports.observer import ClusterObserver
 from ..reports.shared_result import KEPT
 from .inquiry import NoAnswerError
 from .options import Number, QueryOptions, print_json, query_options, run
@@ -37,14 +37,14 @@ def top(options: QueryOptions, every: float, once: bool) -> None:
     If the output is not a terminal, prints the tables once, and exits with code 1 if a member does not respond. With
     --json, prints one document per line until interrupted.
     """
-    observer = Observer(options.inquiry())
+    observer = ClusterObserver(options.inquiry())
     with contextlib.suppress(KeyboardInterrupt):
         if options.as_json or once or not (sys.stdout.isatty() and sys.stdin.isatty()):
             sys.exit(run(_print(observer, options.as_json, every if options.as_json and not once else None)))
         run(_watch(observer, every))
 
 
-async def _print(observer: Observer, as_json: bool, every: float | None) -> int:
+async def _print(observer: ClusterObserver, as_json: bool, every: float | None) -> int:
     await observer.overview()  # rates need two reports
     await asyncio.sleep(KEPT)
     while True:
@@ -58,7 +58,7 @@ async def _print(observer: Observer, as_json: bool, every: float | None) -> int:
         await asyncio.sleep(every)
 
 
-async def _watch(observer: Observer, every: float) -> None:
+async def _watch(observer: ClusterObserver, every: float) -> None:
     screen = Screen(await observer.overview())
     live = Live(screen, console=console(), screen=True, auto_refresh=False)
 

@@ -29,18 +29,18 @@ Endpoint = Callable[[Request], Awaitable[Response]]
 
 
 class DocumentSource(Protocol):
-    """Where the documents come from: an `Observer`, or a node's `LoopBridge`."""
+    """Where the documents come from: an `ClusterObserver`, or a node's `LoopBridge`."""
 
     async def overview(self) -> Mapping[str, object]:
-        """See `Observer.overview`."""
+        """See `ClusterObserver.overview`."""
         ...
 
     async def why(self, name: str) -> Mapping[str, object]:
-        """See `Observer.why`."""
+        """See `ClusterObserver.why`."""
         ...
 
     async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:
-        """See `Observer.runs`."""
+        """See `ClusterObserver.runs`."""
         ...
 
 

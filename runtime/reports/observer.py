@@ -1,4 +1,4 @@
-"""`Observer`: asks all members for their reports, and remembers enough of earlier ones to compute rates."""
+"""`ClusterObserver`: asks all members for their reports, and remembers enough of earlier ones to compute rates."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ HISTORY = 60
 RUNS_LISTED = 20
 
 
-class Observer:
-    """A view of a cluster: ``node._reports.observer`` inside a node, ``Observer(inquiry)`` in a command."""
+class ClusterObserver:
+    """A view of a cluster: ``node._reports.observer`` inside a node, ``ClusterObserver(inquiry)`` in a command."""
 
     def __init__(self, cluster: ReportSource) -> None:
         self._cluster = cluster

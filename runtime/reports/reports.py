@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from ..shared.shared import Shared
     from ..supervision.lifecycle import ActorLifecycle
     from ..tasks.service import TaskService
-    from .observer import Observer
+    from .observer import ClusterObserver
     from .reporter import Reporter
     from .shapes import MemberRow, NodeReport
 
@@ -151,11 +151,11 @@ class Reports:
         return await self._loaded().answer(what, details)
 
     @cached_property
-    def observer(self) -> Observer:
+    def observer(self) -> ClusterObserver:
         """The cluster as seen from this node, over its links."""
-        from .observer import Observer
+        from .observer import ClusterObserver
 
-        return Observer(self)
+        return ClusterObserver(self)
 
     def stop(self) -> None:
         """Stop measuring until the next request. A forked child must, because the meter's task does not run there."""

@@ -2,17 +2,17 @@
 
 from .machine import Machine, Process, ProcessGone
 from .network import Network, Quality
-from .simulation import Simulation, SimulationObserver, simulate
+from .simulation import Observer, Simulation, simulate
 from .world import Stalled, World
 
 __all__ = [
     "Machine",
     "Network",
+    "Observer",
     "Process",
     "ProcessGone",
     "Quality",
     "Simulation",
-    "SimulationObserver",
     "Stalled",
     "World",
     "simulate",

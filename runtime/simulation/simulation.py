@@ -91,7 +91,7 @@ class LogEntry:
         return f"{self.now:10.6f} {self.machine:8} {self.level:8} {self.event} {values}"
 
 
-class SimulationObserver(Protocol):
+class Observer(Protocol):
     """Receives the nodes' events synchronously. Checkers implement this protocol."""
 
     def viewed(self, now: float, machine: str, run: int, view: View, node_id: str) -> None:
@@ -180,7 +180,7 @@ class Simulation:
         profile: Profile = LAN,
         tls: bool = False,
         drifts: bool = True,
-        observers: Iterable[SimulationObserver] = (),
+        observers: Iterable[Observer] = (),
         modules: Iterable[str] = (),
         keeps_trace: bool = False,
         keeps_log: bool = False,
@@ -204,7 +204,7 @@ class Simulation:
         self.network = Network(self.world)
         self.rng = self.world.random("story")
         self.machines: dict[str, Machine] = {}
-        self.observers: list[SimulationObserver] = list(observers)
+        self.observers: list[Observer] = list(observers)
         self.log: deque[LogEntry] = deque(maxlen=None if keeps_log else LOG_MAX)
         self.errors: list[str] = []
         self.ether = MulticastGroup(self.network)

@@ -16,6 +16,8 @@ from types import FrameType
 
 from starlette.types import Receive
 
+from ringcast.system.signals import resume_calls_after
+
 _WORKER_MODULES = ("granian._signals", "gunicorn.workers.gasgi")
 """The modules that handle the signals of the servers without a flag."""
 
@@ -49,8 +51,7 @@ def _observe_signals() -> None:
         is_pythons = handler is signal.default_int_handler
         if callable(handler) and not (is_uvicorns or is_pythons):
             signal.signal(number, _SignalObserver(handler))
-            if sys.platform != "win32":
-                signal.siginterrupt(number, False)  # as the event loop has set it
+            resume_calls_after(number)  # as the event loop has set it
 
 
 def watch_server(receive: Receive) -> Callable[[], bool]:

@@ -58,7 +58,7 @@ async def test_an_ended_actor_is_not_polled_and_gets_its_reminder_when_it_is_spa
 
 @simulated
 async def test_a_node_deletes_expired_replies_soon_after_its_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.durable.turn.keyed_calls.KEEP", 1.0)
+    monkeypatch.setattr("ringcast.runtime.durable.turn.keyed_calls.REPLY_TTL", 1.0)
     async with cluster(1) as c:
         await using(c.ref(Job, 1), idempotency_key="once").count()
         [row] = [row for row in c.sim.store._rows.values() if row.replies]

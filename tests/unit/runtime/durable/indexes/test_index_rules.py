@@ -132,7 +132,9 @@ def test_a_host_without_an_index_ends_only_that_one_and_its_leaving_mends_nothin
     assert (known.whole, known.run) == ({"a"}, ("L", 3))
 
 
-@pytest.mark.parametrize(("lineage", "view", "whole"), [("L", 2, set(ALL)), ("L", 3, set[str]()), ("M", 2, set[str]())])
+@pytest.mark.parametrize(
+    ("generation", "view", "whole"), [("L", 2, set(ALL)), ("L", 3, set[str]()), ("M", 2, set[str]())]
+)
 def test_a_missed_view_ends_all(generation: str, view: int, whole: set[str]) -> None:
     known = built()
     known.install(generation, view, {})

@@ -67,15 +67,14 @@ async def test_a_removed_node_cannot_halt_an_actor() -> None:
         target, name = c.node(0).id, (ref._type_name, ref._key)
 
         async def halt(node: Node) -> None:  # as a supervisor does, which has not learned that it has a successor
-            for _ in range(2):  # the first may be lost with the old connection
-                with pytest.raises(Unreachable):
-                    await node._parts.system.call(target, rpc.HALT(*name))
+            with pytest.raises(Unreachable):
+                await node._parts.system.call(target, rpc.HALT(*name))
 
         await c.partition([2], [0, 1, 3])
         await c.until(lambda: len(c.node(0).members) == 3, 10, "the removal")
+        # The first call is lost with the old connection. The second begins before the node can hear of its removal.
+        await c.node(2).run(halt)
         await c.heal()
-        await c.reset(0, 2)
-        await asyncio.sleep(0.01)
         await c.node(2).run(halt)
         await c.settled()
         await using(job, timeout=5).ping()
