@@ -20,7 +20,7 @@ The check decides only when the node asks for a view, and with which record. Saf
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from ..member import Identity, Member, View
 from ..messages.effects import Effect, Send, SendDirect
@@ -169,7 +169,7 @@ class EntryCheck:
 
     def _undialled(self, me: Member) -> list[Member]:
         """Return the hosts that have not answered. Once this node is a member, `PathWatch` looks after those paths."""
-        hosts = [] if self._is_member else filter(hosts_actors, self._others(me))
+        hosts: Iterable[Member] = [] if self._is_member else filter(hosts_actors, self._others(me))
         return [host for host in hosts if host.identity not in self._dialled]
 
     def _not_dialled_by(self, me: Member) -> list[Member]:

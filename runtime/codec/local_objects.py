@@ -11,7 +11,7 @@ import subprocess
 import threading
 import types
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 from ringcast.interpreter.event_loop import is_unused
 
@@ -58,4 +58,4 @@ class WithOwnLocks:
 
 def is_unused_lock(value: Any) -> bool:
     """Return whether `value` is one of asyncio's locks or queues that nobody holds, and nobody has ever waited for."""
-    return isinstance(value, _ASYNCIO) and is_unused(value)
+    return isinstance(value, _ASYNCIO) and is_unused(cast("object", value))
