@@ -37,9 +37,20 @@ async def _wait_for_recovery(load_seconds: float) -> None:
 async def _begin_join(c: Cluster) -> asyncio.Task[ClusterNode]:
     """Start a node, and return as soon as its machine exists as the last of `c.nodes`."""
     record.faults.append(Fault(c.now, "join", f"node-{len(c)}"))
-    joining = asyncio.create_task(c.add(bootstrap="join"))
+    joining = asyncio.create_task(_join(c))
     await asyncio.sleep(0)
     return joining
+
+
+async def _join(c: Cluster) -> ClusterNode:
+    newcomer = await c.add(bootstrap="join")
+    # It makes no load, but the actors that move to it send tells, and the checks count the letters of every node.
+    await newcomer.run(_share_dead_letters)
+    return newcomer
+
+
+async def _share_dead_letters(node: Node) -> None:
+    record.letters.append(node.dead_letters)
 
 
 async def _break_path(c: Cluster) -> None:
