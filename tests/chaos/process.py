@@ -202,7 +202,7 @@ class NodeProcess:
                 self._ready.set_result(None)
             case {"event": "left", "handled": handled}:
                 self._left.set_result(handled)
-            case {"event": "view", "at": at, "lineage": generation, "number": number, "members": members}:
+            case {"event": "view", "at": at, "generation": generation, "number": number, "members": members}:
                 self.seen.append(Seen(at, generation, number, tuple((i, n, leaving) for i, n, leaving in members)))
                 self.on_view()
             case {"event": _}:
