@@ -35,6 +35,8 @@ DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted(DOCS.rglob("*.md"))]
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 LIMIT = 60.0
+SERVED_ELSEWHERE = {"production": ["web.py"]}
+"""The programs that need a web server, by their page. integration/test_production.py runs this one."""
 
 
 @dataclass(frozen=True)
@@ -172,8 +174,7 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     assert programs
     imported = {f"{name}.py" for text in programs.values() for name in re.findall(r"^from (\w+) import", text, re.M)}
     imported.add("conftest.py")
-    if page.endswith("production.md"):
-        imported.add("web.py")  # integration/test_production.py serves it
+    imported.update(SERVED_ELSEWHERE.get(Path(page).stem, ()))
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
