@@ -10,8 +10,6 @@ from typing import Any, cast
 import asyncpg
 import pytest
 import pytest_asyncio
-from sqlalchemy.exc import DBAPIError
-from sqlalchemy.ext.asyncio import AsyncConnection, create_async_engine
 
 from ringcast.runtime.stores.postgresql import PostgreSQLStore
 from ringcast.stores import Claim, Reply, Write, commit, store_at
@@ -98,7 +96,7 @@ class Transaction:
 
     idle_seconds = 10.0
 
-    def __init__(self, connection: AsyncConnection) -> None:
+    def __init__(self, connection: Any) -> None:
         self._connection = connection
 
     async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
@@ -108,7 +106,12 @@ class Transaction:
         await self._connection.commit()
 
 
+@pytest.mark.slow
 async def test_only_one_transaction_fails_when_the_server_no_longer_has_lz4(postgresql: Server, admin: Any) -> None:
+    # Only the extra `dev` has SQLAlchemy, and the quick tests of this file must load without it.
+    from sqlalchemy.exc import DBAPIError
+    from sqlalchemy.ext.asyncio import create_async_engine
+
     store = PostgreSQLStore(postgresql.address)
     await store.open()
     await store.prepare_transactions()
