@@ -25,7 +25,7 @@ class MembershipPace:
     """One node's average delay. Its state machines share one instance.
 
     Attributes:
-        factor: From 1 to 8; the number by which this node multiplies its pauses and its patience.
+        factor: From 1 to 8; the number by which this node multiplies its pauses and its timeouts.
     """
 
     def __init__(self, profile: Profile) -> None:

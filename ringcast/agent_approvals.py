@@ -65,7 +65,7 @@ class Approver:
 
     @property
     def output(self) -> OutputOptions:
-        """What the adapter's followers get."""
+        """The options for the text or events that this adapter sends to those who follow its run."""
         return OutputOptions(self.events, hides_arguments=self.is_on and not self.expose)
 
     async def ask(self, run: CurrentRun, questions: Sequence[Question]) -> list[Decision]:

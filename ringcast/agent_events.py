@@ -52,7 +52,7 @@ def as_text(value: object) -> str:
 
 
 class OutputOptions(NamedTuple):
-    """What the followers of an adapter get.
+    """The options for the text or events that an adapter sends to those who follow its run.
 
     Attributes:
         events: The adapter's option of that name.

@@ -42,7 +42,7 @@ _NOW = 100.0
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """What one view change has cost a voter."""
+    """The processor time that a voter spent on one view change, and the bytes that it read."""
 
     seconds: float
     bytes_read: int

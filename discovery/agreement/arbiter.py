@@ -17,7 +17,7 @@ While all members ask that the store decide:
 
 * *Anchor.* A member acts only within T of a time before the last write of its generation's row.
 * *Take over.* A node without a lease takes a stale row, and founds a generation. It waits longer if takers
-  may be too slow to keep the row (`takeover_patience.py`).
+  may be too slow to keep the row (`takeover_backoff.py`).
 * *Step aside.* A member whose anchor has expired while the others go on serving ends its run. It joins again when the
   store answers.
 * *Open.* A voter accepts a view with a member that does not ask only after the row says that the store does not decide.
@@ -60,7 +60,7 @@ from .guests import OwnEntry, SeenGuests, Unproven, checks_guests, kept_guests, 
 from .joining import Founding, Joiner
 from .lease import promise_seconds
 from .row_watch import RowWatch
-from .takeover_patience import TakeoverPatience
+from .takeover_backoff import TakeoverBackoff
 
 __all__ = ["REQUESTS", "Arbiter", "Taken"]
 
@@ -140,7 +140,7 @@ class Arbiter:
         self._seen_guests = SeenGuests()
         self._profile = profile
         self._pace = pace or MembershipPace(profile)
-        self._patience = TakeoverPatience(timeout, self._pace)
+        self._backoff = TakeoverBackoff(timeout, self._pace)
         self._rng = rng
         self._mark = f"{rng.getrandbits(64):016x}"
         """The beginning of this process's nonces."""
@@ -182,7 +182,8 @@ class Arbiter:
 
     def _is_routine(self, standing: GenerationState | Joiner, now: float) -> bool:
         """Return whether the next request is a plain beat or read. It runs after each message, so builds no row."""
-        row, awaited = self.watch.row, self._awaited
+        row = self.watch.row
+        awaited = self._awaited
         if isinstance(standing, Joiner) or row is None or row.is_foreign or standing.is_lease_overdue(now):
             return False
         view = standing.view
@@ -245,7 +246,7 @@ class Arbiter:
         row = self.watch.row
         if not self._is_founder or not self._is_free(standing, now):
             return False
-        if not self.watch.is_empty() and self.watch.stale_at <= now < self.watch.stale_at + self._patience.seconds(now):
+        if not self.watch.is_empty() and self.watch.stale_at <= now < self.watch.stale_at + self._backoff.seconds(now):
             return False
         takes_over = row is not None and row.decides and has_store(standing.me)
         if isinstance(standing, GenerationState):
@@ -364,7 +365,7 @@ class Arbiter:
         row = self.watch.row
         if row is None:
             return []
-        self._patience.saw(row, now)
+        self._backoff.saw(row, now)
         if isinstance(standing, Joiner):
             self.own_entry.saw(row, standing.me, now)
             if standing.generation not in (None, row.generation) and row.decides and self.watch.is_live(now):

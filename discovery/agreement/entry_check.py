@@ -49,7 +49,7 @@ class Entry(enum.Enum):
 
 
 class EntryCheck:
-    """What one run of a node knows of the paths between itself and the members."""
+    """Checks that a joining node and the members can connect to each other, before that node is given keys."""
 
     def __init__(
         self, me: Member, profile: Profile, is_alive: Callable[[Identity], bool], pace: MembershipPace | None = None

@@ -349,7 +349,8 @@ class GenerationState:
 
     def _answer_early_renewals(self, now: float) -> list[Effect]:
         """Answer the requests that came before the view. The delay only shortens their leases."""
-        held, self._early_renewals = self._early_renewals, {}
+        held = self._early_renewals
+        self._early_renewals = {}
         self._fetch_at = now
         effects: list[Effect] = []
         for message, sender in held.values():
@@ -435,7 +436,8 @@ class GenerationState:
 
     def _on_unreached(self, hosts: Iterable[Identity], sender: MemberClaim, now: float) -> list[Effect]:
         """Record a member's broken paths. The next tick proposes a view if one has lasted."""
-        paths, source = self._planner.broken_paths, self.view.member(sender.id)
+        paths = self._planner.broken_paths
+        source = self.view.member(sender.id)
         if not self.has_lease(now):
             paths.clear()
             return []

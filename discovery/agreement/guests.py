@@ -101,7 +101,7 @@ class SeenGuests:
 
 
 class OwnEntry:
-    """What an applicant knows of its own entry, and so whether a refusal can be about its store.
+    """Tracks an applicant's entry in the cluster's row, to tell whether a refusal can be about its store.
 
     Members cannot tell an entry that went to a copy from one that was never written. The applicant can.
     """
@@ -118,7 +118,8 @@ class OwnEntry:
     def saw(self, row: ClusterRowContents, me: Member, now: float) -> None:
         """Record the row that the store has answered with."""
         if row.generation != self._generation:
-            self._generation, self._written_by = row.generation, float("inf")
+            self._generation = row.generation
+            self._written_by = float("inf")
         if guest_of(me) in row.guests:
             self._written_by = min(self._written_by, now)
 
@@ -129,8 +130,8 @@ class OwnEntry:
     def believes_refusal(self, now: float) -> bool:
         """Record a refusal; return whether the members have had T to read the entry, or it cannot be written."""
         self._refused_at = min(self._refused_at, now)
-        patience = self._timeout * (_DISBELIEF_MAX if self._was_slow else 1)
-        return now >= min(self._written_by + self._timeout, self._refused_at + patience)
+        max_wait = self._timeout * (_DISBELIEF_MAX if self._was_slow else 1)
+        return now >= min(self._written_by + self._timeout, self._refused_at + max_wait)
 
 
 class Unproven:

@@ -82,7 +82,8 @@ class PathWatch:
 
     def install(self, view: View, node_id: str) -> None:
         """Watch the hosts of a view that contains this node."""
-        self._view, self._node_id = view, node_id
+        self._view = view
+        self._node_id = node_id
         hosts = [member for member in view.members if member.id != node_id and hosts_actors(member)]
         self._hosts = {host.address: host for host in hosts}
         runs = {host.identity for host in hosts}
@@ -151,7 +152,8 @@ class PathWatch:
         if path.state is PathState.AWAITED:
             if leases < _AWAITED_LEASES * self._pace.factor:
                 return []
-            path.state, path.since = PathState.DOUBTED, now
+            path.state = PathState.DOUBTED
+            path.since = now
             return [TryConnect(path.host.address)]
         if leases >= _DOUBTED_LEASES and path.has_failed_try:
             path.state = PathState.BROKEN

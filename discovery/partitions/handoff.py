@@ -126,7 +126,7 @@ class Handoff:
         self._unreported: set[Identity] = set()
         """The other members that are not excused, and have not reported under the current view."""
         self._holding: set[Identity] = set()
-        """Those that have, and still hold a partition."""
+        """The other members that have reported under the current view, and still hold a partition."""
         self._seen: dict[Identity, int] = {}
         self._excused: frozenset[Identity] = frozenset()
         self._seq = 0

@@ -18,7 +18,7 @@ _PLAIN_STEPS = (*_CONSTANTS, "LOAD_FAST", "LOAD_DEREF", "PRECALL")
 
 
 class Findings(NamedTuple):
-    """What some code has been seen to do."""
+    """The dict lookups and tests of an exact type that were found in a function's instructions."""
 
     tests_exact_type: bool = False
     """It may compare the type of a value with `dict` by identity."""

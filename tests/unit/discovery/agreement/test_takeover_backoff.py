@@ -4,7 +4,7 @@ import random
 
 from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.joining import Founding, Joiner
-from ringcast.discovery.agreement.takeover_patience import TakeoverPatience
+from ringcast.discovery.agreement.takeover_backoff import TakeoverBackoff
 from ringcast.discovery.cluster_row import DECIDER, ClusterRowContents, Guest
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Charter
@@ -21,8 +21,8 @@ def row(generation: int, *, members: int = 1, guests: int = 8) -> ClusterRowCont
     return ClusterRowContents(str(generation), 1, addresses, True, T, "nonce", 1, guests=waiting)
 
 
-def after(*rows: ClusterRowContents) -> TakeoverPatience:
-    patience = TakeoverPatience(T, MembershipPace(LAN))
+def after(*rows: ClusterRowContents) -> TakeoverBackoff:
+    patience = TakeoverBackoff(T, MembershipPace(LAN))
     for one in rows:
         patience.saw(one, 0.0)
     return patience

@@ -14,7 +14,7 @@ from __future__ import annotations
 from ..cluster_row import ClusterRowContents
 from ..pace import MembershipPace
 
-__all__ = ["TakeoverPatience"]
+__all__ = ["TakeoverBackoff"]
 
 _TIMEOUTS_MAX = 7
 """The longest additional wait, in multiples of T."""
@@ -26,8 +26,8 @@ _SLOW_PACE = 2
 """The `MembershipPace.factor` above which a node waits longer. A CPU limit that only delays it a little stays below."""
 
 
-class TakeoverPatience:
-    """What one node has seen of takeovers."""
+class TakeoverBackoff:
+    """Lengthens a node's wait before it takes the cluster's row over, when founders keep losing that row."""
 
     def __init__(self, timeout: float, pace: MembershipPace) -> None:
         """Start without a row. `timeout` is T in seconds."""
