@@ -1,6 +1,6 @@
 """Runs each release's own manual programs and tests of the public API against this checkout's code.
 
-    python -m tests.released.behaviour [RELEASE ...] [--quick] [--only TEXT ...] [--code COMMIT] [--list]
+    python -m tests.released.behaviour [RELEASE ...] [--quick] [--only TEXT ...] [--code COMMIT] [--jobs N] [--list]
 
 They are taken from the history, so a shallow clone does not do. `sources` says which tests count as public. One that
 the code's own suite has unchanged is left to that suite, and one that several releases have runs once, as the latest's.
@@ -11,6 +11,7 @@ for a listed one that is gone, and for a test that is skipped, unless it needs a
 Each test has four minutes. One that hangs counts as failed, and the tests after it still run.
 
 Where the system allows it, the tests run in a network namespace that has only loopback, so they meet no other cluster.
+Several batches of them then run at a time, because they spend about half of their time waiting.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ import tomllib
 import venv
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -44,6 +46,9 @@ from tests.released.sources import Sources
 PACKAGE = "ringcast", "actors", "discovery", "runtime", "security"
 REASONS = "corrected", "conflict", "private"
 RERUNS = 3
+BATCH = 60
+"""The number of tests from which a batch takes no further file. Each batch costs a few seconds of imports."""
+
 LIMIT = old_tests.LIMIT + 60
 """Seconds after which pytest is killed if no test has begun or ended.
 
@@ -99,6 +104,19 @@ def choose(
                     latest, twin = next((one, twin) for one, its in newest_first if (twin := its.twin_of(test)))
                     chosen[latest][twin.name] = None
     return {release: list(tests) for release, tests in chosen.items() if tests}
+
+
+def batches_of(tests: Collection[str], size: int = BATCH) -> list[list[str]]:
+    """Divide tests into batches. The tests of one file stay together, because they share its fixtures."""
+    by_file: dict[str, list[str]] = {}
+    for test in tests:
+        by_file.setdefault(test.partition("::")[0], []).append(test)
+    batches: list[list[str]] = []
+    for of_file in by_file.values():
+        if not batches or len(batches[-1]) >= size:
+            batches.append([])
+        batches[-1] += of_file
+    return batches
 
 
 def python_with(code: Path, folder: Path) -> Path:
@@ -300,6 +318,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="only the files that differences.toml names for this")
     parser.add_argument("--only", nargs="+", default=[""], metavar="TEXT", help="only tests with one in their name")
     parser.add_argument("--code", metavar="COMMIT", help="try this commit's code instead of the checkout's")
+    parser.add_argument("--jobs", type=int, default=4, metavar="N", help="how many batches of tests run at a time")
     parser.add_argument("--list", action="store_true", help="print the tests, and run none")
     options = parser.parse_args()
     if unknown := set(options.releases) - set(RELEASES):
@@ -329,21 +348,28 @@ def main(folder: Path) -> int:
         return 0
     if not options.quick:
         servers.main(list(servers.PROGRAMS))  # installs what is missing, which cannot be done in the namespace
-    words, is_well = apart(), True
-    for release, tests in reversed(chosen.items()):
+    words = apart()
+
+    def try_batch(release: str, tests: list[str]) -> Verdict:
         root = releases[release].root
-        bench = Bench(root, code, folder / f"{release}-on-code", words)
-        own = Bench(root, root, folder / f"{release}-on-itself", words)
+        place = Path(tempfile.mkdtemp(prefix=release, dir=folder))
+        bench = Bench(root, code, place / "on-code", words)
+        own = Bench(root, root, place / "on-itself", words)
         for amendment in tomllib.loads(text)["amendment"]:
             if amendment["release"] == release:
                 bench.amend(amendment["file"], amendment["old"], amendment["new"])
         bench.adapt(releases[release], tests, is_reworded=release == FIRST)
+        return judge(tests, {one.test: one for one in listed if one.release == release}, bench.run, own.run)
 
-        verdict = judge(tests, {one.test: one for one in listed if one.release == release}, bench.run, own.run)
-        report(release, len(tests), verdict)
-        # The list is about this checkout: another commit need not have its differences.
-        is_lacking = any("needs Python" not in reasons[0] for reasons in verdict.skipped.values())
-        is_well &= not (verdict.new or is_lacking or (verdict.gone and not options.code))
+    batches = [(release, batch) for release, tests in reversed(chosen.items()) for batch in batches_of(tests)]
+    is_well = True
+    # Without namespaces, the clusters of two batches would find each other.
+    with ThreadPoolExecutor(options.jobs if words else 1) as pool:
+        for (release, tests), verdict in zip(batches, pool.map(lambda batch: try_batch(*batch), batches), strict=True):
+            report(release, len(tests), verdict)
+            # The list is about this checkout: another commit need not have its differences.
+            is_lacking = any("needs Python" not in reasons[0] for reasons in verdict.skipped.values())
+            is_well &= not (verdict.new or is_lacking or (verdict.gone and not options.code))
     for one in listed if not options.code else ():
         if one.release in named and is_wanted(one.test) and one.test not in chosen.get(one.release, ()):
             print(f"LISTED, BUT NOT RUN  {one.release} {one.test}")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.behaviour import Bench, Failures, Listed, choose, judge, read_listed
+from tests.released.behaviour import Bench, Failures, Listed, batches_of, choose, judge, read_listed
 from tests.released.check import CHECKOUT, CHECKS, HERE, RELEASES, SECOND, extract
 from tests.released.sources import Sources
 
@@ -76,6 +76,15 @@ def test_only_a_steady_failure_that_is_not_listed_is_a_new_difference() -> None:
     assert verdict.new == {"new": ["x"], "otherwise": ["y"]}
     assert (verdict.listed, verdict.gone) == (["listed"], ["gone"])
     assert (verdict.unsteady, verdict.broken) == (["busy"], ["rotten"])
+
+
+def test_batches_have_every_test_once_and_split_no_file() -> None:
+    tests = ["a.py::one", "b.py::one", "a.py::two", "a.py::three", "c.py::one", "d.py::one"]
+    assert batches_of(tests, size=2) == [
+        ["a.py::one", "a.py::two", "a.py::three"],
+        ["b.py::one", "c.py::one"],
+        ["d.py::one"],
+    ]
 
 
 def test_each_listed_difference_has_a_reason() -> None:
