@@ -168,6 +168,13 @@ class Cell(CellState):
         if self.task is None:
             self.start()
 
+    def hurry_turn(self, request: TurnRequest) -> None:
+        """If a request is queued, move it right behind the first one, whose turn may have begun."""
+        requests = self.requests
+        if requests and request is not requests[0] and request in requests:
+            requests.remove(request)
+            requests.insert(1, request)
+
     def run_hook(self, message: Message, *args: Any) -> None:
         """Queue a hook such as `on_terminated` like a told message. If it raises, the actor fails."""
         self.post(message, args)

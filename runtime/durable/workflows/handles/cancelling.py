@@ -126,6 +126,8 @@ def cancel_ahead_of_mailbox(runner: WorkflowRunner, run: WorkflowRun, request: C
             answer.set_result(is_cancelled)
 
     runner.writer.save(stage, run).add_done_callback(after_write, context=Context())
+    # Further methods of the run may wait for their turns already, and `holds` does not stop those.
+    runner.cell.hurry_turn(runner.writer)
     if request.force and run.execution is not None:
         # A method of this very run may hang in its turn, and nothing can be saved until that ends. The step's outcome
         # is queued behind the request, so no history has the one without the other.

@@ -181,6 +181,22 @@ async def test_a_cancellation_during_a_long_method_comes_before_the_next_step(wa
         assert (await status_after(50, run), done) == ("cancelled", [])
 
 
+@pytest.mark.parametrize("begun", [1, 2, 3])
+@simulated
+async def test_a_cancellation_comes_before_the_methods_that_wait_for_their_turns(begun: int) -> None:
+    names = ["pack", "label", "charge", "ship"]
+
+    async def workflow(order: Order) -> None:
+        await asyncio.gather(*(order.context.step(name, order._hold_turn, 10) for name in names))
+
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        await asyncio.sleep(10 * begun - 5)
+        assert await run.cancel()
+        assert await status_after(50, run) == "cancelled"
+        assert [step.name for step in await run.steps() if step.status == "done"] == names[:begun]
+
+
 @simulated
 async def test_a_cancellation_does_not_overtake_the_start_of_its_run() -> None:
     async with cluster(1) as c:
