@@ -43,6 +43,8 @@ class Stage:
     starts: list[str] = field(default_factory=list[str])
     notices: list[str] = field(default_factory=list[str])
     twins: list[str] = field(default_factory=list[str])
+    events: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
+    """The path and a description of each start, stop and notice of the whole run, in order."""
     changed_at: float = 0.0
 
 
@@ -61,6 +63,7 @@ class Part(Actor):
 
     async def on_start(self) -> None:
         stage, life = self._stage, self._life
+        stage.events.append((life.path, f"starts as {life.cls}({life.word})"))
         if life.word == "broken":
             raise ConnectionError(life.path)
         if life.path in stage.live:
@@ -72,6 +75,7 @@ class Part(Actor):
     async def on_stop(self, reason: str) -> None:
         stage, life = self._stage, self._life
         await asyncio.sleep(ord(life.path[-1]) % 3 * 0.01)
+        stage.events.append((life.path, f"stops: {reason}"))
         if stage.live.get(life.path) is life:
             del stage.live[life.path]
         stage.changed_at = stage.cluster.now
@@ -126,4 +130,6 @@ class Watcher(Actor):
         await asyncio.gather(*map(self.context.watch, refs))
 
     async def on_terminated(self, ref: Any, reason: str) -> None:
-        STAGES[-1].notices.append(ref._key[1].removeprefix("/"))
+        path = ref._key[1].removeprefix("/")
+        STAGES[-1].notices.append(path)
+        STAGES[-1].events.append((path, f"is reported to its watcher: {reason}"))

@@ -43,6 +43,8 @@ class Log:
     """By the name of the workflow or the child, and the id of its run."""
     effects: defaultdict[str, list[str | None]] = field(default_factory=lambda: defaultdict(list))
     """The `message_id` of each time that the code of a step has begun."""
+    timeline: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
+    """The time, the step's name and "begins" or "ends", for each try. A try that is cut off has no end."""
     given: set[str] = field(default_factory=set[str])
     """The steps whose results the handler has got."""
     cancelled: set[str] = field(default_factory=set[str])
@@ -178,11 +180,13 @@ def _policy(node: Node) -> dict[str, Any]:
 
 async def _effect(node: Node, id: str | None) -> str:
     log.effects[node.name].append(id)
+    log.timeline.append((log.c.now, node.name, "begins"))
     if node.name in log.given:
         log.violations.append(("step-repeated", node.name))
     if (run := current_run()) is not None:
         run.emit(ITEMS[0])
     await asyncio.sleep(node.seconds if node.kind in ("function", "flaky", "once") else node.seconds / 10)
+    log.timeline.append((log.c.now, node.name, "ends"))
     if node.fails or (node.kind == "flaky" and len(log.effects[node.name]) == 1):
         raise Declined(node.name)
     if run is not None:
