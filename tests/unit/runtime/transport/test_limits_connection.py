@@ -69,10 +69,8 @@ class Rogue:
     node: Node
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
-
-    @property
-    def link(self) -> PeerLink:
-        return self.node._parts.peers.link(PEER)
+    link: PeerLink
+    """The node's link to this peer. It is kept here, because the node forgets it soon after the connection closes."""
 
     def say(self, *frames: object) -> None:
         self.writer.write(batch(packed(*frames)))
@@ -113,7 +111,7 @@ async def rogue(node: Node) -> AsyncIterator[Rogue]:
     (size,) = struct.unpack("!I", await reader.readexactly(4))
     assert _msgpack.unpackb(await reader.readexactly(size))["node"] == node.id
     try:
-        yield Rogue(node, reader, writer)
+        yield Rogue(node, reader, writer, node._parts.peers.link(PEER))
     finally:
         writer.transport.abort()
 
