@@ -17,6 +17,8 @@ PYTEST = $(BIN)/python $(if $(COVER),-m coverage run) -m pytest -n $(JOBS) --dis
 RANDOMISED := tests/properties tests/simulation/test_agreement.py tests/simulation/test_seeds.py
 # The quick tests that take over a fifth of a second. ALL=1 runs them too, as does COVER=1: the bounds need them.
 COSTLY := tests/costly.txt
+# The files with smoke tests. They are named, because importing every slow one takes long.
+SMOKE = $$(grep -rl --include='test_*.py' 'mark\.smoke' tests | sort)
 SOURCE := $(filter-out %/dask.py %/joblib.py,$(wildcard ringcast/*.py)) ringcast/interpreter ringcast/system actors discovery runtime security
 SEED ?= 0
 SEEDS ?= 200
@@ -46,9 +48,8 @@ costly: $(VENV)/compiled
 properties: $(VENV)/test
 	$(PYTEST) -m "not slow" $(ARGS) $(RANDOMISED)
 
-# Names the files, because importing every slow one takes long.
-smoke: $(VENV)/dev
-	$(PYTEST) -m smoke $(ARGS) $$(grep -rl --include='test_*.py' 'mark\.smoke' tests | sort)
+smoke: $(VENV)/smoke-compiled
+	$(PYTEST) -m smoke $(ARGS) $(SMOKE)
 
 test-all: $(VENV)/dev
 	$(PYTEST) $(ARGS)
@@ -156,4 +157,9 @@ $(VENV)/dev: pyproject.toml | $(BIN)/pip
 # Imports the tests once. With no bytecode cached yet, every worker would compile them all. Errors are left to the run.
 $(VENV)/compiled: $(VENV)/test
 	@$(BIN)/python -m pytest -m "not slow" --collect-only >/dev/null || true
+	@touch $@
+
+# The same for the smoke tests, which import the large libraries of `dev`.
+$(VENV)/smoke-compiled: $(VENV)/dev
+	@$(BIN)/python -m pytest -m smoke --collect-only $(SMOKE) >/dev/null || true
 	@touch $@

@@ -19,8 +19,8 @@ Without a word, all four run. `newest-upgrade` is the upgrade from the newest re
 `older-upgrades` are the others, which `.ci/full` has.
 
 It exits with 1 for what falls short. `tests.servers` installs the servers that are missing. Two parts run at a time.
-Nothing is written to this folder, and several checks may run at once. The files in programs/ stand for users' programs:
-they stay as they were written for a release, and no linter reads them.
+Only bytecode is written to this folder, and several checks may run at once. The files in programs/ stand for users'
+programs: they stay as they were written for a release, and no linter reads them.
 """
 
 from __future__ import annotations
@@ -67,12 +67,15 @@ Job = tuple[str, Callable[[], None]]
 
 @contextlib.contextmanager
 def apart() -> Iterator[None]:
-    """Give the programs a secret and a bytecode cache of their own, and none of the user's settings."""
+    """Give the programs a secret of their own, and none of the user's settings."""
     with tempfile.TemporaryDirectory() as folder:
         for name in [name for name in os.environ if name.startswith(("RINGCAST_", "PYTEST_"))]:
             del os.environ[name]
         os.environ.update(RINGCAST_LOG="error", XDG_DATA_HOME=folder, PGCLIENTENCODING="UTF8", PYTHONOPTIMIZE="")
-        os.environ.update(PYTHONDONTWRITEBYTECODE="", PYTHONPYCACHEPREFIX=f"{folder}/bytecode")
+        # Dozens of programs start, so they need cached bytecode. A cache of their own is the second choice, because
+        # every library must first be compiled into it.
+        if os.environ.pop("PYTHONDONTWRITEBYTECODE", None):
+            os.environ["PYTHONPYCACHEPREFIX"] = f"{folder}/bytecode"
         yield
 
 
