@@ -32,7 +32,6 @@ def python(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=900, env=env)
 
 
-@pytest.mark.smoke
 def test_no_curve_bends() -> None:
     done = python("-m", "benchmarks", "growth", "--quick")
     assert done.returncode == 0, done.stdout + done.stderr

@@ -19,7 +19,6 @@ def test_every_promise_has_a_bug() -> None:
 @pytest.mark.parametrize(
     "bug", [pytest.param(bug, id=bug.kind, marks=() if bug.kind in QUICK else pytest.mark.slow) for bug in BUGS]
 )
-@pytest.mark.smoke
 def test_a_planted_bug_is_found(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> None:
     bug.plant(monkeypatch)
     # The first seed nearly always does. The others keep a change of timing from failing the test.

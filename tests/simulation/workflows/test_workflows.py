@@ -132,7 +132,6 @@ RULES: list[tuple[Callable[[Patch], None], tuple[str, ...], str]] = [
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.parametrize(("plant", "faults", "kind"), RULES, ids=[plant.__name__ for plant, _, _ in RULES])
 def test_a_planted_violation_is_caught(
     plant: Callable[[Patch], None], faults: tuple[str, ...], kind: str, monkeypatch: Patch
