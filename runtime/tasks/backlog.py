@@ -3,7 +3,8 @@
 Tasks with equal demands wait in one `Lane`, oldest first. A lane is offered to every member that could run it. An offer
 stands until it is withdrawn, or until a request is answered with nothing.
 
-A member whose installed application differs from the submitter's gets only the tasks that no other member can run.
+A member whose installed application differs from the submitter's gets only the tasks that no other member can run,
+or that the others have left waiting for `STALL_SECONDS`.
 """
 
 from __future__ import annotations
@@ -19,12 +20,20 @@ from .jobs import CHUNK_BYTES, Job, Span
 PREFER_SECONDS = 0.25
 """For this long, a new lane is offered only to the node that holds its tasks' kept argument."""
 
+STALL_SECONDS = 60.0
+"""A lane from which no member with the submitter's code has taken a task for this long is offered to all members.
+
+The tasks in those members' slots may never end, or may wait for the very tasks that are queued behind them.
+"""
+
 
 @dataclass(slots=True, eq=False)
 class Lane:
     """The waiting tasks of one demand.
 
     Attributes:
+        taken_at: When a member with the submitter's code last took tasks, or the lane's quota last held them back.
+        is_stalled: Whether that, and the lane's beginning, were at least `STALL_SECONDS` ago.
         by_function: For each function, how many of its tasks wait here, and about when the oldest was queued. It is
             kept for each lane, because one lane can stand still while the same function's tasks pass through another.
     """
@@ -36,6 +45,8 @@ class Lane:
     count: int = 0
     offered: dict[str, None] = field(default_factory=dict[str, None])
     has_warned: bool = False
+    taken_at: float = float("-inf")
+    is_stalled: bool = False
     by_function: dict[str, tuple[int, float]] = field(default_factory=dict[str, tuple[int, float]])
 
 
@@ -101,7 +112,7 @@ class Backlog:
     def __init__(self) -> None:
         self.capacities: dict[str, Capacity] = {}
         self.other_apps: dict[str, list[str]] = {}
-        """The members that may have other code than the submitter, each with the applications that differ."""
+        """The members that have other code than the submitter, each with the applications that differ."""
         self.lanes: dict[int, Lane] = {}
         self.count = self.submits = 0
         """The number of waiting tasks, and of those among them that belong to no map."""
@@ -119,8 +130,17 @@ class Backlog:
 
     def able(self, demand: Demand) -> list[str]:
         """Return the members that are to run tasks with this demand."""
-        suitable = self.suitable(demand)
+        suitable, lane = self.suitable(demand), self._by_demand.get(demand)
+        if lane is not None and lane.is_stalled:
+            return suitable
         return [node for node in suitable if node not in self.other_apps] or suitable
+
+    def find_stalls(self, now: float) -> None:
+        """Update `Lane.is_stalled` in all lanes."""
+        for lane in self.lanes.values():
+            if lane.demand.is_held:
+                lane.taken_at = now
+            lane.is_stalled = now >= max(lane.since, lane.taken_at) + STALL_SECONDS
 
     def suitable(self, demand: Demand) -> list[str]:
         """Return the members that can run tasks with this demand, whatever code they have."""
@@ -177,6 +197,9 @@ class Backlog:
         if not taken:
             lane.offered.pop(node, None)
             return None
+        if node not in self.other_apps:
+            lane.taken_at = now
+            lane.is_stalled = False
         if (quota := lane.demand.quota) is not None:
             quota.used += 1
         return Chunk(taken[0].job, taken, now, quota=quota)

@@ -7,6 +7,7 @@ import contextlib
 import itertools
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Iterator, Sized
+from types import WrapperDescriptorType
 from typing import Any
 
 from ringcast.clock import monotonic
@@ -21,11 +22,16 @@ READ_SECONDS = 0.01
 _SEQUENCE_ITERATORS = frozenset(type(iter(empty)) for empty in (list[None](), (), range(0)))
 
 
-def length_of(*inputs: object) -> int | None:
-    """Return the length of the shortest input of a map, or None if none of them tells its length."""
+def length_of(*inputs: object, is_wanted: bool = False) -> int | None:
+    """Return the length of the shortest input of a map, or None if none of them tells its length.
+
+    A `__len__` that is written in Python may run a query, or count its items by using them up. So it is called only if
+    the length `is_wanted` by the caller, for a progress display.
+    """
     lengths: list[int] = []
     for items in inputs:
-        if isinstance(items, Sized):
+        is_built_in = isinstance(getattr(type(items), "__len__", None), WrapperDescriptorType)
+        if isinstance(items, Sized) and (is_built_in or is_wanted):
             with contextlib.suppress(Exception):  # a data loader over a stream has a `__len__` that raises
                 lengths.append(len(items))
     return min(lengths, default=None)

@@ -42,7 +42,7 @@ class Results(Generic[R]):
         """Start the map. Applications call `Node.map` instead."""
         source = items if isinstance(items, AsyncIterable) else iter(items)
         label = progress if isinstance(progress, str) else job.name
-        length = length_of(items)
+        length = length_of(items, is_wanted=bool(progress))
         display = Progress(label, length) if progress else None
         self._changed = changed = asyncio.Event()
 

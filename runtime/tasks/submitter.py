@@ -47,10 +47,14 @@ _PROXY_REFUSED = (
     "has a proxy of a multiprocessing manager, which works only on the submitter's node, and that cannot run the task: "
     "give it slots, or return the values as results"
 )
-_PASSED_OVER = "a node is not known to have the submitter's code of a package, and leaves the tasks to the others"
+_PASSED_OVER = "a node does not have the submitter's code of a package, and leaves the tasks to the others"
 _RUNS_OTHER_CODE = (
-    "no node that can run a task is known to have the submitter's code of a package, so a node runs its own: "
-    "install the same on all nodes"
+    "no node that can run a task is known to have the submitter's code of a package, or those have long been busy, "
+    "so a node runs its own: install the same on all nodes"
+)
+_RUNS_UNKNOWN_CODE = (
+    "a node of an earlier release runs tasks with its own code of a package, which cannot be compared with the "
+    "submitter's"
 )
 _INDIRECT = frozenset({list, dict})
 
@@ -79,6 +83,8 @@ class Submitter:
         self.maps: set[MapRun] = set()
         self.stopped: str | None = None
         self.backlog = Backlog()
+        self._doubted_apps: dict[str, list[str]] = {}
+        """For each member, the applications whose content differs from the submitter's or is not known."""
         self.chunks: dict[tuple[str, int], Chunk] = {}
         self.tasks_again = 0
         self._delayed: dict[Span, asyncio.TimerHandle] = {}
@@ -237,7 +243,11 @@ class Submitter:
                 if ranges := chunk.cancelled():
                     send(node, "cancel", number, ranges)
         if backlog.count:
-            backlog.other_apps = self._programs.nodes_with_other_apps()  # members and imports change
+            self._doubted_apps = self._programs.nodes_with_other_apps()  # members and imports change
+            # A node of an earlier release does not say what it has. It gets tasks, as it does from its own release.
+            telling = {node for node, hello in self._roster.hellos.items() if hello.apps is not None}
+            backlog.other_apps = {node: names for node, names in self._doubted_apps.items() if node in telling}
+            backlog.find_stalls(now)
             self._warn_of_passed_over()
         for nodes in ([self._roster.me], self._roster.hellos):  # what this node starts at once causes no traffic
             for node, lane in backlog.offers(nodes, now):
@@ -264,7 +274,7 @@ class Submitter:
                     self._warn_of_other_apps(node, _PASSED_OVER)
 
     def _warn_of_other_apps(self, node: str, what: str) -> None:
-        for name in self.backlog.other_apps.get(node, ()):
+        for name in self._doubted_apps.get(node, ()):
             self._on_notice(node, what, {"package": name})
 
     def _tick(self) -> None:
@@ -314,7 +324,8 @@ class Submitter:
             except Refused as refused:
                 self._on_refusal(node, number, *refused.args[0])
             else:
-                self._warn_of_other_apps(node, _RUNS_OTHER_CODE)
+                is_known = node in self.backlog.other_apps
+                self._warn_of_other_apps(node, _RUNS_OTHER_CODE if is_known else _RUNS_UNKNOWN_CODE)
                 self._channels.send(node, "chunk", number, *order)
                 return
         self._channels.send(node, "nothing", number)

@@ -125,10 +125,12 @@ def test_a_compiled_library_is_compared_only_on_its_own_platform(
 
 
 @pytest.mark.slow
-def test_a_node_of_an_earlier_release_runs_only_the_tasks_that_no_other_can(tmp_path: Path) -> None:
+def test_a_node_of_an_earlier_release_gets_its_share_with_a_warning(tmp_path: Path) -> None:
     prelude = f"import sys; sys.path.append({install(tmp_path / 'old', vat=19)!r}){OF_RELEASE_0_4}"
     with machine(tmp_path / "far", prelude=prelude, PLACE="far") as far:
-        assert priced(far, tmp_path / "new", vat=7, slots=1)[0] == {(107, None)}
+        results, [warning] = priced(far, tmp_path / "new", vat=7, slots=1)
+        assert (119, "far") in results
+        assert "an earlier release" in warning
         results, warnings = priced(far, tmp_path / "new", vat=7, slots=0)
         assert (results, len(warnings)) == ({(119, "far")}, 1)
 

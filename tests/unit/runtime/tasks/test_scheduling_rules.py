@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
-from ringcast.runtime.tasks.backlog import Backlog
+from ringcast.runtime.tasks.backlog import STALL_SECONDS, Backlog
 from ringcast.runtime.tasks.capacity import Capacity, Demand, Hello, Quota, Resources, divide
 from ringcast.runtime.tasks.files import Files
 from ringcast.runtime.tasks.jobs import Job, Span, TaskOptions
+from ringcast.runtime.tasks.mapping import length_of
 from ringcast.runtime.tasks.slots import Slots
 from ringcast.system.hardware import hardware
 
@@ -222,3 +223,25 @@ def test_an_application_differs_unless_a_node_has_the_same_or_says_that_it_has_n
     wanted = {"same": "1", "other": "1", "lacking": "1"}
     assert earlier_release.other_apps(wanted) == list(wanted)
     assert earlier_release.with_apps({"same": "1", "other": "2", "unused": "2"}).other_apps(wanted) == ["other"]
+
+
+def test_a_member_with_other_code_gets_the_tasks_that_the_others_leave_waiting() -> None:
+    backlog = Backlog()
+    backlog.capacities = {"new": Capacity(ONE, {}), "old": Capacity(ONE, {})}
+    backlog.other_apps = {"old": ["shop"]}
+    free, held = Demand(ONE), Demand(ONE, quota=Quota(1, used=1))
+    for demand in (free, held):
+        backlog.add(Span(Job("any", TaskOptions()), Discard(), 0, [0, 1]), demand, 0.0)
+    backlog.find_stalls(STALL_SECONDS - 1)
+    assert backlog.able(free) == ["new"]
+    backlog.find_stalls(STALL_SECONDS)
+    assert (backlog.able(free), backlog.able(held)) == (["new", "old"], ["new"])
+    assert backlog.take(0, "old", STALL_SECONDS) is not None
+
+
+def test_a_map_calls_a_length_that_is_written_in_python_only_for_a_progress_display() -> None:
+    class Rows:
+        def __len__(self) -> int:
+            return 3
+
+    assert (length_of(Rows()), length_of(Rows(), is_wanted=True), length_of(range(5), Rows())) == (None, 3, 5)
