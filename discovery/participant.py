@@ -58,7 +58,7 @@ from .pace import MembershipPace
 from .partitions.handoff import Drained, DrainedSeen, Handoff, HandoffEffect, Shares, Tell
 from .partitions.table import Share
 from .profile import Profile
-from .reachability import PATHS, Paths, with_paths, without_keys
+from .reachability import PATHS, Paths, with_paths
 from .sources.address_faults import AddressFaults
 from .sources.contacts import Contacts
 from .swim.swim import Swim
@@ -116,8 +116,8 @@ class Participant:
         self._profile = profile
         self._entry = self._new_entry_check(me)
         self._paths = PathWatch(profile, self.pace)
-        self._whole_record: Member | None = None
-        """This node's record with all that it would host, while it takes part without keys."""
+        self._unmarked_record: Member | None = None
+        """This node's own record, while the one that it publishes is marked with a fault of its paths."""
         self._has_stood_by = False
         self._stuck_at = float("inf")
         """When the hand-off of the current view counts as stuck."""
@@ -133,8 +133,8 @@ class Participant:
     @property
     def me(self) -> Member:
         """This node's latest member record, which the view may not contain yet."""
-        me, whole = self._agreement.me, self._whole_record
-        return me if whole is None else replace(whole, incarnation=me.incarnation)
+        me, unmarked = self._agreement.me, self._unmarked_record
+        return me if unmarked is None else replace(unmarked, incarnation=me.incarnation)
 
     @property
     def view(self) -> View | None:
@@ -446,6 +446,7 @@ class Participant:
         entry, before = self._entry, self._entry.state
         if entry.view is not None and entry.view.lineage != self._agreement.generation:
             entry = self._entry = self._new_entry_check(self.me)  # it has given that one up
+        checked = entry.view
         effects = entry.advance(self.me, now)
         if entry.state is not before:
             effects += self._publish(self.me, now)
@@ -453,16 +454,26 @@ class Participant:
             if entry.state is Entry.BLOCKED and self.view is None:
                 effects.append(StandBy())
             if entry.state is Entry.UNREACHED:
-                what = f"this node takes part without hosting actors, and waits for {entry.reason(self.me)}"
+                what = (
+                    f"this node hosts only the actors that no other member can, and waits for {entry.reason(self.me)}"
+                )
                 first = entry.awaited(self.me)[0]
                 effects.append(Warn(what, first.id, first.address))
+            for host in checked.members if checked is not None else ():
+                if host.identity in entry.calling_back:
+                    what = (
+                        f"this node, {self.me.id}, cannot connect to member {host.id}, and depends on the connections "
+                        f"which that member opens. Open its port, or set advertise (RINGCAST_ADVERTISE) there"
+                    )
+                    effects.append(Warn(what, host.id, host.address))
         return self._route(effects, now)
 
     def _publish(self, me: Member, now: float) -> list[Effect]:
-        """Give the agreement this node's record, without its keys while a member has not reached it."""
-        is_unreached = self._entry.state is Entry.UNREACHED
-        self._whole_record = me if is_unreached else None
-        return self._agreement.change(without_keys(me) if is_unreached else me, now)
+        """Give the agreement this node's record, marked with any fault that the entry check has found."""
+        paths = self._entry.paths
+        is_marked = paths is not Paths.CHECKED
+        self._unmarked_record = me if is_marked else None
+        return self._agreement.change(with_paths(me, paths) if is_marked else me, now)
 
     def _as_unchecked(self, application: Apply) -> Apply:
         """Return an application that asks only for the latest view, and names the one that is known."""
@@ -476,8 +487,11 @@ class Participant:
         is_own_request = request.address == sender.address
         if view is None or not (is_own_request or view.member(sender.id) is not None):
             return answer
+        dial = SendDirect(request.address, DialledBack(request.address))
+        if is_own_request and request.dialler == sender.id:
+            return [dial]  # by naming itself, the node asks this member to connect, and not to answer otherwise
         if request.dialler == self.me.id:
-            return [*answer, SendDirect(request.address, DialledBack(request.address))]
+            return [*answer, dial]
         dialler = view.member(request.dialler)
         if is_own_request and dialler is not None and PATHS in dialler.features:
             answer.append(Send(dialler.address, request))
@@ -584,7 +598,7 @@ class Participant:
                     self._has_stood_by = True
                 case InstallView(view):
                     self._entry.admitted(view, now)
-                    self._paths.install(view, self.me.id)
+                    self._paths.install(view, self.me.id, self._entry.calling_back)
                     self._stuck_at = now + _STUCK_LEASES * self._profile.lease
                     if view.number == 1:
                         self._contacts.hurry(now)

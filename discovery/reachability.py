@@ -1,7 +1,8 @@
 """The feature by which a member says that it checks its network paths, and what it has found. No I/O.
 
-A call goes from the caller's node straight to the key's owner. So every member must be able to connect to every member
-that hosts actors, at the address which that member advertises. Three state machines keep this true:
+A call goes from the caller's node straight to the key's owner. So every member needs a connection with every member
+that hosts actors. Usually the caller dials the address which the host advertises. If only the other direction works,
+as behind NAT, the host dials and keeps the connection open. Three state machines look after this:
 
 * `agreement/entry_check.py`: a node checks its paths before it is admitted.
 * `agreement/path_watch.py`: a member notices that it cannot connect to a host, and tells the voters.
@@ -20,7 +21,16 @@ from dataclasses import replace
 
 from .member import Member, View, once_per_view
 
-__all__ = ["PATHS", "Paths", "checks_paths", "hosts_actors", "is_unreached", "with_paths", "without_keys"]
+__all__ = [
+    "PATHS",
+    "Paths",
+    "checks_paths",
+    "hosts_actors",
+    "is_reached_host",
+    "must_dial",
+    "unreached_ids",
+    "with_paths",
+]
 
 PATHS = "paths"
 """The name of the feature. Members that have it also take `RenewByDigest`."""
@@ -34,7 +44,9 @@ class Paths(enum.StrEnum):
     UNCHECKED = "unchecked"
     """The applicant does not want to be admitted yet."""
     UNREACHED = "unreached"
-    """Some member has not reached this one, which therefore hosts nothing."""
+    """Some member has not reached this one, which therefore dials all, and hosts only what no other can."""
+    CALLED_BACK = "called back"
+    """The member cannot connect to some host. All members have reached it, and so they dial it."""
 
 
 @once_per_view
@@ -44,13 +56,27 @@ def checks_paths(view: View) -> bool:
 
 
 def hosts_actors(member: Member) -> bool:
-    """Return whether a member offers to host actors, so that the others must be able to connect to it."""
+    """Return whether a member offers to host actors."""
     return bool(member.hosts) or member.hosts_by_value
 
 
-def is_unreached(member: Member) -> bool:
-    """Return whether a member hosts nothing because another has not reached it."""
-    return member.features.get(PATHS) == Paths.UNREACHED
+def is_reached_host(member: Member) -> bool:
+    """Return whether a member gets its full share of the keys, so that the others must be able to connect to it."""
+    return hosts_actors(member) and not _is_unreached(member)
+
+
+@once_per_view
+def unreached_ids(view: View) -> frozenset[str]:
+    """Return the ids of the members that host only what no other can.
+
+    There are none beside an earlier release, because all members must compute the same owners.
+    """
+    return frozenset(member.id for member in view.members if _is_unreached(member) and checks_paths(view))
+
+
+def must_dial(member: Member, other: Member) -> bool:
+    """Return whether `member` has to keep a connection to `other` open, because `other` may be unable to dial it."""
+    return _is_unreached(member) or other.features.get(PATHS) == Paths.CALLED_BACK
 
 
 def with_paths(member: Member, paths: Paths) -> Member:
@@ -58,6 +84,5 @@ def with_paths(member: Member, paths: Paths) -> Member:
     return replace(member, features={**member.features, PATHS: paths.value})
 
 
-def without_keys(member: Member) -> Member:
-    """Return the record with which a node takes part while another member has not reached it."""
-    return replace(with_paths(member, Paths.UNREACHED), hosts=frozenset(), hosts_by_value=False)
+def _is_unreached(member: Member) -> bool:
+    return member.features.get(PATHS) == Paths.UNREACHED

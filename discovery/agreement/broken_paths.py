@@ -26,7 +26,7 @@ from dataclasses import dataclass
 
 from ..member import Identity, Member, View
 from ..profile import Profile
-from ..reachability import checks_paths, hosts_actors
+from ..reachability import checks_paths, is_reached_host
 
 __all__ = ["BrokenPath", "BrokenPaths", "Evidence"]
 
@@ -91,7 +91,7 @@ class BrokenPaths:
 
         def blame(candidate: tuple[Member, BrokenPath]) -> tuple[bool, int, bool, tuple[int, str]]:
             member, _ = candidate
-            return not member.has_secret, broken_count[member.id], not hosts_actors(member), member.seniority
+            return not member.has_secret, broken_count[member.id], not is_reached_host(member), member.seniority
 
         return max(candidates, key=blame, default=None)
 

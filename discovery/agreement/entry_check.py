@@ -2,14 +2,17 @@
 
 The node asks each member of the latest view to connect back to it (`DialBack`). It sends that request to each host over
 a new connection to the host's advertised address, so the answer proves the path in this direction too. Other members
-may accept no connections, so a host also passes the request on to them.
+may accept no connections, so a host also passes the request on to them. A host that does not answer may be such a
+member too, as when it has founded the cluster from behind NAT. So after a while it is asked in that way as well.
 
 | State | Meaning | The node applies |
 | --- | --- | --- |
 | CHECKING | Answers are missing. | as `Paths.UNCHECKED`, which voters answer with the view and do not admit |
 | BLOCKED | It has long failed to connect to a host. It stands by. | the same |
-| UNREACHED | It reaches all hosts, but a member has long failed to connect to it. | without keys |
-| PASSED | All paths work, or the view has a member that cannot check them. | with its whole record |
+| UNREACHED | It reaches all hosts, but a member has long failed to connect to it. | as `Paths.UNREACHED` |
+| PASSED | All paths work, or the view has a member that cannot check them. | as `Paths.CHECKED` |
+
+A node that all members have reached is not BLOCKED by the hosts that it cannot dial. It passes as `Paths.CALLED_BACK`.
 
 The requests are repeated until the state is PASSED, so a node gets in, and gets its keys, as soon as the path works.
 Each run of a node has its own check. A node that was removed for a broken path therefore stays out while that lasts.
@@ -27,7 +30,7 @@ from ..messages.effects import Effect, Send, SendDirect
 from ..messages.membership import DialBack
 from ..pace import MembershipPace
 from ..profile import Profile
-from ..reachability import PATHS, checks_paths, hosts_actors
+from ..reachability import PATHS, Paths, checks_paths, hosts_actors, is_reached_host
 from .waiting_reason import format_members
 
 __all__ = ["Entry", "EntryCheck"]
@@ -66,6 +69,8 @@ class EntryCheck:
         self.state = Entry.CHECKING if PATHS in me.features else Entry.PASSED
         self.view: View | None = None
         """The latest view of the generation that the node applies to, or is a member of."""
+        self.calling_back: frozenset[Identity] = frozenset()
+        """The hosts that this node has not reached, and with which it has passed because they have reached it."""
         self._profile = profile
         self._pace = pace or MembershipPace(profile)
         self._is_member = False
@@ -82,6 +87,13 @@ class EntryCheck:
         """Whether the node wants the voters to admit it."""
         return self.state in (Entry.UNREACHED, Entry.PASSED)
 
+    @property
+    def paths(self) -> Paths:
+        """What the node's record says of its paths, once it may be admitted."""
+        if self.state is Entry.UNREACHED:
+            return Paths.UNREACHED
+        return Paths.CALLED_BACK if self.calling_back else Paths.CHECKED
+
     # Events
 
     def saw(self, view: View, now: float) -> None:
@@ -94,7 +106,7 @@ class EntryCheck:
             self._repeat_at = now
 
     def admitted(self, view: View, now: float) -> None:
-        """Record a view that contains this run. Only a member without keys goes on checking."""
+        """Record a view that contains this run. Only an UNREACHED member goes on checking."""
         self._is_member = True
         if self.state is Entry.UNREACHED:
             self.saw(view, now)
@@ -121,6 +133,10 @@ class EntryCheck:
             self._asked_since.setdefault(member.identity, now)
         if undialled:
             is_blocked = self.state is Entry.BLOCKED or self._is_overdue(undialled, now)
+            if is_blocked and self._dialled_by.issuperset(one.identity for one in (*undialled, *not_dialled_by)):
+                self.calling_back = frozenset(host.identity for host in undialled)
+                self._pass()
+                return []
             self.state = Entry.BLOCKED if is_blocked else Entry.CHECKING
         elif self.state is Entry.UNREACHED or self._is_overdue(not_dialled_by, now):
             self.state = Entry.UNREACHED
@@ -133,7 +149,7 @@ class EntryCheck:
         checking_pause = min(self._rounds * self._profile.retry, self._profile.lease / 2)
         pause = checking_pause if self.state is Entry.CHECKING else self._profile.renewal
         self._repeat_at = now + pause * self._pace.factor
-        return self._requests(me, {*undialled, *not_dialled_by})
+        return self._requests(me, {*undialled, *not_dialled_by}, now)
 
     def next_deadline(self) -> float:
         """Return when `advance` must be called again at the latest."""
@@ -169,7 +185,7 @@ class EntryCheck:
 
     def _undialled(self, me: Member) -> list[Member]:
         """Return the hosts that have not answered. Once this node is a member, `PathWatch` looks after those paths."""
-        hosts: Iterable[Member] = [] if self._is_member else filter(hosts_actors, self._others(me))
+        hosts: Iterable[Member] = [] if self._is_member else filter(is_reached_host, self._others(me))
         return [host for host in hosts if host.identity not in self._dialled]
 
     def _not_dialled_by(self, me: Member) -> list[Member]:
@@ -177,21 +193,27 @@ class EntryCheck:
         others = self._others(me) if hosts_actors(me) else []
         return [member for member in others if member.identity not in self._dialled_by]
 
-    def _is_overdue(self, members: list[Member], now: float) -> bool:
+    def _is_overdue(self, members: list[Member], now: float, leases: float = _ANSWER_LEASES) -> bool:
         """Return whether one of these members lives, and has not answered in time. A dead one leaves the view soon."""
-        asked_by = now - _ANSWER_LEASES * self._profile.lease * self._pace.factor
+        asked_by = now - leases * self._profile.lease * self._pace.factor
         return any(self._asked_since[one.identity] <= asked_by and self._is_alive(one.identity) for one in members)
 
-    def _requests(self, me: Member, missing: set[Member]) -> list[Effect]:
+    def _requests(self, me: Member, missing: set[Member], now: float) -> list[Effect]:
         others = self._others(me)
-        relay = next((member for member in others if hosts_actors(member) and member.identity in self._dialled), None)
+        connected = self._dialled | self._dialled_by
+        relay = next((member for member in others if is_reached_host(member) and member.identity in connected), None)
         requests: list[Effect] = []
         for member in filter(missing.__contains__, others):
-            request = DialBack(member.id if hosts_actors(me) else "", me.address)
-            if hosts_actors(member):
-                requests.append(SendDirect(member.address, request))
-                continue
-            requests.append(Send(member.address, request))
+            request = DialBack(member.id, me.address)
+            if is_reached_host(member):
+                requests.append(SendDirect(member.address, DialBack(member.id if hosts_actors(me) else "", me.address)))
+                is_late = member.identity not in connected and self._is_overdue([member], now, _ANSWER_LEASES / 2)
+                if not is_late:
+                    continue
+                # This may go over an old connection, where an answer would prove nothing. So it asks for none.
+                requests.append(Send(member.address, DialBack(me.id, me.address)))
+            else:
+                requests.append(Send(member.address, request))
             if relay is not None:
                 requests.append(Send(relay.address, request))
         return requests

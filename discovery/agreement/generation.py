@@ -53,7 +53,7 @@ from ..messages.claims import MemberClaim
 from ..messages.effects import Check, Effect, InstallView, LeaseUntil, Send, Warn
 from ..pace import MembershipPace
 from ..profile import Profile
-from ..reachability import PATHS, Paths, checks_paths, hosts_actors
+from ..reachability import PATHS, Paths, checks_paths, is_reached_host
 from .broken_paths import Evidence
 from .death_proofs import DeathProofs, is_same_process
 from .guard import is_guarded
@@ -445,7 +445,7 @@ class GenerationState:
             return []
         for node_id, incarnation in hosts:
             host = self.view.member(node_id)
-            if host is not None and host.incarnation == incarnation and hosts_actors(host):
+            if host is not None and host.incarnation == incarnation and is_reached_host(host):
                 is_heard = host.id == self.me.id or self._planner.is_heard(host, now)
                 paths.report(source, host, Evidence.BOTH_HEARD if is_heard else Evidence.HOST_SILENT, now)
         return []
@@ -582,7 +582,13 @@ class GenerationState:
         asked = self._lease.ask(self.view, now)
         if not self.is_member or self._depart_by is not None:
             return []
-        return [Send(self._planner.address_of(voter), request) for voter, request in asked]
+        effects: list[Effect] = []
+        for voter, request in asked:
+            # The view shows the features of the voter's former run. The new run may be of an earlier release.
+            is_unreadable = isinstance(request, RenewByDigest) and self._planner.has_restarted(voter)
+            readable = Renew(request.generation, request.number, request.round, (self.view,))
+            effects.append(Send(self._planner.address_of(voter), readable if is_unreadable else request))
+        return effects
 
     def _resend_request(self, now: float) -> list[Effect]:
         """Resend `Release` if this node is leaving, or `Apply` if the view lacks its current member record."""

@@ -134,6 +134,11 @@ class NextViewPlanner:
         """Return a copy of the member with its current address."""
         return replace(member, address=self.address_of(member))
 
+    def has_restarted(self, member: Member) -> bool:
+        """Return whether a later run of a member's node has sent a message."""
+        incarnation, _ = self._addresses.get(member.id, (0, ""))
+        return incarnation > member.incarnation
+
     def address_of_run(self, who: Identity) -> str:
         """Return the current address of the run's node, or "" if the node is not in the view."""
         node_id, _ = who

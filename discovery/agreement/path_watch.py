@@ -20,6 +20,7 @@ This node may be the starved one, so time alone proves nothing: a try must have 
 from __future__ import annotations
 
 import enum
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from ..member import Identity, Member, View
@@ -27,7 +28,7 @@ from ..messages.agreement import Unreached
 from ..messages.effects import Effect, Send, TryConnect, Warn
 from ..pace import MembershipPace
 from ..profile import Profile
-from ..reachability import checks_paths, hosts_actors
+from ..reachability import checks_paths, is_reached_host
 from .quorum import voters_of
 
 __all__ = ["PathState", "PathWatch"]
@@ -80,11 +81,12 @@ class PathWatch:
 
     # Events
 
-    def install(self, view: View, node_id: str) -> None:
-        """Watch the hosts of a view that contains this node."""
+    def install(self, view: View, node_id: str, calling_back: Collection[Identity] = ()) -> None:
+        """Watch the hosts of a view that contains this node, except those that dial it because it cannot dial them."""
         self._view = view
         self._node_id = node_id
-        hosts = [member for member in view.members if member.id != node_id and hosts_actors(member)]
+        hosts = [member for member in view.members if member.id != node_id and is_reached_host(member)]
+        hosts = [host for host in hosts if host.identity not in calling_back]
         self._hosts = {host.address: host for host in hosts}
         runs = {host.identity for host in hosts}
         self._paths = {who: path for who, path in self._paths.items() if who in runs}

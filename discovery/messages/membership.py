@@ -86,7 +86,7 @@ class DialBack:
     """Asks the member `dialler` to connect to `address`, and to send `DialledBack` there.
 
     Any recipient answers with `DialBackSeen`, which is all that is asked for if `dialler` is empty. A member that is
-    not the dialler passes the request on.
+    not the dialler passes the request on. A sender that names itself asks the recipient to connect, and not to answer.
     """
 
     dialler: str

@@ -26,7 +26,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 
 from ..member import Member, View
-from ..reachability import checks_paths, is_unreached
+from ..reachability import unreached_ids
 from .ring import SCHEME, VNODES, HashRing
 from .table import PARTITIONS
 from .versions import Versions
@@ -108,12 +108,20 @@ class Groups:
         return name
 
     def hosts(self, view: View) -> dict[str, tuple[str, ...]]:
-        """Return for each class and group the ids of the members that host it, ascending."""
+        """Return for each class and group the ids of the members that share its keys, ascending.
+
+        A member that another has not reached is among them only if no reached member hosts the class.
+        """
+        hosts, unreached = self.possible_hosts(view), unreached_ids(view)
+        if not unreached:
+            return hosts
+        return {name: tuple(one for one in ids if one not in unreached) or ids for name, ids in hosts.items()}
+
+    def possible_hosts(self, view: View) -> dict[str, tuple[str, ...]]:
+        """Return for each class and group the ids of all members that can run it, ascending."""
         if len(view.members) < self.quorum:
             return {}
         staying = sorted((member for member in view.members if not member.leaving), key=lambda member: member.id)
-        if checks_paths(view):  # earlier releases would give built-in classes to such a member
-            staying = [member for member in staying if not is_unreached(member)]
         found: dict[str, list[str]] = {}
         for member in staying:
             for name in member.hosts:

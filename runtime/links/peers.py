@@ -2,9 +2,11 @@
 
 Two nodes share one connection. If both dial at once, the node with the lower id has the *right of way*: it refuses the
 other's dial as ``busy``. While that node waits to redial, it accepts the peer's connection, which may get through where
-its own did not. Dials are numbered and each hello carries the latest number, so an abandoned dial that arrives late
-cannot replace a newer connection. A dial that is refused as incompatible (see `hello`) is retried slowly. For nodes
-whose event loop is overloaded, see `slow_handshakes`.
+its own did not. Where the view says that only one direction works, the node that must dial has the right of way.
+
+Dials are numbered and each hello carries the latest number, so an abandoned dial that arrives late cannot replace a
+newer connection. A dial that is refused as incompatible (see `hello`) is retried slowly. For nodes whose event loop is
+overloaded, see `slow_handshakes`.
 
 Links between members stay up when the cluster's secret changes, because reconnecting would lose outstanding calls. A
 node loses its links when a view removes it, and a new connection needs a certificate signed by a currently accepted
@@ -33,7 +35,7 @@ from ringcast.logger import get_logger
 from ...actors.messages import TIMEOUT_MAX
 from ...actors.naming import main_module_name
 from ...discovery.member import Member, View
-from ...discovery.reachability import is_unreached
+from ...discovery.reachability import must_dial
 from ...discovery.transport.handshake_timer import HandshakeTimer
 from ...discovery.transport.sockets import fail_fast
 from ...security.audit import audit_refusal
@@ -239,12 +241,11 @@ class PeerConnections:
             link.drop(link.connection, str(error))
 
     def dial_out(self) -> None:
-        """Connect to all members if this node is one that they may be unable to dial, so that they can call it."""
+        """Connect to the members that may be unable to dial this node, so that they can call it."""
         me = self._members.get(self.node_id)
-        if me is not None and is_unreached(me):
-            for node_id in self._members:
-                if node_id != self.node_id:
-                    self.link(node_id).connect_soon()
+        for member in self._members.values():
+            if me is not None and member is not me and must_dial(me, member):
+                self.link(member.id).connect_soon()
 
     def _drop(self, node_id: str, *, has_left: bool = False) -> None:
         """Remove the link to a node that is no longer a member, because it `has_left` or was removed."""
@@ -571,10 +572,17 @@ class PeerConnections:
     def _insists_on_own_dial(self, link: PeerLink) -> bool:
         """Decide whether to refuse a peer's dial because this node is dialling it too, and has the right of way."""
         is_dialling = link in self._attempting and not link.is_up
-        if not is_dialling or self.node_id >= link.peer:
+        if not is_dialling or not self._has_right_of_way(link.peer):
             return False
         slow_dial = self._slow_dials.get(link.peer)
         return slow_dial is None or not slow_dial.gives_way()
+
+    def _has_right_of_way(self, node_id: str) -> bool:
+        """Return whether this node's dial wins if it and a peer dial each other at once."""
+        me, peer = self._members.get(self.node_id), self._members.get(node_id)
+        if me is not None and peer is not None and must_dial(me, peer) != must_dial(peer, me):
+            return must_dial(me, peer)  # a dial in the other direction may never arrive
+        return self.node_id < node_id
 
     def _check_credential_is_not_overused(self, identity: Identity | None) -> None:
         """Raise `HandshakeRefused` if too many nodes are connected with the key of one limited credential."""

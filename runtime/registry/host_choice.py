@@ -120,8 +120,7 @@ class HostChoice:
                     return node
         elif isinstance(placement, Labels):
             wanted = dict(placement.wanted)
-            members = kinds.members
-            fitting = [node for node in ids if wanted.items() <= dict(members[node].labels).items()]
+            fitting = self._with_labels(ids, wanted) or self._with_labels(kinds.possible_hosts(kind), wanted)
             if not fitting:
                 raise Unreachable(
                     f"no member that hosts {kind.name} carries the labels {wanted}: start a node with "
@@ -144,6 +143,10 @@ class HostChoice:
             certainty=NOT_SENT,
             actor=display(kind.name, key),
         )
+
+    def _with_labels(self, ids: tuple[str, ...], wanted: dict[str, str]) -> list[str]:
+        members = self._host.kinds.members
+        return [node for node in ids if wanted.items() <= dict(members[node].labels).items()]
 
     async def is_unrestricted(self, node: str) -> bool:
         """Return whether a member has a valid, unlimited credential, as spawning and watching require.

@@ -37,6 +37,7 @@ from ...discovery.agreement.spread import Domains, domains_of, far_apart
 from ...discovery.member import MACHINE, View
 from ...discovery.partitions.ring import HashRing
 from ...discovery.partitions.table import PARTITIONS
+from ...discovery.reachability import hosts_actors, unreached_ids
 from .messages import (
     Digests,
     FetchRows,
@@ -306,7 +307,8 @@ class Replicas:
     def install(self, view: View, now: float) -> list[ReplicaEffect]:
         """Apply a new view, which must include this member."""
         self.view = view
-        hosting = [member for member in view.members if member.hosts or member.hosts_by_value] or list(view.members)
+        unreached = unreached_ids(view)
+        hosting = [one for one in view.members if hosts_actors(one) and one.id not in unreached] or list(view.members)
         # Prefer a member that hosts no actors to a member that may be limited.
         trusted = [member for member in hosting if member.has_secret] or [one for one in view.members if one.has_secret]
         eligible = trusted or hosting

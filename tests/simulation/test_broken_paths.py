@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, Node, NodeConfig, using
+from ringcast import Actor, Labels, Node, NodeConfig, props, using
 from ringcast.testing import Cluster, ClusterNode, cluster, run, simulated
 
 KEYS = range(24)
@@ -88,7 +88,7 @@ def test_a_newcomer_behind_a_firewall_takes_part_without_keys_until_it_is_reache
             for node in c.nodes:
                 await node.run(lock)
             assert new not in {c.owner(c.node(0).ref(Lamp, key)) for key in KEYS}
-            assert is_logged(c, "without hosting actors", *c.nodes)
+            assert is_logged(c, "only the actors that no other member can", *c.nodes)
             await c.heal()
             await asyncio.sleep(6)
             assert new in {c.owner(c.node(0).ref(Lamp, key)) for key in KEYS}
@@ -111,6 +111,33 @@ async def test_callers_behind_firewalls_are_admitted_at_once_and_keep_no_host_ou
         await c.until(lambda: len(ready(c)) == 3, 5, "a lease")
         await assert_every_key_answers(c)
         assert new in {c.owner(c.node(0).ref(Lamp, key)) for key in KEYS}
+
+
+@simulated
+async def test_a_newcomer_behind_a_firewall_runs_the_actors_that_only_it_can() -> None:
+    async def spawn(node: Node) -> str:
+        lamp = await node.spawn(props(Lamp), on=Labels(bench="a"))
+        await lamp.touch()
+        return (await node.locate(lamp)).id
+
+    async with cluster(1, hosts=[]) as c:
+        joining = await begin_join(c, hosts=[__name__], labels={"bench": "a"})
+        c.sim.block_dials("node-0", "node-1")
+        new = await joining
+        await assert_every_key_answers(c, 5)
+        await c.add(hosts=[__name__])
+        assert await c.node(0).run(spawn) == new.id
+
+
+@simulated
+async def test_a_newcomer_joins_a_founder_that_accepts_no_connections() -> None:
+    async with cluster(1) as c:
+        joining = await begin_join(c)
+        c.sim.block_dials("node-1", "node-0")
+        await joining
+        await c.until(lambda: len(ready(c)) == 2, 5, "a lease")
+        await assert_every_key_answers(c, 5)
+        await assert_view_stays(c, 12)
 
 
 def test_the_younger_end_of_a_path_that_breaks_stands_by_and_returns() -> None:

@@ -431,6 +431,13 @@ class HostedClasses:
             ids = self._hosts.setdefault(group, ())
         return ids or ()
 
+    def possible_hosts(self, kind: HostedClass) -> tuple[str, ...]:
+        """Like `hosts`, but with the members that get no keys of the class because another has not reached them."""
+        ids = self.hosts(kind)
+        if kind.group is None or self.view is None:
+            return ids
+        return self.groups.possible_hosts(self.view).get(kind.group, ())
+
     def fittest(self, kind: HostedClass, ids: tuple[str, ...]) -> tuple[str, ...]:
         """Return those of a class's hosts that run its fullest version, when they differ during a deployment."""
         return self._versions.fittest(kind.name, ids)

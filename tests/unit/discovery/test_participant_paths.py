@@ -32,7 +32,7 @@ from ringcast.discovery.messages.membership import (
 )
 from ringcast.discovery.partitions.handoff import Drained, Open
 from ringcast.discovery.profile import LOCAL
-from ringcast.discovery.reachability import PATHS, Paths, with_paths, without_keys
+from ringcast.discovery.reachability import PATHS, Paths, with_paths
 from tests.unit.discovery import test_participant as scripted
 from tests.unit.discovery.test_participant import Bench, X, claim, of, view, words
 
@@ -97,15 +97,26 @@ def test_an_applicant_that_meets_a_host_only_at_another_address_stands_by_once()
     assert not bench.core.waiting_reason(bench.now).is_for_path
 
 
-def test_an_unreached_node_applies_without_keys_and_offers_them_when_it_is_reached() -> None:
+def test_an_unreached_node_applies_with_a_mark_until_it_is_reached() -> None:
     bench = Bench(ME)
-    assert applications(wait_as_applicant(bench, 4.0, dialled=B.address))[-1] == without_keys(ME)
-    bench.hear(B, Decided(X, (view(6, B, without_keys(ME)),)))
+    assert applications(wait_as_applicant(bench, 4.0, dialled=B.address))[-1] == with_paths(ME, Paths.UNREACHED)
+    bench.hear(B, Decided(X, (view(6, B, with_paths(ME, Paths.UNREACHED)),)))
     more = replace(ME, hosts=frozenset({"Actor", "Other"}))
     bench.core.change(more, bench.now)
     assert bench.core.me == more
-    assert applications(bench.hear(B, DialledBack("elsewhere:1")) + bench.run(0.1)) == []
-    assert applications(bench.hear(B, DialledBack(ME.address)) + bench.run(0.1)) == [more]
+    marked = with_paths(more, Paths.UNREACHED)
+    assert applications(bench.hear(B, DialledBack("elsewhere:1")) + bench.run(0.1)) == [marked]
+    assert applications(bench.hear(B, DialledBack(ME.address)) + bench.run(0.1))[-1] == more
+
+
+def test_an_applicant_that_a_host_calls_back_applies_and_names_that_host() -> None:
+    bench = Bench(ME)
+    wait_as_applicant(bench, 0.5, dialled=None)
+    bench.hear(B, DialledBack(ME.address))
+    effects = wait_as_applicant(bench, 3.5, dialled=None)
+    assert applications(effects)[-1] == with_paths(ME, Paths.CALLED_BACK)
+    assert of(StandBy, effects) == []
+    assert [warning.member for warning in of(Warn, effects) if "depends on the connections" in warning.what] == ["b"]
 
 
 # A member
@@ -115,6 +126,7 @@ def test_a_member_dials_back_or_passes_the_request_on() -> None:
     bench, answer = member(B, scripted.C), Send(D.address, DialBackSeen())
     dial = SendDirect(D.address, DialledBack(D.address))
     assert bench.hear(D, DialBack("m", D.address)) == [answer, dial]
+    assert bench.hear(D, DialBack("d", D.address)) == [dial]
     assert dial in bench.hear(B, DialBack("m", D.address))
     assert bench.hear(D, DialBack("b", D.address)) == [answer, Send(B.address, DialBack("b", D.address))]
     assert bench.hear(D, DialBack("c", D.address)) == [answer], "an earlier release would close the connection"
@@ -209,6 +221,13 @@ def test_only_a_voter_of_an_earlier_release_gets_the_view_with_a_renewal() -> No
         B.address: RenewByDigest(X, 5, 2, digest=wire_digest_of(current)),
         C.address: Renew(X, 5, 2, (current,)),
     }
+
+
+def test_a_voter_that_has_restarted_gets_the_view_because_it_may_have_been_rolled_back() -> None:
+    bench = member(B, C)
+    bench.hear(replace(B, incarnation=B.incarnation + 1), Fetch(X, 5))
+    requests = {send.address: type(send.message) for send in words(bench.run(LOCAL.renewal + 0.01), Renew)}
+    assert requests == {B.address: Renew, C.address: RenewByDigest}
 
 
 def test_a_voter_that_lacks_the_view_fetches_it_once_and_then_answers_all() -> None:

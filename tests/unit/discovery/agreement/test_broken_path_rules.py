@@ -15,7 +15,7 @@ from ringcast.discovery.messages.effects import Effect, Send, SendDirect, TryCon
 from ringcast.discovery.messages.membership import DialBack
 from ringcast.discovery.partitions.groups import BUILT_IN, SHARED, Groups
 from ringcast.discovery.profile import LAN
-from ringcast.discovery.reachability import PATHS, without_keys
+from ringcast.discovery.reachability import PATHS, Paths, must_dial, with_paths
 
 A, B, C, ME = (
     Member(name, f"{name}:1", {}, age, frozenset({"Cart"}), features={PATHS: "", SHARED: "yes"})
@@ -102,7 +102,7 @@ def test_a_member_without_keys_goes_on_asking_until_all_have_reached_it() -> Non
     check.advance(ME, LATE)
     assert check.may_be_admitted
     assert "from a (a:1) to this node, m" in check.reason(ME)
-    check.admitted(view(A, B, without_keys(ME), number=6), LATE)
+    check.admitted(view(A, B, with_paths(ME, Paths.UNREACHED), number=6), LATE)
     check.dialled_by(A.identity)
     assert check.advance(ME, LATE) == [SendDirect("b:1", DialBack("b", "m:1"))]
     assert check.state is Entry.UNREACHED
@@ -113,8 +113,28 @@ def test_a_member_without_keys_goes_on_asking_until_all_have_reached_it() -> Non
 
 
 def test_an_unreached_member_hosts_built_in_classes_only_beside_a_release_that_takes_it_to() -> None:
-    assert Groups().hosts(view(A, without_keys(ME)))[BUILT_IN] == ("a",)
-    assert Groups().hosts(view(A, RELEASED, without_keys(ME)))[BUILT_IN] == ("a", "m")
+    assert Groups().hosts(view(A, with_paths(ME, Paths.UNREACHED)))[BUILT_IN] == ("a",)
+    assert Groups().hosts(view(A, RELEASED, with_paths(ME, Paths.UNREACHED)))[BUILT_IN] == ("a", "m")
+
+
+def test_an_unreached_member_hosts_the_classes_that_no_other_does() -> None:
+    unreached = with_paths(replace(ME, hosts=frozenset({"Cart", "Scope"})), Paths.UNREACHED)
+    hosts = Groups().hosts(view(A, unreached))
+    assert (hosts["Cart"], hosts["Scope"]) == (("a",), ("m",))
+    assert (must_dial(unreached, A), must_dial(A, unreached)) == (True, False)
+
+
+def test_an_applicant_passes_if_the_host_that_it_cannot_dial_calls_back() -> None:
+    check, request = checking(A, B), DialBack("b", "m:1")
+    check.dialled(A.identity)
+    check.dialled_by(A.identity)
+    check.advance(ME, 0.0)
+    late = [Send("b:1", DialBack("m", "m:1")), Send("a:1", request)]
+    assert check.advance(ME, LATE / 2) == [SendDirect("b:1", request), *late]
+    check.dialled_by(B.identity)
+    check.advance(ME, LATE)
+    assert (check.state, check.paths) == (Entry.PASSED, Paths.CALLED_BACK)
+    assert must_dial(B, with_paths(ME, check.paths))
 
 
 # At a member
