@@ -10,7 +10,6 @@ import contextlib
 import inspect
 import sys
 from collections.abc import Iterator
-from types import SimpleNamespace
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 SECRET = "secret"
@@ -79,6 +78,17 @@ def decorated_fields(cls: type) -> set[str]:
     return {field for field, _ in _decorated_serializers(cls)}
 
 
+def decorated_methods(cls: type) -> dict[str, Any]:
+    """Return the attributes that give another class the ``@field_serializer`` and ``@model_serializer`` of this one."""
+    # pydantic may have moved the decorators from the methods into one attribute.
+    return {
+        name: member
+        for base in reversed(cls.__mro__)
+        for name, member in vars(base).items()
+        if name == "__pydantic_decorators__" or _is_from_pydantic(member.__class__, "PydanticDescriptorProxy")
+    }
+
+
 def _parts_of(hint: Any) -> list[Any]:
     """Return the types and the metadata that a generic type, an alias or a field's declaration consists of."""
     if _is_from_pydantic(hint.__class__, "FieldInfo"):
@@ -111,7 +121,7 @@ def _declarations(cls: Any) -> Iterator[tuple[str, Any]]:
 
 def _evaluated(annotation: Any, module: dict[str, Any]) -> Any:
     """Return the type that an annotation stands for, with `Any` for each name that the module lacks."""
-    holder = SimpleNamespace(__annotations__={"field": annotation})
+    holder = type("Holder", (), {"__annotations__": {"field": annotation}})  # only a class may have a `Final`
     missing: dict[str, Any] = {}
     while True:
         try:

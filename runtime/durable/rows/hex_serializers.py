@@ -24,9 +24,9 @@ _FUNCTIONS = frozenset({"function-plain", "function-wrap"})
 _COLLECTIONS_OF_SCHEMAS = frozenset({"fields", "computed_fields", "choices", "definitions", "steps"})
 
 
-def serializer_with_fallback(schema: Schema, fallback: Fallback) -> Any:
-    """Return a ``SchemaSerializer`` for a core schema, which leaves single values to `fallback`."""
-    rewritten = _SchemaRewriter(fallback).rewrite(schema)
+def serializer_with_fallback(schema: Schema, fallback: Fallback, key_fallback: Fallback) -> Any:
+    """Return a ``SchemaSerializer`` for a core schema, which leaves single values and keys to the fallbacks."""
+    rewritten = _SchemaRewriter(fallback, key_fallback).rewrite(schema)
     build = sys.modules["pydantic_core"].SchemaSerializer
     try:
         # Otherwise pydantic-core takes the serializer that a class already has, and ignores the copy of its schema.
@@ -47,8 +47,9 @@ def _config_of(schema: Schema) -> Any:
 class _SchemaRewriter:
     """Copies a core schema, and adds the fallback. The original stays as it is."""
 
-    def __init__(self, fallback: Fallback) -> None:
+    def __init__(self, fallback: Fallback, key_fallback: Fallback) -> None:
         self._fallback = fallback
+        self._key_fallback = key_fallback
 
     def rewrite(self, schema: Schema, allows_extra: bool = False) -> Schema:
         """Return the copy of a schema. `allows_extra` is the setting of the model that it is a part of."""
@@ -66,6 +67,8 @@ class _SchemaRewriter:
         return copy | reference | {"serialization": self._rewrite_serialization(own_serialization, by_pydantic)}
 
     def _rewrite_entry(self, key: str, entry: Any, allows_extra: bool) -> Any:
+        if key == "keys_schema":
+            return _SchemaRewriter(self._key_fallback, self._key_fallback).rewrite(entry, allows_extra)
         if key in _COLLECTIONS_OF_SCHEMAS and isinstance(entry, dict):
             return {name: self._rewrite_all(part, allows_extra) for name, part in cast("Schema", entry).items()}
         if key in _COLLECTIONS_OF_SCHEMAS or key.endswith("schema"):

@@ -140,7 +140,8 @@ def _simpler(value: Any, cls: type[Any]) -> object:
     if isinstance(value, enum.Enum):
         return value.value
     if (serializer := getattr(cls, "__pydantic_serializer__", None)) is not None:
-        return _serialized(value, serializer, cls.__pydantic_core_schema__)
+        # A secret or a URL has a serializer, but no schema.
+        return _serialized(value, serializer, getattr(cls, "__pydantic_core_schema__", None))
     if (found := registered(cls)) is not None:
         return found.dump(value)
     if dataclasses.is_dataclass(cls):
@@ -188,10 +189,13 @@ def _serialized(value: object, serializer: Any, schema: Any, include: set[str] |
     try:
         return serializer.to_python(value, **options)
     except ValueError:  # such as bytes that are no UTF-8; a serializer that raises does so again below
+        if schema is None:
+            raise
         if id(serializer) not in _lenient_serializers:
             if len(_lenient_serializers) >= _LENIENT_MAX:
                 _lenient_serializers.clear()
-            _lenient_serializers[id(serializer)] = serializer, serializer_with_fallback(schema, _write_leniently)
+            lenient = serializer_with_fallback(schema, _write_leniently, _write_key_leniently)
+            _lenient_serializers[id(serializer)] = serializer, lenient
         return _lenient_serializers[id(serializer)][1].to_python(value, **options)
 
 
@@ -208,6 +212,12 @@ def _write_leniently(value: Any, handler: Handler) -> object:
         if isinstance(value, _SEQUENCES):
             return [_write_leniently(item, handler) for item in cast("list[object]", value)]
         return as_pydantic(value)
+
+
+def _write_key_leniently(key: Any, handler: Handler) -> object:
+    """Like `_write_leniently` for the key of a dict, which cannot be a list or an object, as a tuple would be."""
+    written = _write_leniently(key, handler)
+    return _name(key) if written.__class__ in (list, dict) else written
 
 
 def _scalar(value: object) -> object:

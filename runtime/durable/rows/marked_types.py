@@ -6,12 +6,22 @@ the masks of a subclass's instance. It would also refuse the whole class for one
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
 import functools
 import importlib
 import sys
-from typing import Any, NamedTuple, Optional
+from types import UnionType
+from typing import Any, ClassVar, Final, NamedTuple, Optional, Union, get_args, get_origin, is_typeddict
 
-from ....actors.serialization_marks import ALL_FIELDS, decorated_fields, field_types, is_excluded, needs_pydantic
+from ....actors.serialization_marks import (
+    ALL_FIELDS,
+    decorated_fields,
+    decorated_methods,
+    field_types,
+    is_excluded,
+    needs_pydantic,
+)
 
 
 class MarkedRecord(NamedTuple):
@@ -35,17 +45,16 @@ def marked_record(cls: type) -> MarkedRecord | None:
     """Return how to write a plain dataclass or a Struct, or None if it has no marks."""
     if "pydantic" not in sys.modules:
         return None
-    types = field_types(cls)
+    types = {name: hint for name, hint in field_types(cls).items() if get_origin(hint) is not ClassVar}
     excluded = {name for name, hint in types.items() if is_excluded(hint)}
-    marked = {name: hint for name, hint in types.items() if name not in excluded and needs_pydantic(hint)}
+    marked = {name: _accepted(hint) for name, hint in types.items() if name not in excluded and needs_pydantic(hint)}
 
     if hasattr(cls, "__dataclass_fields__") and (decorated := decorated_fields(cls)):
         written = None if decorated & ALL_FIELDS else decorated.union(marked)
-        return MarkedRecord(excluded, written, _new_adapter(cls), needs_record=True)
+        return MarkedRecord(excluded, written, _dataclass_adapter(cls, types), needs_record=True)
     if not excluded and not marked:
         return None
-    typed_dict: Any = importlib.import_module("typing_extensions").TypedDict  # pydantic depends on it
-    adapter = _new_adapter(typed_dict(cls.__name__, marked)) if marked else None
+    adapter = _new_adapter(_typed_dict(cls.__name__, marked)) if marked else None
     return MarkedRecord(excluded, set(marked), adapter, needs_record=False)
 
 
@@ -60,7 +69,43 @@ def adapter_if_marked(hint: Any) -> Any:
 
 @functools.lru_cache(1024)
 def _cached_adapter_if_marked(hint: Any) -> Any:
-    return _new_adapter(hint) if needs_pydantic(hint) else None
+    return _new_adapter(_accepted(hint)) if needs_pydantic(hint) else None
+
+
+def _dataclass_adapter(cls: type, types: dict[str, Any]) -> Any:
+    """Return the adapter for a dataclass whose methods are serializers, given the types of its fields."""
+    with contextlib.suppress(NameError, sys.modules["pydantic"].PydanticUserError):
+        adapter = _new_adapter(cls)
+        if getattr(adapter, "pydantic_complete", True):
+            return adapter
+    # pydantic refuses an annotation, such as a name that only type checkers import. The serializer of a class with the
+    # same fields and methods takes the record as well.
+    fields = [(one.name, _accepted(types.get(one.name, Any))) for one in dataclasses.fields(cls)]
+    return _new_adapter(dataclasses.make_dataclass(cls.__name__, fields, namespace=decorated_methods(cls)))
+
+
+def _accepted(hint: Any, enclosing: tuple[type, ...] = ()) -> Any:
+    """Return a type without ``Final`` and, before Python 3.12, ``typing.TypedDict``, both of which pydantic refuses.
+
+    `enclosing` has the typed dicts that `hint` is a part of. One that contains itself stays as it is.
+    """
+    if is_typeddict(hint) and sys.version_info < (3, 12) and hint not in enclosing:
+        fields = {name: _accepted(part, (*enclosing, hint)) for name, part in field_types(hint).items()}
+        return _typed_dict(hint.__name__, fields)
+    origin: Any = get_origin(hint)
+    parts = get_args(hint)
+    accepted = tuple(_accepted(part, enclosing) for part in parts)
+    if origin is Final:
+        return accepted[0]
+    if all(new is old for new, old in zip(accepted, parts, strict=True)):
+        return hint
+    generic: Any = Union if origin is UnionType else origin
+    return generic[accepted[0] if len(accepted) == 1 else accepted]
+
+
+def _typed_dict(name: str, fields: dict[str, Any]) -> Any:
+    typing_extensions: Any = importlib.import_module("typing_extensions")  # pydantic depends on it
+    return typing_extensions.TypedDict(name, fields, total=False)
 
 
 def _new_adapter(hint: Any) -> Any:

@@ -10,7 +10,7 @@ import re
 import typing
 from dataclasses import dataclass
 from datetime import UTC, timedelta, timezone
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, NamedTuple
 
 import msgspec
 import numpy as np
@@ -329,6 +329,49 @@ def test_a_mark_on_one_field_changes_no_other_field() -> None:
     }
     decorated = DecoratedLedger(note="secret", price=Marked(), payment=MaskedPayment())
     assert as_pydantic(decorated) == {"card": MASK, "price": SCAN, "payment": {"card": MASK}}
+
+
+class MaskedTotals(typing.TypedDict):
+    card: Masked
+    cents: int
+
+
+@dataclass
+class Unusual:
+    """pydantic refuses each of these annotations as it is."""
+
+    totals: list[MaskedTotals | None]
+    card: Final[Masked] = CARD
+    example: ClassVar[Masked] = CARD
+
+
+@dataclass
+class DecoratedUnusual(Decorated):
+    fee: Decimal | None = None  # only type checkers import it
+    totals: MaskedTotals | None = None
+
+
+class Grid(pydantic.BaseModel):
+    scan: bytes = b"\xff"
+    cells: dict[Any, int] = {(1, 2): 3, None: 4}
+
+
+@pytest.mark.parametrize(
+    ("state", "written"),
+    [
+        (Box(pydantic.SecretStr("a")), {"content": "**********"}),
+        (Box(pydantic.SecretBytes(b"\xff")), {"content": "**********"}),
+        (Box(pydantic.AnyUrl("https://shop.example")), {"content": "https://shop.example/"}),
+        (Unusual([None, {"card": CARD, "cents": 5}]), {"totals": [None, {"card": MASK, "cents": 5}], "card": MASK}),
+        (
+            DecoratedUnusual(note="secret", price=Marked(), totals={"card": CARD, "cents": 5}),
+            {"card": MASK, "price": SCAN, "fee": None, "totals": {"card": MASK, "cents": 5}},
+        ),
+        (Grid(), {"scan": "ff", "cells": {"1,2": 3, "None": 4}}),
+    ],
+)
+def test_a_state_has_json_unless_its_own_serializer_raises(state: object, written: object) -> None:
+    assert json.loads(json_bytes(state, type(state))) == written
 
 
 def test_a_huge_integer_costs_only_itself() -> None:
