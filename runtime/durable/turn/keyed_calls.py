@@ -134,22 +134,30 @@ async def stored_reply(
         WrongArguments: If the key was first used with other arguments.
         StepInterrupted: If the call is a step with ``once=True`` that was cut off.
     """
-    found = None
-    if StepAsk.of(envelope) is not None:
-        # A receipt outlives the ordinary reply, and is found even if the handler was renamed.
-        found = await reply_in_receipt(cell, envelope, sink.key)
-    # The first call may have come before the handler was renamed, or may have used its old name.
-    for name in cell.kind.actor.names_of(envelope.message.name):
-        if found is None:
-            found = await _read_reply(cell, reply_key(name, sink.key))
-    if found is None:
+    outcome = await _stored_outcome(cell, sink, envelope)
+    if outcome is None:
         return None
-    arguments, value, *failure = cell.store.codec.unpack_stored(found, value_at=1)
-    check_same_arguments(cell, arguments, sink, envelope)
+    value, *failure = outcome
     if failure and raises:
         # The mark says that this is the call's outcome, so that the caller does not ask again.
         raise mark_final(rebuild_error(failure[0], cell.store.codec))
     return (value,)
+
+
+async def _stored_outcome(cell: TransactionalCell, sink: IdempotentCall, envelope: Envelope) -> list[Any] | None:
+    """Return the parts of a call's stored reply that follow the digest of its arguments, or None if it has none."""
+    receipt = None
+    if StepAsk.of(envelope) is not None:
+        # A receipt outlives the ordinary reply, and is found even if the handler was renamed.
+        receipt = await reply_in_receipt(cell, envelope, sink.key)
+    # The first call may have come before the handler was renamed, or may have used its old name.
+    for name in cell.kind.actor.names_of(envelope.message.name):
+        found = receipt or await _read_reply(cell, reply_key(name, sink.key))
+        if found is not None:
+            arguments, *outcome = cell.store.codec.unpack_stored(found, value_at=1)
+            if repeats_call(cell, name, arguments, sink, envelope):
+                return outcome
+    return None
 
 
 async def _read_reply(cell: TransactionalCell, key: str) -> bytes | None:
@@ -161,17 +169,30 @@ async def _read_reply(cell: TransactionalCell, key: str) -> bytes | None:
     return None
 
 
-def check_same_arguments(cell: TransactionalCell, arguments: Any, sink: IdempotentCall, envelope: Envelope) -> None:
-    """Raise `WrongArguments` if a call reuses an idempotency key with other arguments than the first call had.
+def repeats_call(cell: TransactionalCell, name: str, arguments: Any, sink: IdempotentCall, envelope: Envelope) -> bool:
+    """Return whether a call repeats an earlier one that had the same idempotency key.
 
-    `arguments` is the stored digest of the first call's arguments.
+    Under another name of the handler and with other arguments, it is a call of its own: a class may offer one function
+    as both ``deposit`` and ``withdraw``.
+
+    Args:
+        cell: The activation of the actor that is called.
+        name: The handler's name in the earlier call.
+        arguments: The stored digest of the earlier call's arguments.
+        sink: Has the digest of this call's arguments.
+        envelope: This call.
+
+    Raises:
+        WrongArguments: If the earlier call had the same name, and other arguments.
     """
     if arguments == sink.arguments:
-        return
+        return True
     # A workflow's step is identified by its key alone: a replay or a deployment may compute other arguments.
     if is_step_ask(envelope):
-        return
+        return True
     # Equal arguments can have another digest, for example after a deployment has added a parameter with a default.
     if is_retry(arguments, envelope, cell.host.codec):
-        return
-    raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{envelope.message.name}: {OTHER_ARGUMENTS}")
+        return True
+    if name != envelope.message.name:
+        return False
+    raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{name}: {OTHER_ARGUMENTS}")

@@ -22,7 +22,7 @@ from ....activation.messages.delivery import DeliveryAttempt
 from ....activation.messages.envelope import ClientSink, Envelope, Sink
 from ....activation.messages.idempotency import IdempotentCall
 from ...outbox.outbox import Outbox
-from ...turn.keyed_calls import check_same_arguments, stored_reply
+from ...turn.keyed_calls import repeats_call, stored_reply
 from ...turn.step_receipts import StepAsk
 from ...turn.stored_errors import mark_final, rebuild_error
 from ...turn.transaction import transact
@@ -104,10 +104,11 @@ class RunStarter:
             WrongArguments: If the key was first used with other arguments.
         """
         names = [None] if method is None else self._cell.kind.actor.names_of(method)
-        run = next(filter(None, (self._table.with_key(name, sink.key) for name in names)), None)
-        if run is not None:
-            check_same_arguments(self._cell, keys_of(run.header, run.metadata)[sink.key], sink, envelope)
-        return run
+        for run in filter(None, (self._table.with_key(name, sink.key) for name in names)):
+            arguments = keys_of(run.header, run.metadata)[sink.key]
+            if repeats_call(self._cell, run.header.method, arguments, sink, envelope):
+                return run
+        return None
 
     async def _outcome_if_ended(
         self, sink: IdempotentCall, envelope: Envelope, parent_step: StepAsk | None
@@ -144,11 +145,11 @@ class RunStarter:
             return None  # This saves a read for an actor that was never stored before.
         items = [key_item(name, sink.key) for name in cell.kind.actor.names_of(envelope.message.name)]
         found = await find_archived(cell.store, cell.row.name, items, cell.host.wall_clock.earliest())
-        if not found:
-            return None
-        _, archived = found[0]
-        check_same_arguments(cell, keys_of(archived.header, archived.metadata).get(sink.key), sink, envelope)
-        return archived
+        for _, archived in found:
+            arguments = keys_of(archived.header, archived.metadata).get(sink.key)
+            if repeats_call(cell, archived.header.method, arguments, sink, envelope):
+                return archived
+        return None
 
     async def _update_parent(self, run: WorkflowRun, step: StepAsk, envelope: Envelope) -> None:
         """Save which step of another workflow waits for a live run, unless the run's history says so already.
