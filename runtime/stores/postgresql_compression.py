@@ -1,9 +1,12 @@
-"""Has PostgreSQL compress large values with lz4, unless it cannot, or an operator has chosen a method.
+"""Has PostgreSQL compress large values with lz4, unless it cannot, has a standby, or a method is chosen.
 
 Its default, pglz, takes most of the server's time for a large save. Each write changes the default for its own
 transaction only. Unlike ``ALTER TABLE … SET COMPRESSION``, that needs no lock and no privilege, and leaves no trace in
 a dump. Unlike a session setting, it also works through a pooler, and on an application's connection. The server
 decompresses, so clients of any release read the values.
+
+A physical standby gets the values as they are, and cannot read them if it was built without lz4. No query tells whether
+it was, so beside a standby the choice is left to the operator.
 
 A store asks once, when it opens. If its address later leads to a server that refuses lz4, it goes on without.
 
@@ -28,11 +31,17 @@ WITH_LZ4 = "(SELECT set_config('default_toast_compression', 'lz4', true)) IS NOT
 _IS_AVAILABLE_AND_UNSET = """SELECT EXISTS (SELECT FROM pg_settings
     WHERE name = 'default_toast_compression' AND source = 'default' AND 'lz4' = ANY (enumvals))"""
 
+# A standby that is not connected right now is known by its slot, or by the setting. Logical replicas get plain values.
+_HAS_STANDBY = """SELECT current_setting('synchronous_standby_names') <> ''
+    OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical')
+    OR EXISTS (SELECT FROM pg_stat_replication AS sender
+        WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = sender.pid))"""
+
 
 async def should_use_lz4(connection: Any) -> bool:
-    """Return whether the server has lz4, and no method is set for it, the database, the role or the session."""
+    """Return whether the server has lz4 and no standby, and no method is set for it, the database or the role."""
     try:
-        return bool(await connection.fetchval(_IS_AVAILABLE_AND_UNSET))
+        return bool(await connection.fetchval(f"SELECT ({_IS_AVAILABLE_AND_UNSET}) AND NOT ({_HAS_STANDBY})"))
     except (_asyncpg.SyntaxOrAccessError, _asyncpg.FeatureNotSupportedError):
         return False  # the role may not read the settings, or the server is only PostgreSQL-compatible
 

@@ -1,4 +1,4 @@
-"""PostgreSQL compresses what a store writes with lz4, unless it cannot, or an operator has chosen a method."""
+"""PostgreSQL compresses what a store writes with lz4, unless it cannot, has a standby, or a method is chosen."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest_asyncio
 
 from ringcast.runtime.stores.postgresql import PostgreSQLStore
 from ringcast.stores import Claim, Reply, Write, commit, store_at
-from tests.postgresql_pair import pgbouncer
+from tests.postgresql_pair import pgbouncer, postgresql_pair
 from tests.servers import Server
 from tests.unit.runtime.stores.conftest import empty
 from tests.unit.runtime.stores.proxy import proxy_before
@@ -64,6 +64,24 @@ async def test_existing_tables_get_lz4_while_another_transaction_uses_them(postg
 async def test_a_method_that_is_set_for_the_role_stays(postgresql: Server, admin: Any) -> None:
     await admin.execute("ALTER ROLE ringcast SET default_toast_compression = pglz")
     assert await methods_of_writes(postgresql.address, admin) == {"pglz"}
+
+
+async def test_beside_a_standby_lz4_must_be_chosen(postgresql: Server, admin: Any) -> None:
+    await admin.execute("SELECT pg_create_physical_replication_slot('standby', temporary => true)")
+    assert await methods_of_writes(postgresql.address, admin) == {"pglz"}
+    await admin.execute("ALTER ROLE ringcast SET default_toast_compression = lz4")
+    assert await methods_of_writes(postgresql.address, admin) == {"lz4"}
+
+
+@pytest.mark.slow
+async def test_a_standby_without_a_slot_is_noticed_by_any_role() -> None:
+    with postgresql_pair() as pair:
+        admin: Any = await cast("Any", asyncpg).connect(pair.primary.address)
+        await admin.execute("CREATE ROLE guest LOGIN; GRANT CREATE ON SCHEMA public TO guest")
+        await admin.execute("ALTER SYSTEM SET synchronous_standby_names = ''")
+        await admin.execute("SELECT pg_reload_conf()")
+        assert await methods_of_writes(pair.primary.address.replace("ringcast@", "guest@"), admin) == {"pglz"}
+        await admin.close()
 
 
 async def test_a_server_without_the_setting_is_not_asked_for_it(postgresql: Server, admin: Any) -> None:
