@@ -8,6 +8,7 @@ import os
 import uuid
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from .enqueued_items import ROW
 from .interfaces import COMMITTED, FENCED, FLOOR, RECEIPT, Claim, Claimed, Entry, Head, Row, Write, Written
@@ -64,9 +65,13 @@ class MemoryStore:
         self._items: dict[str, SortedItems] = {}
         self._removed: dict[str, _Row] = {}
         """The removed rows that still have replies."""
-        self._held: dict[str, Callable[[], bool]] = {}
+        self._rows_in_commit: dict[str, Callable[[], bool]] = {}
         """The rows whose write waits for an application's commit, each with a test of whether it still does."""
-        self.enqueued = MemoryEnqueued(self, self._add_enqueued)
+
+    @cached_property  # unlike an assignment in `__init__`, it lets a subclass have a method of this name
+    def enqueued(self) -> MemoryEnqueued:
+        """The messages that applications have sent in transactions of their own."""
+        return MemoryEnqueued(self, self._add_enqueued)
 
     def _add_enqueued(self, items: Sequence[tuple[str, bytes]]) -> None:
         self._items.setdefault(ROW, SortedItems()).change(items)
@@ -88,7 +93,7 @@ class MemoryStore:
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
         await asyncio.sleep(0)  # yield to the loop, as the other stores do
-        if self._held:
+        if self._rows_in_commit:
             await self._wait_until_free(claim.id)
         row = self._rows.get(claim.id) or self._new_row()
         if row.generation == claim.lineage and row.view > claim.view:
@@ -107,15 +112,15 @@ class MemoryStore:
     async def write(self, write: Write) -> Written:
         """See `Store`."""
         await asyncio.sleep(0)
-        if self._held:
+        if self._rows_in_commit:
             await self._wait_until_free(write.id)
         row = self._rows.get(write.id)
         if row is None or not row.takes(write):
             return COMMITTED if row is not None and row.op_id == write.op_id else FENCED
-        self._apply(row, write)
+        self._apply_to_row(row, write)
         return COMMITTED
 
-    def _apply(self, row: _Row, write: Write) -> None:
+    def _apply_to_row(self, row: _Row, write: Write) -> None:
         row.ver += 1
         payload = write.payload
         if type(payload) is PatchedPayload:  # applied as a server would, so that tests notice a wrong patch
@@ -143,12 +148,12 @@ class MemoryStore:
         row = self._rows.get(write.id)
         if row is None or not row.takes(write):
             return False
-        self._held[write.id] = self._test_of_holder()
+        self._rows_in_commit[write.id] = self._test_of_holder()
         try:
             await transaction.commit_transaction()
         finally:
-            self._held.pop(write.id, None)
-        self._apply(row, write)
+            self._rows_in_commit.pop(write.id, None)
+        self._apply_to_row(row, write)
         return True
 
     async def read_when_unlocked(self, id: str) -> RowVersion | None:
@@ -166,11 +171,11 @@ class MemoryStore:
         """Return a function that tells whether the calling code is still alive. Only a simulated one can be killed."""
         return lambda: True
 
-    def _is_held(self, id: str) -> bool:
-        return id in self._held and self._held[id]()
+    def _is_row_in_commit(self, id: str) -> bool:
+        return id in self._rows_in_commit and self._rows_in_commit[id]()
 
     async def _wait_until_free(self, id: str) -> None:
-        while self._is_held(id):  # noqa: ASYNC110
+        while self._is_row_in_commit(id):  # noqa: ASYNC110
             await asyncio.sleep(_HELD_PAUSE)
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
@@ -237,7 +242,7 @@ class MemoryStore:
         await asyncio.sleep(0)
         removed: list[str] = []
         for id, ver in rows:
-            row = None if self._is_held(id) else self._rows.get(id)  # a held row is about to change
+            row = None if self._is_row_in_commit(id) else self._rows.get(id)  # a held row is about to change
             if row and row.ver == ver and row.payload is None and not self._items.get(id, _NO_ITEMS).page(None, 1):
                 floor = self._rows.setdefault(FLOOR, _Row())
                 floor.view = max(floor.view, row.view) if floor.generation == row.generation else row.view

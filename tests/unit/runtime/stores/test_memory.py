@@ -23,3 +23,8 @@ raise SystemExit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 def test_a_copy_that_a_fork_makes_is_another_store() -> None:
     """Workers forked after a node was created must not appear to share its store."""
     assert subprocess.run([sys.executable, "-c", FORKED], check=False).returncode == 0
+
+
+def test_a_subclass_may_have_a_method_named_enqueued() -> None:
+    subclass = type("Counting", (MemoryStore,), {"enqueued": lambda self: 3})
+    assert subclass().enqueued() == 3
