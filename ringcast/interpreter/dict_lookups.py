@@ -11,6 +11,9 @@ from typing import NamedTuple
 
 from .code_objects import nested_code
 
+LOOKUP_NAMES = "get", "pop"
+"""The methods of a dict that can return a default without storing it."""
+
 _CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT"
 
 
@@ -39,9 +42,12 @@ def findings_in(code: CodeType) -> Findings:
                 globals_read[step.argval] += 1
             elif step.opname == "IS_OP":
                 compares_identity |= steps[at - 1].opname not in _CONSTANTS
-            elif step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval in ("get", "pop"):
+            elif step.opname in ("LOAD_ATTR", "LOAD_METHOD") and step.argval in LOOKUP_NAMES:
                 has_lookup = True
                 has_open_lookup |= not _has_constant_default(step.argval, steps[at + 1 :])
+            elif step.opname == "LOAD_CONST" and type(step.argval) is str and step.argval in LOOKUP_NAMES:
+                # The text may be meant for `getattr` or `methodcaller`, which can pass any default.
+                has_lookup = has_open_lookup = True
     # Either `type(a) is dict` or `type(a) is type(b)`. A test for the class of an event, say, is neither.
     has_both_sides = globals_read["type"] > 0 and globals_read["type"] + globals_read["dict"] > 1
     return Findings(compares_identity and has_both_sides, has_lookup, has_open_lookup)
@@ -68,6 +74,6 @@ def globals_if_plain(code: CodeType, harmless: frozenset[str]) -> frozenset[str]
             elif step.opcode in dis.hasname:
                 if step.opname not in ("LOAD_ATTR", "LOAD_METHOD") or step.argval not in harmless:
                     return None
-                if step.argval in ("get", "pop") and not _has_constant_default(step.argval, steps[at + 1 :]):
+                if step.argval in LOOKUP_NAMES and not _has_constant_default(step.argval, steps[at + 1 :]):
                     return None
     return frozenset(names)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import operator
 import sysconfig
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -16,7 +17,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, Modul
 from typing import Any
 
 from ringcast.interpreter.code_objects import closure_of, file_of, names_in
-from ringcast.interpreter.dict_lookups import Findings, findings_in
+from ringcast.interpreter.dict_lookups import LOOKUP_NAMES, Findings, findings_in
 
 _LIBRARIES = tuple({sysconfig.get_path(name) for name in ("stdlib", "purelib", "platlib")})
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})
@@ -29,11 +30,20 @@ OBJECTS_MAX = 500
 def search(function: object, arguments: Sequence[object]) -> Findings:
     """Return what a function does, together with the application's functions that it names or is given."""
     found = [findings_in(code) for code in _reachable_code(function, arguments)]
+    if any(map(_may_stand_for_lookup, arguments)):
+        found.append(Findings(has_lookup=True, has_open_lookup=True))
     return Findings(
         tests_exact_type=any(one.tests_exact_type for one in found),
         has_lookup=any(one.has_lookup for one in found),
         has_open_lookup=any(one.has_open_lookup for one in found),
     )
+
+
+def _may_stand_for_lookup(argument: object) -> bool:
+    """Return whether an argument is a lookup without any code to read, such as ``dict.pop``, or the name of one."""
+    if _type_of(argument) is str:
+        return argument in LOOKUP_NAMES
+    return _type_of(argument) is operator.methodcaller or any(argument is getattr(dict, name) for name in LOOKUP_NAMES)
 
 
 def _reachable_code(function: object, arguments: Sequence[object]) -> Iterator[CodeType]:

@@ -250,6 +250,20 @@ async def test_a_default_is_not_stored_by_code_that_also_asks_for_types(node: No
         assert (await rooms.update("k", function), await rooms.get("k")) == ({"away": True}, {"ann": 1})
 
 
+@on_one_node
+async def test_a_default_is_not_stored_if_the_lookup_is_given_by_its_name(node: Node) -> None:
+    def apply(room: Room, method: str) -> Any:
+        return getattr(room, method)("absent", {}) if type(method) is not dict else None
+
+    def take(room: Room) -> Any:
+        return operator.methodcaller("pop", "absent", {})(room) if type(PATCH) is dict else None
+
+    rooms: Dict[str, Any] = node.dict("rooms", dict)
+    await rooms.set("k", {"ann": 1})
+    assert (await rooms.update("k", apply, "get"), await rooms.update("k", take)) == ({}, {})
+    assert await rooms.get("k") == {"ann": 1}
+
+
 @simulated
 async def test_code_that_needs_both_a_plain_and_a_watched_dict_is_warned_of_once() -> None:
     def seen_lookup(room: Room) -> Any:
