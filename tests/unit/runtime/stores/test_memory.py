@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+from ringcast.stores import MemoryStore
+
 FORKED = """
 import asyncio, os
 from ringcast.runtime.stores import MemoryStore
@@ -26,5 +28,8 @@ def test_a_copy_that_a_fork_makes_is_another_store() -> None:
 
 
 def test_a_subclass_may_have_a_method_named_enqueued() -> None:
-    subclass = type("Counting", (MemoryStore,), {"enqueued": lambda self: 3})
-    assert subclass().enqueued() == 3
+    class Counting(MemoryStore):
+        def enqueued(self) -> int:  # type: ignore[override]
+            return 3
+
+    assert Counting().enqueued() == 3

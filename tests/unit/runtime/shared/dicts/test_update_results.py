@@ -241,7 +241,7 @@ async def test_a_default_is_not_stored_by_code_that_also_asks_for_types(node: No
     by_type: dict[type, Function] = {str: leave}
     functions: list[Function] = [
         lambda room: by_type[type(event)](room),
-        lambda room: getattr(room, "po" + "p")("absent", {"away": True}) if type(event) is str else None,
+        lambda room: getattr(room, "POP".lower())("absent", {"away": True}) if type(event) is str else None,
         lambda room: EVENTS["leave"](room) if type(PATCH) is dict else None,
     ]
     rooms: Dict[str, Any] = node.dict("rooms", dict)
@@ -253,7 +253,7 @@ async def test_a_default_is_not_stored_by_code_that_also_asks_for_types(node: No
 @on_one_node
 async def test_a_default_is_not_stored_if_the_lookup_is_given_by_its_name(node: Node) -> None:
     def apply(room: Room, method: str) -> Any:
-        return getattr(room, method)("absent", {}) if type(method) is not dict else None
+        return getattr(room, method)("absent", {}) if type(PATCH) is dict else None
 
     def take(room: Room) -> Any:
         return operator.methodcaller("pop", "absent", {})(room) if type(PATCH) is dict else None
@@ -270,7 +270,7 @@ async def test_code_that_needs_both_a_plain_and_a_watched_dict_is_warned_of_once
         return {"ann": room.get("ann", {})} if type(room) is dict else {"ann": 0}
 
     def unseen_lookup(room: Room) -> Any:
-        return getattr(room, "po" + "p")("absent", {}) if type(room) is dict else None
+        return getattr(room, "POP".lower())("absent", {}) if type(room) is dict else None
 
     async def use(node: Node) -> None:
         rooms: Dict[str, Any] = node.dict("rooms", dict)
