@@ -1,13 +1,15 @@
 """Tells a provider's passing errors from its final ones, for the ``retry_if`` of a model call.
 
 Errors are judged by their shape, because none of the providers' SDKs need be installed. An error that comes inside a
-stream has no HTTP status, or the stream's 200, so its ``type`` or ``code`` decides.
+stream has no HTTP status, or the stream's 200, so its ``type`` or ``code`` decides. That holds only for the errors of a
+provider: a graph's tools are judged here too, and must not act again because an error of theirs looks alike.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
+import re
 import time
 from collections.abc import Iterator, Mapping
 from email.utils import parsedate_to_datetime
@@ -23,14 +25,21 @@ _LOST_CONNECTIONS = frozenset(
     {
         "APIConnectionError",  # OpenAI and Anthropic
         "ConnectionError",  # Python and botocore
-        "HTTPClientError",  # botocore
         "ModelConnectionError",  # LangChain and pydantic-ai
-        "ProtocolError",  # urllib3, while botocore reads a stream
         "TimeoutError",
         "TransportError",  # httpx
     }
 )
 """The names of the base classes of errors that mean a lost connection."""
+
+_LOST_BEDROCK_CONNECTIONS = frozenset({"botocore.exceptions.HTTPClientError", "urllib3.exceptions.ProtocolError"})
+"""Those of Bedrock's client, by their full names, because other packages use the short ones for final errors."""
+
+_PROVIDER_MODULES = re.compile(r"(agents|anthropic|google\.genai|groq|langchain\w*|openai|pydantic_ai)(\.|$)")
+"""The packages of the providers' SDKs and of the agent libraries."""
+
+_BEDROCK_OPERATIONS = ("Converse", "InvokeModel")
+"""How the names of model calls begin, among all the operations of botocore."""
 
 _PASSING_CODES = frozenset(
     {
@@ -68,10 +77,26 @@ def is_transient(error: Exception) -> bool | float:
         if status is not None:
             is_passing = status >= 500 or status in (408, 409, 429)
             return is_passing and (_retry_after(_headers(cause)) or True)
-        if codes & _PASSING_CODES or any(base.__name__ in _LOST_CONNECTIONS for base in type(cause).__mro__):
+        if (codes & _PASSING_CODES and _is_from_provider(cause)) or _is_lost_connection(cause):
             return True
     # LangChain's own verdict comes last, because the provider's error behind it may know how long to wait.
-    return any(getattr(cause, "is_retryable", None) is True for cause in causes)
+    return any(getattr(cause, "is_retryable", None) is True and _is_from_provider(cause) for cause in causes)
+
+
+def _is_from_provider(error: BaseException) -> bool:
+    """Return whether an error is one of a model's provider or of an agent library."""
+    if type(error) is ValueError:  # LangChain has no class for an error in a stream of responses.
+        return True
+    if str(getattr(error, "operation_name", "")).startswith(_BEDROCK_OPERATIONS):
+        return True
+    return any(_PROVIDER_MODULES.match(base.__module__) for base in type(error).__mro__)
+
+
+def _is_lost_connection(error: BaseException) -> bool:
+    return any(
+        base.__name__ in _LOST_CONNECTIONS or f"{base.__module__}.{base.__name__}" in _LOST_BEDROCK_CONNECTIONS
+        for base in type(error).__mro__
+    )
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:
@@ -106,9 +131,11 @@ def _status(error: BaseException) -> int | None:
     candidates = [
         getattr(error, "status_code", None),
         getattr(response, "status_code", None),
-        _entry(response, "ResponseMetadata", "HTTPStatusCode"),  # botocore
     ]
-    if any(base.__name__ == "APIError" for base in type(error).__mro__):
+    is_from_provider = _is_from_provider(error)
+    if is_from_provider:
+        candidates.append(_entry(response, "ResponseMetadata", "HTTPStatusCode"))  # botocore
+    if is_from_provider and any(base.__name__ == "APIError" for base in type(error).__mro__):
         # Gemini has the status in `code`. So do gateways with OpenAI's API, for an error inside a stream.
         code = str(getattr(error, "code", None))
         candidates.append(int(code) if len(code) == 3 and code.isdecimal() else None)

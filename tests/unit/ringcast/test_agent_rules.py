@@ -17,12 +17,13 @@ from ringcast.testing import cluster, simulated
 
 
 def error(name: str = "Error", **attributes: Any) -> Exception:
-    made: Exception = type(name, (Exception,), attributes)()
+    made: Exception = type(name, (Exception,), {"__module__": "openai", **attributes})()
     return made
 
 
-def boto(status: int, code: str) -> Exception:
-    return error(response={"Error": {"Code": code}, "ResponseMetadata": {"HTTPStatusCode": status}})
+def boto(status: int, code: str, operation: str = "ConverseStream") -> Exception:
+    response = {"Error": {"Code": code}, "ResponseMetadata": {"HTTPStatusCode": status}}
+    return error(__module__="botocore.exceptions", response=response, operation_name=operation)
 
 
 @pytest.mark.parametrize(
@@ -40,7 +41,13 @@ def boto(status: int, code: str) -> Exception:
         (boto(429, "ThrottlingException"), True),
         (boto(200, "modelStreamErrorException"), True),
         (boto(400, "ValidationException"), False),
-        (error("HTTPClientError"), True),
+        (error("HTTPClientError", __module__="botocore.exceptions"), True),
+        # The errors of a graph's tools, which only look alike.
+        (error("HTTPClientError", __module__="shop"), False),
+        (error("ProtocolError", __module__="xmlrpc.client"), False),
+        (error("APIError", __module__="shop", code=409, type="api_error", is_retryable=True), False),
+        (boto(409, "BucketAlreadyExists", "CreateBucket"), False),
+        (error(__module__="shop", status_code=503), True),
         (ValueError(), False),
     ],
 )
