@@ -9,12 +9,16 @@ This module imports no tracer, and uses only those that the application has impo
 from __future__ import annotations
 
 import contextlib
+import os
 import sys
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any
 
-_ANY_ID = 1
-"""The trace id and the span id of the parent that is not sampled. A parent counts only if they are not 0."""
+_HIGHEST_ID = (1 << 64) - 1
+"""The span id of the parent that is not sampled, and the low half of its trace id.
+
+A sampler by ratio ignores the parent's decision, and keeps the traces whose ids are low in that half.
+"""
 
 
 def without_root_spans(driver_class: Any, name: str) -> Any:
@@ -56,8 +60,10 @@ def _unsampled_in_opentelemetry() -> Generator[None]:
     if trace is None or trace.get_current_span().get_span_context().is_valid:
         yield
         return
+    # A sampler that keeps everything must not join all statements into one trace.
+    trace_id = int.from_bytes(os.urandom(8)) << 64 | _HIGHEST_ID
     parent = trace.SpanContext(
-        _ANY_ID, _ANY_ID, is_remote=False, trace_flags=trace.TraceFlags(trace.TraceFlags.DEFAULT)
+        trace_id, _HIGHEST_ID, is_remote=False, trace_flags=trace.TraceFlags(trace.TraceFlags.DEFAULT)
     )
     with trace.use_span(trace.NonRecordingSpan(parent)):
         yield
