@@ -18,7 +18,7 @@ from datetime import timedelta
 from functools import cache, cached_property, partial
 from typing import Any, Literal, TypeVar, cast
 
-from . import Decision, DurableActor, Retry, RunCancelled, StepInterrupted, handler, stored_dict, using
+from . import Decision, DurableActor, Retry, RunCancelled, StepInterrupted, current_run, handler, stored_dict, using
 from .agent_approvals import Approver, denial_text, require_approvals_option, tool_question
 from .agent_cancellation import watched
 from .agent_errors import CUT_STREAM
@@ -482,6 +482,9 @@ class _Model(agents.Model):
         unreported = calls.take_unreported(call["input"]) if self._wrapper.events == "ag-ui" else []
 
         async def one_try() -> T:
+            this_try = current_run()
+            if this_try is not None and this_try.try_number != 1:
+                vars(self).pop("_inner", None)  # The provider chooses anew, and may fail over to another model.
             output = self._wrapper.approver.output.new_output()
             for call_id, content in unreported:
                 output.result(call_id, content)

@@ -557,7 +557,10 @@ def _judges_responses(ctx: RunContext[Any]) -> bool:
         judges = ("response_handlers", "content_filter", "output_token_limit", "empty_error_response")
         if any(getattr(conditions, judge, None) for judge in judges):
             return True
-        inner = [getattr(candidate, "wrapped", None), *(getattr(candidate, "models", None) or ())]
+        inner: list[object] = [getattr(candidate, "wrapped", None)]
+        models = getattr(candidate, "models", None)
+        if isinstance(models, list | tuple):  # An application's own capability may mean anything by that name.
+            inner += cast("list[object]", models)
         candidates += [model for model in inner if isinstance(model, Model)]
     return False
 
