@@ -36,7 +36,7 @@ try:
 
     from .langgraph_approvals import resume_value
     from .langgraph_output import run_superstep
-    from .langgraph_threads import lost_node, lost_node_reason, with_open_calls_closed
+    from .langgraph_threads import lost_node, lost_node_reason, routes_its_input, with_open_calls_closed
     from .langgraph_tools import LostToolError, node_namespace, separate_tool_calls
 except ImportError as error:
     raise ImportError("ringcast.langgraph needs LangGraph: pip install 'ringcast[langgraph]'") from error
@@ -391,7 +391,7 @@ async def invoke(
         superstep = partial(_superstep_with_approvals, superstep)
     denied: set[str] = set()
     while True:
-        invocation = _Invocation(run, graph, config, nodes or {}, superstep)
+        invocation = _Invocation(run, graph, config, nodes or {}, superstep, has_approvals=approver.is_on)
         result, is_interrupted = await invocation.until_stop(input)
         if not is_interrupted:
             return result
@@ -439,6 +439,8 @@ class _Invocation:
         config: RunnableConfig,
         nodes: Mapping[str, StepKeywords],
         superstep: _Superstep,
+        *,
+        has_approvals: bool,
     ) -> None:
         self.name = run.numbered(graph.get_name())
         # Even a checkpoint_id of None would hide what the nodes of an unfinished superstep have done.
@@ -451,6 +453,7 @@ class _Invocation:
         self._chosen_checkpoint = _place(config)[2]
         self._nodes = nodes
         self._superstep = superstep
+        self._has_approvals = has_approvals
 
     async def until_stop(self, input: Any) -> tuple[Any, bool]:
         """Return what ``ainvoke`` would, and whether the graph waits at an ``interrupt``."""
@@ -528,7 +531,10 @@ class _Invocation:
                 answer: Any = cast("Any", input).resume
                 input = None if answer is None else Command(resume=answer)
         elif input is not None and now.next and not self._chosen_checkpoint:
-            input = await with_open_calls_closed(self._graph, self.newest, input)
+            # The application may bring the answer to a pause as new input, which the graph routes to the open calls.
+            is_paused = bool(now.interrupts) or _any_in(now.next, self._graph.interrupt_before_nodes)
+            if self._has_approvals or not (is_paused and routes_its_input(self._graph)):
+                input = await with_open_calls_closed(self._graph, self.newest, input)
         try:
             await self._superstep(cast("object", input), config)
         except LostToolError as error:

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+import functools
+from collections.abc import Callable, Iterator
 from typing import Any, cast
 from uuid import UUID
 
 from langchain_core.callbacks import BaseCallbackHandler
 from langchain_core.messages import AIMessage, AIMessageChunk, BaseMessage, ToolMessage
 from langchain_core.runnables import RunnableConfig
+from langchain_core.runnables.config import merge_configs
 
 from .agent_cancellation import CancellationWatch
 from .agent_events import Output, OutputOptions, ToolCall
 from .langgraph_tools import TASK_PREFIX
-from .langgraph_usage import counting_tokens, extend_chat_openai
+from .logger import get_logger
 
 
 async def run_superstep(
@@ -23,13 +25,11 @@ async def run_superstep(
 ) -> None:
     """Run a graph until its next checkpoint, inside a step. With `stream`, its models stream their answers."""
     options: dict[str, Any] = {"context": context, "interrupt_before": "*", "durability": "sync"}
-    messages = _Messages(output.new_output())
-    graph = graph.with_config(callbacks=[_ModelCalls()])
+    messages = _Messages(output.new_output(), is_bare_text=output.events == "text")
+    config = merge_configs(config, {"callbacks": [_ModelCalls(messages.abandon)]})
     if stream:
-        with counting_tokens():
-            chunks = graph.astream(input, config, stream_mode="messages", subgraphs=True, **options)
-            async for _, (message, _) in chunks:
-                messages.add(message)
+        async for _, (message, _) in graph.astream(input, config, stream_mode="messages", subgraphs=True, **options):
+            messages.add(message)
     elif output.events == "ag-ui":
         # The mode "messages" would make the models stream. An update may repeat messages that the thread has already.
         state = await graph.aget_state(config)
@@ -48,12 +48,15 @@ async def run_superstep(
 class _ModelCalls(BaseCallbackHandler):
     """Ends the model calls of a superstep once the task that has made this handler is cancelled.
 
-    LangGraph cancels each node only once, and then waits for it.
+    LangGraph cancels each node only once, and then waits for it. `on_failure` gets the id of each message whose stream
+    has broken off.
     """
 
     run_inline = True
 
-    def __init__(self) -> None:
+    def __init__(self, on_failure: Callable[[str | None], None]) -> None:
+        self._on_failure = on_failure
+        self._message_ids: dict[UUID, str | None] = {}
         task = asyncio.current_task()
         assert task is not None
         self._task = task
@@ -61,22 +64,43 @@ class _ModelCalls(BaseCallbackHandler):
         self._watches: dict[UUID, CancellationWatch] = {}
 
     def on_chat_model_start(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
-        extend_chat_openai()  # The node may have imported it only just now.
         with contextlib.suppress(RuntimeError):  # The node is a plain function, and runs in a thread.
             self._watches[run_id] = CancellationWatch()
 
-    def on_llm_end(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
+    def on_llm_end(self, response: Any, *, run_id: UUID, **kwargs: Any) -> None:
+        self._stop_watch(run_id)
+        if run_id in self._message_ids:  # The answer was streamed.
+            del self._message_ids[run_id]
+            message = getattr(response.generations[0][0], "message", None)
+            if not isinstance(message, AIMessage) or message.usage_metadata is not None:
+                return
+            if message.response_metadata.get("model_provider") == "openai":
+                _warn_of_missing_counts()
+
+    def _stop_watch(self, run_id: UUID) -> None:
         watch = self._watches.pop(run_id, None)
         if watch is not None:
             watch.stop()
 
     def on_llm_error(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
-        self.on_llm_end(run_id=run_id)
+        self._stop_watch(run_id)
+        if run_id in self._message_ids:
+            # The node may run in a thread, and only the event loop may emit.
+            self._task.get_loop().call_soon_threadsafe(self._on_failure, self._message_ids.pop(run_id))
 
-    def on_llm_new_token(self, *args: Any, **kwargs: Any) -> None:
+    def on_llm_new_token(self, *args: Any, run_id: UUID, chunk: Any = None, **kwargs: Any) -> None:
         """End a stream at its next token. That also reaches one in a thread."""
+        self._message_ids[run_id] = getattr(getattr(chunk, "message", None), "id", None)
         if self._task.cancelling() > self._cancellations:
             raise asyncio.CancelledError
+
+
+@functools.cache
+def _warn_of_missing_counts() -> None:
+    """Warn once in each process. The counts are not asked for unbidden, because some servers refuse that request."""
+    get_logger("ringcast").warning(
+        "a streamed answer has no token counts: to get them, give ChatOpenAI stream_usage=True, or invoke stream=False"
+    )
 
 
 def _messages_in(value: object) -> Iterator[BaseMessage]:
@@ -94,8 +118,9 @@ def _messages_in(value: object) -> Iterator[BaseMessage]:
 class _Messages:
     """Sorts the chunks of a superstep by their messages. Nodes that run side by side send them in any order."""
 
-    def __init__(self, output: Output) -> None:
+    def __init__(self, output: Output, *, is_bare_text: bool) -> None:
         self._output = output
+        self._is_bare_text = is_bare_text
         self._call_chunks: dict[str | None, list[AIMessageChunk]] = {}
         """For each message that has not ended, those of its chunks that have parts of tool calls."""
 
@@ -112,6 +137,11 @@ class _Messages:
             self._output.end(message.id, _calls_of(message))
         elif isinstance(message, ToolMessage):
             self._output.result(message.tool_call_id, message.text)
+
+    def abandon(self, id: str | None) -> None:
+        """Keep later messages from waiting for one whose stream has broken off. Only bare text waits."""
+        if self._is_bare_text:
+            self._output.end(id)
 
     def _end(self, id: str | None) -> None:
         chunks = self._call_chunks.pop(id)

@@ -7,6 +7,7 @@ from typing import Any, cast
 from langchain_core.messages import AIMessage, RemoveMessage, ToolMessage, convert_to_messages
 from langchain_core.runnables import RunnableConfig
 from langgraph.channels import BinaryOperatorAggregate, DeltaChannel
+from langgraph.constants import START
 from langgraph.types import Send, StateSnapshot
 
 from .langgraph_tools import finished_calls
@@ -58,6 +59,12 @@ def _next_nodes(channels: dict[str, Any]) -> list[str]:
             if set(sources.split("+")) == set(cast("set[str]", arrived)):
                 nodes.append(node)
     return nodes
+
+
+def routes_its_input(graph: Any) -> bool:
+    """Return whether a graph begins with a conditional edge."""
+    builder = getattr(graph, "builder", None)  # The functional API has none.
+    return builder is not None and bool(builder.branches.get(START))
 
 
 async def with_open_calls_closed(graph: Any, config: RunnableConfig, input: Any) -> Any:

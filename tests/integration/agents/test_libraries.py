@@ -734,3 +734,45 @@ async def test_a_stop_that_a_model_swallows_ends_its_stream() -> None:
         await run.cancel()
         with pytest.raises(RunCancelled):
             await run.result(5)
+
+
+@simulated
+async def test_a_stream_that_breaks_off_holds_back_no_later_text() -> None:
+    async def think(state: MessagesState) -> None:
+        broken = FakeListChatModel(responses=["xy"], error_on_chunk_number=1)
+        await broken.with_fallbacks([FakeListChatModel(responses=["ab"], sleep=1)]).ainvoke(state["messages"])
+        await asyncio.sleep(600)
+
+    builder: Any = StateGraph(MessagesState)
+    graph = builder.add_node(think).add_edge(START, "think").compile(RingcastSaver())
+    async with cluster(1) as c:
+        run = await begin(c, lambda: invoke(graph, {"messages": ["go"]}, {"configurable": {"thread_id": "t"}}))
+        async with asyncio.timeout(60), contextlib.aclosing(cast("Any", run.follow())) as events:
+            assert [(await anext(events)).item for _ in range(3)] == ["x", "a", "b"]
+
+
+@pytest.mark.parametrize(("is_routed", "kinds"), [(True, ["ai", "human"]), (False, ["ai", "tool", "human"])])
+@simulated
+async def test_a_paused_graph_that_routes_its_input_keeps_its_open_calls(is_routed: bool, kinds: list[str]) -> None:
+    async def tools(state: MessagesState) -> None:
+        if state["messages"][-1].type == "ai":
+            interrupt("may I?")
+
+    async def route(state: MessagesState) -> str:
+        return "tools"
+
+    builder: Any = StateGraph(MessagesState)
+    builder.add_node(tools)
+    if is_routed:
+        builder.set_conditional_entry_point(route)
+    else:
+        builder.add_edge(START, "tools")
+    graph = builder.compile(RingcastSaver())
+    config: Any = {"configurable": {"thread_id": "t"}}
+
+    async def story() -> list[str]:
+        await invoke(graph, {"messages": [AIMessage("", tool_calls=[{"id": "1", "name": "pay", "args": {}}])]}, config)
+        return [message.type for message in (await invoke(graph, {"messages": ["yes"]}, config))["messages"]]
+
+    async with cluster(1) as c:
+        assert await told(c, story) == kinds

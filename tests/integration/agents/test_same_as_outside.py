@@ -76,8 +76,9 @@ def with_openai_agents(client: Any, api: str, stream: bool) -> Ask:
     return ask
 
 
-def with_langgraph(client: Any, api: str, stream: bool) -> Ask:
+def with_langgraph(client: Any, api: str, stream: bool, stream_usage: bool | None = True) -> Ask:
     options: Any = {"api_key": "none", "base_url": str(client.base_url), "max_retries": 0}
+    options["stream_usage"] = stream_usage
     options |= {"root_async_client": client, "async_client": client.chat.completions}
     model: Any = ChatOpenAI(model="gpt-5", use_responses_api=api == "responses", **options)
 
@@ -145,13 +146,14 @@ async def test_an_error_inside_a_stream_is_judged_like_its_status(
         assert len(provider.requests) == 1
 
 
-@pytest.mark.parametrize("refusal", ["Unrecognized request argument: stream_options", "Extra inputs are not permitted"])
+@pytest.mark.parametrize("refusal", ["Unrecognized request argument: stream_options", "Bad request"])
 async def test_a_server_that_cannot_count_in_a_stream_still_answers(
     refusal: str, node: Node, client: Any, provider: Provider
 ) -> None:
     provider.stream_options_refusal = refusal
-    ask = with_langgraph(client, "chat", True)
+    ask = with_langgraph(client, "chat", True, stream_usage=None)
     assert await told(node, lambda: ask("hello")) == ["You said: hello", 0]
+    assert len(provider.requests) == 1
 
 
 @pytest.mark.parametrize("stream", [True, False])
