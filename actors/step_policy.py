@@ -13,7 +13,7 @@ from ringcast.errors import ConfigError, RunCancelled, StepInterrupted
 
 from .messages import TIMEOUT_MAX, is_timeout
 from .reminders import in_seconds
-from .supervision import Backoff, Fatal
+from .supervision import Backoff
 
 RetryIf: TypeAlias = Callable[[Exception], bool | float | timedelta]
 """Judges a step's exception: False if it is final, True for another try, or the time to wait before that."""
@@ -44,7 +44,7 @@ class StepPolicy(NamedTuple):
         Raises:
             TypeError: If `retry_if` returns something else than it may. Its own exceptions pass too.
         """
-        if tries >= self.tries or isinstance(error, RunCancelled | StepInterrupted) or _is_own_fatal(error):
+        if tries >= self.tries or isinstance(error, RunCancelled | StepInterrupted):
             return None
         verdict: object = True if self.retry_if is None else self.retry_if(error)
         if isinstance(verdict, bool):
@@ -53,11 +53,6 @@ class StepPolicy(NamedTuple):
         if not isinstance(seconds, int | float) or math.isnan(seconds):
             raise TypeError(f"retry_if has returned {verdict!r:.100}: it returns False, True or the seconds to wait")
         return min(max(seconds, 0.0), TIMEOUT_MAX)
-
-
-def _is_own_fatal(error: Exception) -> bool:
-    """Return whether the step's own code has raised `Fatal`. That of another actor only says that that one restarts."""
-    return isinstance(error, Fatal) and "remote_traceback" not in vars(error)
 
 
 _PLAIN = StepPolicy()

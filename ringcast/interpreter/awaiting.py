@@ -20,6 +20,8 @@ _JOINING_MODULES = ("asyncio.tasks", "asyncio.taskgroups")
 
 _PRIMITIVE_MODULES = ("asyncio.locks", "asyncio.queues")
 
+_TASK_GROUP_MODULES = ("asyncio.taskgroups", "anyio._backends._asyncio")
+
 _EVENT_AND_QUEUE_WAITS = {
     ("asyncio.locks", "wait"),
     ("asyncio.queues", "get"),
@@ -93,6 +95,18 @@ def awaited_primitive(coroutine: Any) -> object:
         if frame.f_globals.get("__name__") in _PRIMITIVE_MODULES:
             return frame.f_locals.get("self")
     return None
+
+
+def is_in_task_group(task: object) -> bool:
+    """Return whether a task belongs to a task group of asyncio or anyio, which has a callback for the task's end."""
+    callbacks: list[tuple[object, object]] = getattr(task, "_callbacks", None) or []
+    return any(getattr(callback, "__module__", None) in _TASK_GROUP_MODULES for callback, _ in callbacks)
+
+
+def module_variables(coroutine: Any) -> list[object]:
+    """Return the values of the global variables in the application's modules in which a coroutine is suspended."""
+    modules = {id(frame.f_globals): frame.f_globals for frame in _suspended_frames(coroutine) if is_application(frame)}
+    return [value for variables in modules.values() for name, value in variables.items() if not name.startswith("__")]
 
 
 def _suspended_frames(coroutine: Any) -> Iterator[FrameType]:

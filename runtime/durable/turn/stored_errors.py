@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast.errors import CodecError, RemoteError, RingcastError
 
 from ....actors.run_handle import FINAL
+from ....actors.supervision import Fatal
 from ...codec.exceptions import error_from_wire, error_to_wire
 from ..rows.printable import printable
 
@@ -31,6 +32,9 @@ TEXT_MAX = 16_384
 
 _replaced_classes: weakref.WeakValueDictionary[str, type[BaseException]] = weakref.WeakValueDictionary()
 """By name, the class that was last stored as a stand-in. Classes that functions make may share a name."""
+
+_FINAL_FATAL = "_ringcast_is_final"
+"""The attribute that `mark_final` gives a `Fatal`. Its name must not meet one of the application's subclass."""
 
 _UNSTORED = "why_unstored"
 """The attribute that marks the error from `unstored_result`. It is stored."""
@@ -155,7 +159,14 @@ def mark_final(error: BaseException) -> BaseException:
     """
     if isinstance(error, RingcastError):
         vars(error)[FINAL] = True
+    elif isinstance(error, Fatal):
+        vars(error)[_FINAL_FATAL] = True
     return error
+
+
+def is_final_fatal(error: Fatal) -> bool:
+    """Return whether a `Fatal` is a stored outcome, such as that of a run, rather than the news of a restart."""
+    return _FINAL_FATAL in vars(error)
 
 
 def is_final(error: BaseException) -> bool:

@@ -1,7 +1,8 @@
 """Saves the cancellation of one run, which a handle or an operator has asked for.
 
 The request of a handle is a message, and normally gets its turn like any other. But a Stop button must not wait behind
-a full mailbox while the run goes on. So at a busy actor it is saved with the runs' own records, which go first.
+a full mailbox while the run goes on. So at a busy actor it is saved with the runs' own records, which go first. It
+still lets the earlier messages go ahead unless they take long, since one may be a signal that the run must see first.
 
 The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction. The *sink* of a
 message is where its reply goes, and is a `IdempotentCall` if the message has an idempotency key.
@@ -19,7 +20,7 @@ from ringcast.errors import MAYBE_EXECUTED, CallTimeout, NotAllowed, Unreachable
 
 from .....actors.run_handle import ACTOR_IS_BUSY
 from .....actors.run_operations import split_operation
-from ....activation.messages.envelope import Envelope
+from ....activation.messages.envelope import Envelope, key_of
 from ....activation.messages.idempotency import IdempotentCall
 from ...turn.transaction import transact
 from ..history.format import cancellations
@@ -36,6 +37,14 @@ TOKEN_MAX = 100
 
 OVERTAKING_MAX = 100
 """The most cancellations that wait ahead of one actor's mailbox. Further ones queue, so that its bound still holds."""
+
+EARLIER_MESSAGES_SECONDS = 10.0
+"""A cancellation overtakes the earlier messages if they have taken this many seconds, or seem to need as many more."""
+
+_SHORTEST_ESTIMATE = 0.5
+"""The seconds for which those messages are watched before their pace is judged."""
+
+_POLL = 0.01
 
 
 def parse_request(arguments: Any) -> tuple[object, Cancellation] | None:
@@ -167,8 +176,60 @@ class Overtaking:
         if run is None:
             return False
         self._waiting += 1
-        runner.actor.background(self._answer(envelope, cancel_ahead_of_mailbox(runner, run, request)))
+        if cell.waiting and not request.force:
+            saving = self._cancel_behind_earlier_messages(run, request)
+        else:
+            saving = cancel_ahead_of_mailbox(runner, run, request)
+        runner.actor.background(self._answer(envelope, saving))
         return True
+
+    def _cancel_behind_earlier_messages(self, run: WorkflowRun, request: Cancellation) -> asyncio.Future[bool]:
+        """Like `cancel_ahead_of_mailbox`, but give the messages that are waiting now some time to go first."""
+        runner = self._runner
+        cell = runner.cell
+        answer: asyncio.Future[bool] = runner.actor.loop.create_future()
+        last = next(reversed(cell.parked.values()))[0] if cell.parked else (cell.queue or ())[-1]
+        earlier = cell.waiting
+        scheduler = None if run.execution is None else run.execution.scheduler
+        if scheduler is not None:
+            scheduler.holds += 1  # The run begins no step meanwhile.
+
+        async def wait_and_cancel() -> None:
+            try:
+                await self._wait_for_message(last, earlier, run)
+                if not runner.is_closed:
+                    saving = cancel_ahead_of_mailbox(runner, run, request)
+                    await asyncio.wait([saving])
+                    if not saving.cancelled():
+                        answer.set_result(saving.result())
+            finally:
+                answer.cancel()
+                if scheduler is not None:
+                    scheduler.holds -= 1
+                    scheduler.check_soon()
+
+        runner.actor.background(wait_and_cancel())
+        return answer
+
+    async def _wait_for_message(self, last: Envelope, earlier: int, run: WorkflowRun) -> None:
+        """Wait until `last`, the last of `earlier` waiting messages, has been handled, unless that would take long."""
+        runner = self._runner
+        cell = runner.cell
+        key = key_of(last)
+        began = monotonic()
+        while not runner.is_closed and (cell.current is last or key in (cell.parked or ()) or cell.is_queued(key)):
+            waited = monotonic() - began
+            left = max(min(cell.waiting, earlier), 1)  # If later messages have arrived, this is too high.
+            seconds_left = waited * left / (earlier - left + 1)
+            if waited >= _SHORTEST_ESTIMATE and max(seconds_left, waited) > EARLIER_MESSAGES_SECONDS:
+                runner.actor.log.warning(  # In release 0.4 it waited for all of them, until its call timed out.
+                    "a cancellation goes ahead of earlier messages, because its actor is too slow to handle them first",
+                    actor=cell.name,
+                    id=run.id,
+                    advice="if the run must see a message before it is cancelled, ask that message instead of telling",
+                )
+                return
+            await asyncio.sleep(_POLL)
 
     async def _answer(self, envelope: Envelope, saving: asyncio.Future[bool]) -> None:
         """Answer a request when it is saved, or else, in good time, with an error after which its handle asks again."""

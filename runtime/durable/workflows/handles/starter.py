@@ -28,7 +28,7 @@ from ...turn.stored_errors import mark_final, rebuild_error
 from ...turn.transaction import transact
 from ..history.archive import ArchivedRun, find_archived
 from ..history.keys import bare_key, key_item
-from ..history.records import RunHeader, keys_of
+from ..history.records import Cancellation, RunHeader, keys_of
 from ..lifecycle.parent_wakeups import parent_in, parent_record
 from ..lifecycle.run import WorkflowRun
 from .admission import RunAdmission
@@ -257,7 +257,7 @@ class RunStarter:
         if parent_step is not None:
             table.stage_record(run, parent_record(parent_step))
         if is_cancelled:
-            table.stage_cancellation(run)
+            table.stage_cancellation(run, Cancellation())
         return run
 
     def _was_cancelled_in_outbox(self, sink: Sink | None) -> bool:
@@ -284,7 +284,7 @@ class RunStarter:
         for other in list(self._runner.queues.of(name)):
             header = self._table.header(other)
             if header is not None and not header.is_cancelled:  # One that is cancelled already may be compensating.
-                self._table.stage_cancellation(other)
+                self._table.stage_cancellation(other, Cancellation())
 
 
 def _waits_for_result(envelope: Envelope) -> bool:

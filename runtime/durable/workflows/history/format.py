@@ -334,7 +334,10 @@ def _outcome_fits_status(outcome: object, status: int) -> bool:
 
 
 def cancellation_record(number: int, request: Cancellation | None) -> StepRecord:
-    """Return the internal record of a request to cancel a run. `number` makes its name unique in the run."""
+    """Return the internal record of a request to cancel a run. `number` makes its name unique in the run.
+
+    `request` is None for a cancellation that release 0.3 has saved without a record.
+    """
     outcome = None if request is None else encode(request)
     return StepRecord(f"{INTERNAL}{CANCEL} {number}", CANCEL, StepStatus.DONE, outcome=outcome)
 
@@ -347,6 +350,11 @@ def cancellations(records: Iterable[StepRecord]) -> list[Cancellation]:
         for record in records
         if record.kind == CANCEL
     ]
+
+
+def is_cancellation_of_old_release(record: StepRecord) -> bool:
+    """Return whether release 0.4 or an earlier one has saved a cancellation. Those store no `Cancellation.force`."""
+    return not record.outcome or len(decode(record.outcome)) <= Cancellation._fields.index("force")
 
 
 # ---- whole runs ----

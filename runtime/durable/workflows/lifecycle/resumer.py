@@ -150,7 +150,7 @@ class RunResumer:
         if run.header.is_cancelled and not any(
             record.kind == CANCEL or record.status == StepStatus.CANCELLED for record in table.records(run)
         ):
-            table.stage_cancellation(run)
+            table.stage_cancellation(run, None)
 
     def _clear_crashes(self) -> None:
         """Reset the count of crashes of each run, since the process has lived for `CLEARED_AFTER` with them."""

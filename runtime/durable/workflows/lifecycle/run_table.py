@@ -335,7 +335,7 @@ class RunTable:
             if new is not None and new.is_pending:
                 self._staged.entries[new.entry] = True
 
-    def stage_cancellation(self, run: WorkflowRun, request: Cancellation | None = None) -> None:
+    def stage_cancellation(self, run: WorkflowRun, request: Cancellation | None) -> None:
         """Mark a run as cancelled, and add that to its history, so that each replay sees it at the same place."""
         self.stage_event(run, StatusEvent.CANCELLED)
         self.stage_record(run, cancellation_record(run.last_order + 1, request))

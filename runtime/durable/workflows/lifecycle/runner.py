@@ -308,7 +308,7 @@ class WorkflowRunner(TurnParticipant):
             # The table gives no header for a run that the open transaction ends.
             if not is_of_handler or is_calling or self.table.header(run) is None:
                 continue
-            self.table.stage_cancellation(run, Cancellation(children=True) if children else None)
+            self.table.stage_cancellation(run, Cancellation(children=bool(children)))
             count += 1
             if run.header.error is not None:  # release 0.3 left such a run alone, and did not count it
                 self.actor.log.warning(

@@ -35,7 +35,8 @@ from .idleness import IdleTracker
 from .interruption import Interrupted
 from .lock_blocks import LockBlocks
 from .outline import HistoryOutline
-from .runaways import STEPS_AFTER_EVICTION_MAX
+from .own_primitives import is_reachable
+from .runaways import STEPS_AFTER_EVICTION_MAX, weight_of_refused_step
 from .scheduler import ReplayScheduler
 
 if TYPE_CHECKING:
@@ -211,7 +212,7 @@ class Execution:
         """Raise `CancelledError` for a step after the eviction. Stop a task that keeps swallowing that."""
         workflow_task = self.scheduler.tasks.by_task.get(asyncio.current_task(self.actor.loop))
         if workflow_task is not None:
-            workflow_task.steps_after_eviction += 1
+            workflow_task.steps_after_eviction += weight_of_refused_step()
             if workflow_task.steps_after_eviction > STEPS_AFTER_EVICTION_MAX:
                 self.actor.log.error(
                     "a workflow swallows the CancelledError that unloads it, so its memory cannot be freed",
@@ -308,8 +309,27 @@ class Execution:
                 advice="cancel(force=True) and `ringcast runs cancel --force` end it without compensation",
             )
 
+    def is_shared(self, primitives: list[object], variables: list[object]) -> bool:
+        """Return whether the actor or a global variable leads to an event, a queue or a lock that tasks wait on."""
+        if not is_reachable(primitives, self.actor.instance, variables):
+            return False
+        self.warn_once(
+            "a cancelled run waits on an event or a queue that other code can reach, and ends only after that wait",
+            advice="if nothing will end the wait, use cancel(force=True), and keep the object in a local variable",
+        )
+        return True
+
+    def warn_once(self, event: str, **fields: object) -> None:
+        """Log a warning about this run, unless the node has logged it for the same workflow already."""
+        if self.run.is_first_warning(f"{self.message.name} {event}"):
+            self.actor.log.warning(event, actor=self.actor.name, method=self.message.name, id=self.run.id, **fields)
+
     def deadlock_error(self) -> BaseException:
         """Return the `RunCancelled` for a task that would wait for ever on one of the run's own queues or events."""
+        self.warn_once(  # Release 0.4 let it wait, and some outside code that the search misses may have ended that.
+            "a cancelled run gets RunCancelled in a wait on its own event, queue or lock, since all its tasks wait",
+            advice="if other code ends that wait, keep the object in an attribute of the actor",
+        )
         text = f"{self.name} was cancelled, while its remaining tasks only waited for each other"
         return self.actor.error(RunCancelled, self.message, text, MAYBE_EXECUTED)
 

@@ -20,6 +20,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Protocol
 
+from ..history.format import is_cancellation_of_old_release
 from ..history.records import CANCEL, TIMER, StepRecord
 from .active_step import ActiveStep
 from .deviations import Deviations
@@ -31,10 +32,10 @@ from .stall import StallRules, StallState, StrictStallRules
 from .stalled_replay import PendingSteps, StalledReplay
 from .tasks import WorkflowTasks
 from .timers import TIMER_PREFIX, PendingTimers, WorkflowTimer, fired_record, is_set_by, is_timeout, task_path_in
-from .unwinding import Unwinding
+from .unwinding import Deadlocks, Unwinding
 
 
-class SchedulerOwner(Protocol):
+class SchedulerOwner(Deadlocks, Protocol):
     """The execution, as its scheduler sees it."""
 
     @property
@@ -52,10 +53,6 @@ class SchedulerOwner(Protocol):
 
     def cancellation_delivered(self) -> None:
         """Have the steps that run or wait end with `RunCancelled`, now that the replay has come to a cancellation."""
-        ...
-
-    def deadlock_error(self) -> BaseException:
-        """Return the `RunCancelled` for a task that would wait for ever on one of the run's own queues or events."""
         ...
 
 
@@ -266,16 +263,16 @@ class ReplayScheduler:
     def _offer_cancellation(self, record: StepRecord) -> None:
         """Have a cancellation delivered at its place in the history. No task needs to reach anything for that."""
         self._history.last_cancellation = max(self._history.last_cancellation, record.order)
-        self._offer(record, self._deliver_cancellation)
+        self._offer(record, partial(self._deliver_cancellation, record))
 
-    def _deliver_cancellation(self) -> None:
+    def _deliver_cancellation(self, record: StepRecord) -> None:
         """Called when it is a cancellation's turn: make `RunCancelled` pending in each task, and stop the steps."""
         tasks = self.tasks
         if tasks.unwinding is None:
             tasks.unwinding = Unwinding(
-                tasks.alive, tasks.mark, self.timers.all, self.order, self.check_soon, self._owner.deadlock_error
+                tasks.alive, tasks.mark, self.timers.all, self.order, self.check_soon, self._owner
             )
-        tasks.unwinding.run_cancelled()
+        tasks.unwinding.run_cancelled(holds_tasks=not is_cancellation_of_old_release(record))
         tasks.cancel()
         # The replay has come to the cancellation, so inserted steps are no longer in front of it, and end too.
         self._steps.inserted.clear()

@@ -26,7 +26,7 @@ from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.turn import running_turn, set_turn
 from ...turn.stored_errors import has_lost_its_class, rebuild_error
-from ..history.records import APPROVAL, INTERNAL, SLEEP, UNTIL, StepRecord, StepStatus
+from ..history.records import INTERNAL, StepRecord, StepStatus
 from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep, CallWork, StepWait
 from .execution import Execution
 from .interruption import Interrupted, Interruptible
@@ -94,7 +94,7 @@ async def run_step(
     workflow_task.is_in_step = True
     cancellations_before = scheduler.tasks.cancellations
     if scheduler.tasks.unwinding is not None:
-        step.is_spared = scheduler.tasks.unwinding.step_reached(workflow_task, is_wait=kind in (SLEEP, UNTIL, APPROVAL))
+        step.is_spared = scheduler.tasks.unwinding.step_reached(workflow_task, kind)
     try:
         while True:
             # 1. Get an outcome into the history.
@@ -304,7 +304,7 @@ async def _raise_unless_succeeded(execution: Execution, step: ActiveStep) -> Non
     if record.status == StepStatus.CANCELLED:
         unwinding = execution.scheduler.tasks.unwinding
         # `unwinding` orders the ends of a cancelled run's tasks. Its `hold` returns when no task is compensating.
-        if unwinding is not None and step.workflow_task.living_children:
+        if unwinding is not None and unwinding.holds_tasks and step.workflow_task.has_open_task_group:
             # The exception would cancel the tasks of an open task group, so those compensate first.
             step.wait = StepWait()
             try:

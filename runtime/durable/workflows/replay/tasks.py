@@ -18,7 +18,13 @@ from types import TracebackType
 from typing import Any, cast
 
 from ringcast.errors import RunCancelled
-from ringcast.interpreter.awaiting import awaited_primitive, awaits_event_or_queue, awaits_own_tasks
+from ringcast.interpreter.awaiting import (
+    awaited_primitive,
+    awaits_event_or_queue,
+    awaits_own_tasks,
+    is_in_task_group,
+    module_variables,
+)
 
 from ...turn.stored_errors import leaves
 from .loop_interceptor import LoopInterceptor
@@ -35,15 +41,15 @@ class WorkflowTask(Generator[Any, Any, Any]):
     Attributes:
         is_in_step: Whether the task is inside a step.
         depth: 0 for the handler, 1 for a task that the handler has started, and so on.
-        living_children: How many of the tasks that it has started have not ended.
         has_cancelled_child: Whether a task that it has started has got a `RunCancelled` which is still pending here.
-        steps_after_eviction: How many steps it has reached since its execution was evicted.
+        steps_after_eviction: The steps that it has reached since its execution was evicted, weighted as in `runaways`.
         identity: Recognises it again in a later execution.
     """
 
     __slots__ = (
         "_awaited",
         "_child_cancellations",
+        "_children",
         "_coro",
         "_is_cancellation_pending",
         "_parent",
@@ -54,7 +60,6 @@ class WorkflowTask(Generator[Any, Any, Any]):
         "has_cancelled_child",
         "identity",
         "is_in_step",
-        "living_children",
         "steps_after_eviction",
     )
 
@@ -64,16 +69,17 @@ class WorkflowTask(Generator[Any, Any, Any]):
         self._coro = coro
         self._parent = parent
         self.is_in_step = False
-        self.steps_after_eviction = 0
+        self.steps_after_eviction = 0.0
         self.has_cancelled_child = False
         self.identity: TaskIdentity = TaskIdentity(None if parent is None else parent.identity)
-        self.living_children = 0
+        self._children: set[WorkflowTask] = set()
+        """The tasks that it has started, and that have not ended."""
         self.depth: int = 1 if tasks.alive else 0  # A callback may start a task, which then has no parent.
         self._is_cancellation_pending: bool = tasks.cancellations > 0
         if parent is not None:
             self._is_cancellation_pending = parent.is_cancellation_pending
             self.depth = parent.depth + 1
-            parent.living_children += 1
+            parent._children.add(self)
             if tasks.unwinding is not None:
                 tasks.unwinding.task_started(self, parent)
         self._task: asyncio.Task[Any] | None = None
@@ -96,6 +102,16 @@ class WorkflowTask(Generator[Any, Any, Any]):
         if self._tracebacks_before and self._has_raised_child_cancellation():
             self.set_cancellation_pending(False)
         return self._is_cancellation_pending
+
+    @property
+    def is_in_task_group(self) -> bool:
+        """Whether it belongs to a task group, which cancels the other members if this one ends with an exception."""
+        return is_in_task_group(self._task)
+
+    @property
+    def has_open_task_group(self) -> bool:
+        """Whether it has started a task in a task group, which an exception in this task would cancel."""
+        return any(child.is_in_task_group for child in self._children)
 
     def _has_raised_child_cancellation(self) -> bool:
         """Return whether a child's `RunCancelled` has been raised in this task since the task was resumed.
@@ -192,7 +208,7 @@ class WorkflowTask(Generator[Any, Any, Any]):
             self._tasks.unwinding.task_ended(self)
         parent = self._parent
         if parent is not None:
-            parent.living_children -= 1
+            parent._children.discard(self)
         # If the parent awaits this task and so raises the same exception, that counts as its own `RunCancelled`.
         if parent is not None and parent._is_cancellation_pending and error is not None and _is_run_cancelled(error):
             parent._child_cancellations.append(error)
@@ -227,6 +243,11 @@ class WorkflowTask(Generator[Any, Any, Any]):
     def awaited_primitive(self) -> object:
         """The event, condition, queue, lock or semaphore of asyncio on which it waits, or None."""
         return awaited_primitive(self._coro) if asyncio.isfuture(self._awaited) and not self._awaited.done() else None
+
+    @property
+    def module_variables(self) -> list[object]:
+        """The values of the global variables of the application's code in which it waits."""
+        return module_variables(self._coro)
 
     @property
     def awaited_future(self) -> asyncio.Future[Any]:

@@ -5,13 +5,14 @@
 So from the first cancellation on, three rules apply:
 
 1. **A task that is about to end with `RunCancelled` is held** while any other task is *compensating*. So is a task
-   whose step is about to raise it while tasks that it has started are alive, since it might cancel those as it unwinds.
+   whose step is about to raise it in the body of a task group, since that would cancel the tasks of the group.
    When none is compensating, the deepest held tasks in the tree of tasks go on. So a run unwinds from the inside out.
 2. **A step that starts while `RunCancelled` is being handled is spared** by further cancellations.
 3. **If the tasks only wait for each other**, on the run's own queues and events, they get `RunCancelled` there.
 
-A task counts as compensating only while it is in a step or in `asyncio.sleep`, both of which end without the help of a
-held task. So holding cannot deadlock.
+A task counts as compensating only while it is in a step or in `asyncio.sleep`. Those end without the help of a held
+task, except for an ``until``, whose condition may need another compensation. So that holds only the tasks whose end
+would cut it off.
 
 All of this is decided when no task can run, and from nothing but what the tasks have been given. So a replay decides
 the same at the same place in the history, and nothing has to be recorded.
@@ -27,6 +28,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from ringcast.errors import RunCancelled
 
 from ...turn.stored_errors import causes, leaves
+from ..history.records import APPROVAL, SLEEP, UNTIL
 from .own_primitives import is_lock, is_made_by
 
 if TYPE_CHECKING:
@@ -49,6 +51,11 @@ class Task(Protocol):
         ...
 
     @property
+    def is_in_task_group(self) -> bool:
+        """Whether it belongs to a task group."""
+        ...
+
+    @property
     def awaits_own_tasks(self) -> bool:
         """Whether it waits only for tasks or timers of the same workflow."""
         ...
@@ -68,6 +75,23 @@ class Task(Protocol):
         """The future on which it is suspended there."""
         ...
 
+    @property
+    def module_variables(self) -> list[object]:
+        """The values of the global variables of the application's code in which it waits."""
+        ...
+
+
+class Deadlocks(Protocol):
+    """What rule 3 needs from the execution."""
+
+    def is_shared(self, primitives: list[object], variables: list[object]) -> bool:
+        """Return whether the actor or a global variable leads to one of these events, queues or locks."""
+        ...
+
+    def deadlock_error(self) -> BaseException:
+        """Return a new `RunCancelled`, to raise in a wait that would never end."""
+        ...
+
 
 class _Hold(NamedTuple):
     """A task that is held. It goes on when `release` is done. `is_in_step`: its step is yet to raise."""
@@ -85,6 +109,7 @@ class CancellationState:
         started_by_handler: If such a block has started this task, directly or not, the state of the block's task.
         got_cancelled_at: The place in the history at which it, or the task that started it, last got `RunCancelled`.
         is_step_first_reaction: Whether it reached its present step in direct reaction to that.
+        step_kind: The kind of its latest step.
         sleep: The timer of its latest `asyncio.sleep`.
         deadlock_raises: How often the latest cancellation was raised in a deadlocked wait of it.
         is_ending: Whether its own code has ended.
@@ -98,6 +123,7 @@ class CancellationState:
         "is_step_first_reaction",
         "sleep",
         "started_by_handler",
+        "step_kind",
     )
 
     def __init__(self) -> None:
@@ -105,6 +131,7 @@ class CancellationState:
         self.started_by_handler: CancellationState | None = None
         self.got_cancelled_at: float | None = None
         self.is_step_first_reaction = False
+        self.step_kind = ""
         self.sleep: object = None
         self.deadlock_raises = 0
         self.is_ending = False
@@ -117,7 +144,12 @@ class CancellationState:
 
 
 class Unwinding:
-    """Applies the rules to one execution of a cancelled run."""
+    """Applies the rules to one execution of a cancelled run.
+
+    Attributes:
+        holds_tasks: Whether rule 1 applies. It does not to a cancellation that release 0.4 has saved. That release may
+            have acted on it without holding any task, and the replay must take the same course.
+    """
 
     def __init__(
         self,
@@ -126,7 +158,7 @@ class Unwinding:
         timers: Collection[object],
         order: OutcomeOrder,
         check_soon: Callable[[], None],
-        deadlock_error: Callable[[], BaseException],
+        deadlocks: Deadlocks,
     ) -> None:
         """Start with no task held.
 
@@ -136,17 +168,20 @@ class Unwinding:
             timers: Its own set of the timers of asyncio that have not fired.
             order: Tells how far it has come in the history.
             check_soon: Has the scheduler call `advance` once no task can run.
-            deadlock_error: Returns a new `RunCancelled`, to raise in a wait that would never end.
+            deadlocks: Tells which waits others may end, and makes the exception for the rest.
         """
+        self.holds_tasks = False
         self._check_soon = check_soon
         self._alive: dict[Task, None] = alive
         self._mark = mark
         self._timers = timers
         self._order = order
-        self._deadlock_error = deadlock_error
+        self._deadlocks = deadlocks
         self._states: dict[Task, CancellationState] = {}
         self._held: dict[Task, _Hold] = {}
         self._last_compensating: Task | None = None
+        self._has_raised = False
+        """Whether any task has got a `RunCancelled` from a cancellation of this run."""
         self._is_closed = False
 
     def _state(self, task: Task) -> CancellationState:
@@ -157,31 +192,42 @@ class Unwinding:
 
     # ---- what the tasks report, from inside their own code ----
 
-    def run_cancelled(self) -> None:
+    def run_cancelled(self, *, holds_tasks: bool) -> None:
         """Take a further cancellation of the run, which gets its own allowance for deadlocked waits."""
+        self.holds_tasks |= holds_tasks
         for state in self._states.values():
             state.deadlock_raises = 0
 
     def got_cancellation(self, task: Task) -> None:
         """Remember where in the history a task gets `RunCancelled`, to recognise its first reaction later."""
         self._state(task).got_cancelled_at = self._order.position
+        self._has_raised = True
+
+    def _is_in_compensation_block(self) -> bool:
+        """Return whether the running code is in an ``except`` or a ``finally`` for a cancellation of this run.
+
+        Until a task has got one, such a block is for something else, such as a timeout or a cancelled child.
+        """
+        return self._has_raised and _is_handling_cancellation()
 
     def task_started(self, task: Task, parent: Task) -> None:
         """Let a new task share its parent's compensation, as the branches of a `gather` in an ``except`` must."""
         of_parent = self._state(parent)
-        of_parent.is_handling = _is_handling_cancellation()
+        of_parent.is_handling = self._is_in_compensation_block()
         state = self._state(task)
         state.started_by_handler = of_parent if of_parent.is_handling else of_parent.started_by_handler
         state.got_cancelled_at = of_parent.got_cancelled_at
 
-    def step_reached(self, task: Task, *, is_wait: bool) -> bool:
+    def step_reached(self, task: Task, kind: str) -> bool:
         """Return whether the step that a task has just reached is spared by further cancellations.
 
         It is if the task is in an ``except`` or a ``finally`` for a cancellation, or was started from one. This must be
-        called from the task's own code, where that can be seen. `is_wait` marks a sleep, until or approval.
+        called from the task's own code, where that can be seen. `kind` is that of the step's record.
         """
         state = self._state(task)
-        state.is_handling = _is_handling_cancellation()
+        state.is_handling = self._is_in_compensation_block()
+        state.step_kind = kind
+        is_wait = kind in (SLEEP, UNTIL, APPROVAL)
         # A task may catch the exception, and compensate behind the block. That looks just like a loop which has
         # swallowed it and carries on, so the others wait for one such step only, and not for a wait of any length.
         state.is_step_first_reaction = not is_wait and state.got_cancelled_at == self._order.position
@@ -190,7 +236,7 @@ class Unwinding:
     def sleep_began(self, task: Task, timer: object) -> None:
         """Called from a task's own code when it begins an `asyncio.sleep`, which may be part of a compensation."""
         state = self._state(task)
-        state.is_handling = _is_handling_cancellation()
+        state.is_handling = self._is_in_compensation_block()
         state.sleep = timer
 
     def task_has_run(self) -> None:
@@ -225,10 +271,10 @@ class Unwinding:
             return None  # It has been held already, or nothing would release it.
         state.is_ending = True
         if isinstance(outcome, asyncio.CancelledError) and state.deadlock_raises > DEADLOCK_RAISES:
-            return self._deadlock_error()  # It was cancelled by rule 3, on behalf of the run's cancellation.
+            return self._deadlocks.deadlock_error()  # Rule 3 has cancelled it, on behalf of the run's cancellation.
         is_abort = isinstance(outcome, asyncio.CancelledError | GeneratorExit | KeyboardInterrupt | SystemExit)
         # The last task has nobody to wait for. And one that asyncio or the interpreter is stopping must not be delayed.
-        if len(self._alive) == 1 or is_abort:
+        if len(self._alive) == 1 or is_abort or not self.holds_tasks:
             return None
         # The end of the handler cuts off all other tasks, whatever it ends with. And a compensation that fails raises
         # another exception, with the `RunCancelled` as its context.
@@ -239,11 +285,11 @@ class Unwinding:
         try:
             await self.hold(task, is_in_step=False)
         except asyncio.CancelledError:
-            # The task was cancelled while it was held, as by its task group. If its compensation has failed, it still
-            # ends with that exception, which would otherwise be lost. A `StopIteration` carries the result of a normal
-            # return.
+            # The task was cancelled while it was held, as by a timeout around its `gather`. Its code had ended by then,
+            # so it keeps its outcome. At an eviction nobody takes that, and only a failure is worth reporting. A
+            # `StopIteration` carries the result of a normal return.
             is_failure = not isinstance(outcome, StopIteration) and not _is_only_run_cancelled(outcome)
-            if task.depth == 0 or not is_failure:  # The handler is cancelled only by an eviction.
+            if task.depth == 0 or (self._is_closed and not is_failure):  # The handler is cancelled only by an eviction.
                 raise
         if isinstance(outcome, StopIteration):
             return outcome.value
@@ -273,18 +319,35 @@ class Unwinding:
         # `_timers` has only the timers that have not fired, so this asks whether the task is still in that sleep.
         return state.works_for_handler and state.sleep in self._timers
 
-    def _is_any_compensating(self) -> bool:
-        """Return whether any task is compensating. It is asked often, so the last one found is tried first."""
-        if self._last_compensating is None or not self._is_compensating(self._last_compensating):
-            # Outcomes tend to come in the order of the tasks, so the newest one stays the answer for longest.
-            self._last_compensating = next(filter(self._is_compensating, reversed(self._alive)), None)
-        return self._last_compensating is not None
+    def _compensates_unaided(self, task: Task) -> bool:
+        """Return whether a task is compensating, and is in no ``until``, for which a held task might have to act."""
+        if not self._is_compensating(task):
+            return False
+        state = self._state(task)
+        return not (task.is_in_step and state.step_kind == UNTIL and state.works_for_handler)
 
-    def _release_deepest(self) -> None:
-        """Let the held tasks go on that are deepest in the tree of tasks."""
+    def _releasable(self) -> list[Task]:
+        """Return the held tasks that no compensation holds up."""
+        # This is asked often, so the last task that was found is tried first.
+        if self._last_compensating is None or not self._compensates_unaided(self._last_compensating):
+            # Outcomes tend to come in the order of the tasks, so the newest one stays the answer for longest.
+            self._last_compensating = next(filter(self._compensates_unaided, reversed(self._alive)), None)
+        if self._last_compensating is not None:
+            return []
+        if not any(map(self._is_compensating, reversed(self._alive))):
+            return list(self._held)
+        # Only conditions are waited for. The end of the handler, or of a member of a task group, would cut those off.
+        return [
+            task
+            for task, hold in self._held.items()
+            if hold.is_in_step or not (task.depth == 0 or task.is_in_task_group)
+        ]
+
+    def _release_deepest(self, tasks: list[Task]) -> None:
+        """Let those of some held tasks go on that are deepest in the tree of tasks."""
         # One that is held in its step has yet to compensate. So it goes just before its own children end, because their
         # exception would make a task group cancel it.
-        ranks = {task: task.depth + (1.5 if hold.is_in_step else 0) for task, hold in self._held.items()}
+        ranks = {task: task.depth + (1.5 if self._held[task].is_in_step else 0) for task in tasks}
         first = max(ranks.values())
         for task, rank in ranks.items():
             if rank == first:
@@ -298,7 +361,7 @@ class Unwinding:
         """If the run is deadlocked, return the tasks in whose waits `RunCancelled` may be raised. Otherwise none.
 
         It is deadlocked if no step or timer is under way, and each task waits for another of its tasks, or on a queue,
-        an event or a lock that the run has made itself.
+        an event or a lock that the run has made itself, and has kept to itself.
         """
         alive = self._alive
         if self._timers or any(task.is_in_step for task in reversed(alive)):
@@ -315,7 +378,11 @@ class Unwinding:
             # task that compensates is left to wait for a lock.
             elif task.is_cancellation_pending or not is_lock(primitive):
                 waiters.append(task)
-        return waiters
+        if not waiters:
+            return []
+        primitives = [task.awaited_primitive for task in waiters]
+        variables = {id(value): value for task in waiters for value in task.module_variables}
+        return [] if self._deadlocks.is_shared(primitives, list(variables.values())) else waiters
 
     def _break_deadlock(self) -> bool:
         """Raise `RunCancelled` in the waits of a deadlocked run. Return whether there were any.
@@ -331,7 +398,7 @@ class Unwinding:
             state = self._state(task)
             state.deadlock_raises += 1
             if state.deadlock_raises <= DEADLOCK_RAISES:
-                task.awaited_future.set_exception(self._deadlock_error())
+                task.awaited_future.set_exception(self._deadlocks.deadlock_error())
                 has_woken = True
             elif state.deadlock_raises == DEADLOCK_RAISES + 1:  # One that swallows this too is left to `force=True`.
                 task.awaited_future.cancel()
@@ -347,10 +414,10 @@ class Unwinding:
         """
         if not self._held:
             return self._break_deadlock()
-        if self._is_any_compensating():
-            return False
-        self._release_deepest()
-        return True
+        releasable = self._releasable()
+        if releasable:
+            self._release_deepest(releasable)
+        return bool(releasable)
 
     def close(self) -> None:
         """Cancel the held tasks, because the execution is over."""

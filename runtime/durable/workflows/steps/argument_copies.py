@@ -26,11 +26,10 @@ class ArgumentCopies:
         call: The method, bound to the copies.
     """
 
-    __slots__ = ("_actor", "_codec", "_copies", "call")
+    __slots__ = ("_codec", "_copies", "call")
 
-    def __init__(self, call: Callable[[], Any], actor: object, codec: Codec) -> None:
+    def __init__(self, call: Callable[[], Any], codec: Codec) -> None:
         """Copy the arguments of `call`, which is a `partial` if there are any."""
-        self._actor = actor
         self._codec = codec
         self._copies: list[tuple[object, bytes]] = []
         """Each copy, with its encoding before the call."""
@@ -42,7 +41,7 @@ class ArgumentCopies:
             self.call = partial(method, *args, **keywords)
 
     def _copy(self, value: object) -> object:
-        if type(value) in _IMMUTABLE or self._is_attribute(value):
+        if type(value) in _IMMUTABLE:
             return value
         try:
             copy = self._codec.copy(value)
@@ -50,11 +49,6 @@ class ArgumentCopies:
         except CodecError:
             return value  # What cannot be encoded cannot get into the state either.
         return copy
-
-    def _is_attribute(self, value: object) -> bool:
-        """Return whether the actor itself holds a value, such as a cache. The method shares that anyway."""
-        owners = (self._actor, *type(self._actor).__mro__)
-        return any(value is held for owner in owners for held in getattr(owner, "__dict__", {}).values())
 
     def has_lost_change(self, result: object) -> bool:
         """Return whether the method has changed a copy, other than the one that it has returned as its `result`."""

@@ -25,14 +25,22 @@ from ringcast.clock import unix_time
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, CodecError, StepInterrupted
 
 from .....actors.step_policy import StepPolicy
-from ...turn.stored_errors import is_final
+from .....actors.supervision import Fatal
+from ...turn.stored_errors import is_final, is_final_fatal
 from ..history.records import StepRecord, StepStatus
 from ..replay.active_step import ActiveStep
 from ..replay.execution import Execution
 from .argument_copies import ArgumentCopies
 from .children import cancel_child_of_step
 from .durable_asks import ask_until_answered
-from .outages import LONGEST_PAUSE, LONGEST_PAUSE_OF_FUNCTION, OutageLog, is_outage, pause_before_repetition
+from .outages import (
+    LONGEST_PAUSE,
+    LONGEST_PAUSE_OF_FUNCTION,
+    OutageLog,
+    is_outage,
+    pause_before_repetition,
+    warn_of_own_limit,
+)
 from .targets import StepTarget
 from .try_scope import ActivationEnding, TryScope, wait_until_may_call
 from .waits import until_due
@@ -172,7 +180,7 @@ class StepCall:
             except _UnstorableResult as unstorable:
                 outcome = execution.failed_record(counted, unstorable.args[0])
             except Exception as error:
-                if self._is_outage(error, scope, store_failures):
+                if self._is_outage(error, scope, store_failures, counted.name):
                     # With `once=True`, the try may be repeated only if it certainly had no effect.
                     if not self._policy.once or self._has_done_nothing(error):
                         await self._repeat_after_outage(step, uncounted, error)
@@ -243,7 +251,7 @@ class StepCall:
                 execution.check_open(step)
                 if actor.has_failed:
                     raise ActivationEnding
-                copies = ArgumentCopies(self._target.call, actor.instance, actor.store.codec)
+                copies = ArgumentCopies(self._target.call, actor.store.codec)
                 result = await self._with_timeout(self._call(copies.call), record)
                 if copies.has_lost_change(result):
                     self._warn_of_changed_copy(record)
@@ -265,12 +273,12 @@ class StepCall:
                 actor=self._actor.name,
                 method=self._execution.message.name,
                 step=record.name,
-                advice="return the changed value from the step, and use the step's result",
+                advice="return the changed value from the step. To change an attribute, use it through self instead",
             )
 
     # ---- after an outage ----
 
-    def _is_outage(self, error: Exception, scope: TryScope, store_failures_before: int) -> bool:
+    def _is_outage(self, error: Exception, scope: TryScope, store_failures_before: int, step_name: str) -> bool:
         """Return whether a try has only met an unavailable actor or store, and no time limit of its own is over.
 
         `store_failures_before` is how many calls of this node to its store had failed when the try began.
@@ -282,7 +290,10 @@ class StepCall:
             return False
         if self._outages is None:
             self._outages = OutageLog()
-        return not self._outages.exceeds_own_limit(error, scope.limited_calls)
+        if not self._outages.exceeds_own_limit(error, scope.limited_calls):
+            return True
+        warn_of_own_limit(self._execution, step_name, error)
+        return False
 
     def _has_done_nothing(self, error: Exception) -> bool:
         """Return whether a try certainly had no effect: it was a single call of ringcast's, which was never sent."""
@@ -309,11 +320,29 @@ class StepCall:
             # the same key, another try would only get that again.
             if (self._target.is_child or self._policy.once) and is_final(error):
                 record = record.with_next_attempt()
+        if isinstance(error, Fatal) and not self._only_restarts_another_actor(error):
+            return self._execution.failed_record(record, error), None
         try:
             pause = self._policy.pause(error, record.tries, actor.default_backoff, actor.rng)
+            if pause is not None and isinstance(error, Fatal):  # Release 0.4 gave up here, and 0.3 did not.
+                self._execution.warn_once(
+                    "a step is tried again after the Fatal of another actor, which only restarts that actor",
+                    step=record.name,
+                    advice="if the call must not be repeated, pass retry_if=lambda error: not isinstance(error, Fatal)",
+                )
             return self._execution.failed_record(record, error), pause
         except Exception as error_of_policy:  # The application's `retry_if` has raised, which ends the step.
             return self._execution.failed_record(record, error_of_policy), None
+
+    def _only_restarts_another_actor(self, error: Fatal) -> bool:
+        """Return whether a `Fatal` says that another actor restarts, and not that this step must give up.
+
+        It is final if the step's own code has raised it, or if a workflow has ended with it: another try would repeat
+        all the steps of that. And a call with ``once=True`` may have acted before it raised.
+        """
+        is_from_other_actor = "remote_traceback" in vars(error)
+        is_end_of_run = self._target.is_child or is_final_fatal(error)
+        return is_from_other_actor and not is_end_of_run and not self._policy.once
 
     async def _retry_after_failure(self, step: ActiveStep, failed: StepRecord, pause: float) -> None:
         """Log a try that has failed, and schedule the next one for `pause` seconds from now."""

@@ -36,6 +36,12 @@ class Order(DurableActor[int], name="cancelled.Order", idle_after=5, expose=True
     async def be_busy(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
+    async def pay(self) -> None:
+        self._pay()
+
+    def _pay(self) -> None:
+        self.state = 1
+
     async def _hold_turn(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 

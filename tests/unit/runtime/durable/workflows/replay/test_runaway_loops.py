@@ -33,7 +33,7 @@ async def test_a_stack_of_compensations_unwinds() -> None:
     async def script(trip: Trip) -> None:
         async with contextlib.AsyncExitStack() as stack:
             stack.callback(unwound.append, True)
-            for number in range(200):
+            for number in range(600):
                 stack.push_async_callback(trip._do, f"undo {number}")
             await trip._wait("never")
 

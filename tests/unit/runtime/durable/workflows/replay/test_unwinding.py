@@ -8,9 +8,12 @@ import itertools
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+import anyio
 import pytest
 
 from ringcast import RunCancelled, tell
+from ringcast.runtime.durable.workflows.history.format import cancellation_record
+from ringcast.runtime.durable.workflows.lifecycle import run_table
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.durable.workflows.orders import Order, done, forget, registered, started, status_after, warned
 
@@ -32,6 +35,18 @@ async def in_a_group_and_its_body(order: Order) -> None:
         await order._book("hotel", 1)
 
 
+async def in_a_group_of_anyio_and_its_body(order: Order) -> None:
+    async with anyio.create_task_group() as group:
+        group.start_soon(order._book, "flight", 5)
+        await order._book("hotel", 1)
+
+
+async def beside_the_handler(order: Order) -> None:
+    task = asyncio.ensure_future(order._book("flight", 5))
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())
+    await order._book("hotel", 1)
+
+
 async def nested_in_a_group(order: Order) -> None:
     async def outer() -> None:
         try:
@@ -46,7 +61,10 @@ async def nested_in_a_group(order: Order) -> None:
         group.create_task(outer())
 
 
-@pytest.mark.parametrize("workflow", [gathered, in_a_group_and_its_body, nested_in_a_group])
+@pytest.mark.parametrize(
+    "workflow",
+    [gathered, in_a_group_and_its_body, in_a_group_of_anyio_and_its_body, beside_the_handler, nested_in_a_group],
+)
 @pytest.mark.parametrize("replay", [False, True])
 @simulated
 async def test_the_slower_task_finishes_its_compensation(workflow: Workflow, replay: bool) -> None:
@@ -92,6 +110,98 @@ async def test_a_handler_that_returns_waits_for_a_compensation_that_sleeps_out_o
         await asyncio.sleep(30)
         assert c.running[0].stats()["actors"] == 0
         assert (await run.result(), done) == ("stopped", ["undo flight"])
+
+
+@simulated
+async def test_a_task_compensates_beside_those_that_it_has_started() -> None:
+    async with cluster(1) as c:
+        run = await started(c, beside_the_handler)
+        await run.cancel()
+        assert (await status_after(2, run), done) == ("running", ["undo hotel", "confirm hotel"])
+
+
+@pytest.mark.parametrize("how", ["task", "group", "gather"])
+@simulated
+async def test_a_compensation_may_wait_for_that_of_the_handler(how: str) -> None:
+    async def workflow(order: Order) -> None:
+        async def mail() -> None:
+            try:
+                await order.context.sleep(3600, name="mail")
+            except RunCancelled:
+                await order.context.until(lambda: order.state, name="refunded")
+                await order._do("mail")
+
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(mail()) if how == "group" else asyncio.create_task(mail())
+            waiting = order.context.sleep(3600, name="order")
+            try:
+                await (asyncio.gather(task, waiting) if how == "gather" else waiting)
+            except RunCancelled:
+                await order.context.step("refund", order._pay)
+                await task
+
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        await run.cancel()
+        assert (await status_after(2, run), done) == ("done", ["mail"])
+
+
+@pytest.mark.parametrize("how", ["group", "gather"])
+@simulated
+async def test_a_compensation_that_waits_for_a_signal_is_not_cut_off(how: str) -> None:
+    async def workflow(order: Order) -> None:
+        async def mail() -> None:
+            try:
+                await order.context.sleep(3600, name="mail")
+            finally:
+                await order.context.until(lambda: order.state, name="paid")
+                await order._do("mail")
+
+        if how == "gather":
+            await asyncio.gather(order.context.sleep(3600, name="order"), mail())
+        async with asyncio.TaskGroup() as group:
+            group.create_task(order.context.sleep(3600, name="order"))
+            group.create_task(mail())
+
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        await run.cancel()
+        assert await status_after(10, run) == "waiting"
+        await c.ref(Order, "a").pay()
+        assert (await status_after(1, run), done) == ("cancelled", ["mail"])
+
+
+@simulated
+async def test_a_timeout_that_fires_during_a_compensation_does_not_hide_the_cancellation() -> None:
+    async def workflow(order: Order) -> None:
+        try:
+            async with asyncio.timeout(5):
+                await asyncio.gather(order.context.sleep(3600, name="order"), order._book("flight", 20))
+        except RunCancelled:
+            await order._do("refund")
+            raise
+
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        await run.cancel()
+        assert (await status_after(5, run), done) == ("cancelled", ["refund"])
+
+
+@simulated
+async def test_a_run_that_release_0_4_has_cancelled_keeps_its_course(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def workflow(order: Order) -> None:
+        try:
+            await in_a_group_and_its_body(order)
+        except* RunCancelled:
+            await order._do("refund")
+            await order.context.sleep(60, name="cool off")
+
+    # For `context.cancel`, that release has stored no request.
+    monkeypatch.setattr(run_table, "cancellation_record", lambda number, _: cancellation_record(number, None))
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        await run.cancel()
+        assert (await status_after(70, run), done) == ("done", ["undo hotel", "confirm hotel", "refund"])
 
 
 async def waits_for_an_event(order: Order) -> None:
@@ -208,6 +318,31 @@ async def test_a_wait_on_the_runs_own_queue_or_event_is_cancelled(workflow: Work
         run = await started(c, workflow)
         await run.cancel()
         assert (await status_after(3, run), done) == ("cancelled", ["tidy"])
+        assert warned(c, "since all its tasks wait") == 1
+
+
+WAITERS: dict[str, asyncio.Event] = {}
+
+
+@pytest.mark.parametrize("place", ["actor", "module"])
+@simulated
+async def test_a_wait_on_an_event_that_the_run_has_handed_out_is_left_alone(place: str) -> None:
+    waiters = WAITERS if place == "module" else {}
+
+    async def workflow(order: Order) -> None:
+        if place == "actor":
+            vars(order)["waiters"] = waiters
+        event = waiters["paid"] = asyncio.Event()
+        await event.wait()
+        await order._book("hotel")
+
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        await run.cancel()
+        await asyncio.sleep(8)
+        waiters.pop("paid").set()
+        assert (await status_after(5, run), done) == ("cancelled", ["undo hotel", "confirm hotel"])
+        assert warned(c, "that other code can reach") == 1
 
 
 @pytest.mark.parametrize("wait", ["sleep", "shared event", "own event with a timer"])
@@ -271,6 +406,22 @@ async def test_a_spared_cancellation_ends_the_next_step_outside_the_block() -> N
         await asyncio.sleep(1)
         await run.cancel()
         assert (await status_after(10, run), done) == ("cancelled", ["undo hotel", "confirm hotel"])
+
+
+@pytest.mark.parametrize("cause", [RunCancelled("of a child"), asyncio.CancelledError()])
+@simulated
+async def test_a_first_cancellation_spares_no_block(cause: BaseException) -> None:
+    async def workflow(order: Order) -> None:
+        try:
+            raise cause
+        except type(cause):
+            await asyncio.sleep(5)
+            await order._do("ship")
+
+    async with cluster(1) as c:
+        run = await started(c, workflow)
+        await run.cancel()
+        assert (await status_after(10, run), done) == ("cancelled", [])
 
 
 @simulated

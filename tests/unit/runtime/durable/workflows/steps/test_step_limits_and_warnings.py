@@ -67,6 +67,15 @@ class Order(DurableActor[list[Basket]], name="limits.Order", idle_after=5):
         await self.context.sleep(seconds, name="wait")
         await self.context.step("remind", count, f"after {seconds}")
 
+    @handler(resumable=True)
+    async def decline_run(self) -> None:
+        await self.context.step("decline", count, "declined")
+        raise Fatal
+
+    async def decline(self) -> None:
+        count("declined")
+        raise Fatal
+
     async def cancel(self) -> int:
         return self.context.cancel(self.run)
 
@@ -138,6 +147,7 @@ async def test_only_a_call_without_its_own_timeout_waits_out_a_full_mailbox(
         await asyncio.sleep(5 if limit else 150)
         assert calls[outcome] == 1
         assert limit is None or calls["mailed"] <= 1
+        assert len(warnings(c, "the timeout of its call has run out")) == (1 if limit else 0)
 
 
 @simulated()
@@ -172,8 +182,8 @@ async def test_a_change_to_a_copied_argument_is_logged_once_unless_it_is_returne
 
     workflow.append(buy)
     async with cluster(1, hosts=[__name__]) as c:
-        assert await c.ref(Order, 1).run() == [20, 0, 0, {"tea": 10}]
-        assert [line["step"] for line in warnings(c, "changed an argument")] == ["changes"]
+        assert await c.ref(Order, 1).run() == [20, 0, 0, {}]
+        assert [line["step"] for line in warnings(c, "changed an argument")] == ["fills", "changes"]
 
 
 @pytest.mark.parametrize("copy_local", [True, False])
@@ -196,6 +206,22 @@ async def test_the_fatal_of_another_actor_is_tried_again_and_a_steps_own_is_not(
     async with cluster(1, hosts=[__name__], config=NodeConfig(copy_local=copy_local)) as c:
         await c.ref(Order, 1).run()
         assert calls == {"sent": 2, "own": 1}
+        assert [line["step"] for line in warnings(c, "the Fatal of another actor")] == ["mail"]
+
+
+@pytest.mark.parametrize("how", ["child", "wrapped child", "once"])
+@simulated()
+async def test_the_fatal_of_a_run_or_of_a_call_with_once_is_final(how: str) -> None:
+    async def pay(order: Order) -> None:
+        other = order.context.ref(Order, "other")
+        call = {"child": other.decline_run, "wrapped child": lambda: other.decline_run(), "once": other.decline}[how]
+        with contextlib.suppress(Fatal):
+            await order.context.step("pay", call, tries=3, once=how == "once")
+
+    workflow.append(pay)
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.ref(Order, 1).run()
+        assert calls == {"declined": 1}
 
 
 @simulated()
