@@ -126,7 +126,7 @@ async def test_a_compensation_may_wait_for_that_of_the_handler(how: str) -> None
     async def workflow(order: Order) -> None:
         async def mail() -> None:
             try:
-                await order.context.sleep(3600, name="mail")
+                await order.context.sleep(3600, name="delivery")
             except RunCancelled:
                 await order.context.until(lambda: order.state, name="refunded")
                 await order._do("mail")
@@ -152,7 +152,7 @@ async def test_a_compensation_that_waits_for_a_signal_is_not_cut_off(how: str) -
     async def workflow(order: Order) -> None:
         async def mail() -> None:
             try:
-                await order.context.sleep(3600, name="mail")
+                await order.context.sleep(3600, name="delivery")
             finally:
                 await order.context.until(lambda: order.state, name="paid")
                 await order._do("mail")
