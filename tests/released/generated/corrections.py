@@ -50,12 +50,13 @@ def _only_compensates_more(old: list[str], new: list[str]) -> bool:
         and all(map(_is_undo, _missing(old, new, "items")))
         and not any(" done," in line or " failed," in line for line in lost_steps)
         and not any(line.endswith("has ended") for line in _missing(old, new, "handler"))
-        and not any(line.endswith("True") for line in _missing(old, new, "answer"))
     )
 
 
 def _ends_alike(old: list[str], new: list[str]) -> bool:
-    return not _missing(old, new, "status") and not _missing(old, new, "result")
+    """Return whether the run ends in the same way, and no sooner: a `cancel` that found it alive still does."""
+    is_sooner = any(line.endswith("True") for line in _missing(old, new, "answer"))
+    return not _missing(old, new, "status") and not _missing(old, new, "result") and not is_sooner
 
 
 def _changed_outcomes(old: list[str], new: list[str]) -> list[str]:
@@ -128,6 +129,19 @@ def _second_cancellation_cut_off(old: list[str], new: list[str]) -> bool:
     )
 
 
+def _second_cancellation_was_used_up(old: list[str], new: list[str]) -> bool:
+    """Return whether the second cancellation, instead of a compensation, now stops the ordinary steps behind that."""
+    acts = _ordinary_acts(new)
+    return (
+        sum(CANCELLED in line for line in old) > 1
+        and any(_is_undo(line) and "RunCancelled" in line for line in _changed_outcomes(old, new))
+        and any(not _is_undo(line) and "RunCancelled" in line for line in _changed_outcomes(new, old))
+        and _before_cancellation(old) == _before_cancellation(new)
+        and _ordinary_acts(old)[: len(acts)] == acts
+        and _ends_alike(old, new)
+    )
+
+
 CORRECTIONS = [
     Correction(
         "8f42bf3a",
@@ -142,4 +156,9 @@ CORRECTIONS = [
     Correction("8f42bf3a", "a cancelled run whose tasks waited for each other never ended", _run_never_ended),
     Correction("8f42bf3a", "a child went on after cancel(children=True)", _child_went_on),
     Correction("8f42bf3a", "a second cancel() cut a compensation off half-way", _second_cancellation_cut_off),
+    Correction(
+        "8f42bf3a",
+        "a second cancel() cut a compensation off; it now waits, and stops the next step behind the compensation",
+        _second_cancellation_was_used_up,
+    ),
 ]

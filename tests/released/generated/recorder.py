@@ -68,7 +68,7 @@ def serve(code: Path) -> None:
 
 
 def do(job: str, args: list[Any]) -> Effects:
-    """Do one job. Its module is imported only now, so that a release without workflows can still play trees."""
+    """Do one job. Its module is imported only now, because the process that asks needs no ringcast."""
     if job == "trees":
         from tests.released.generated import trees
 

@@ -117,6 +117,8 @@ class Player:
         self._workflow = workflow
         self._name = workflow.program.name
         self._names = {node.name for node in workflow.program.walk()}
+        self._cancellation = WITH_CHILDREN if workflow.cancels_children else CANCELLED
+        self._acts_before_upgrade: list[str] = []
         self._answers: list[str] = []
 
     def _actor(self, key: str) -> Flow:
@@ -134,14 +136,15 @@ class Player:
             for seconds in self._workflow.cancel_times:
                 if seconds > elapsed:
                     group.create_task(self._cancel(seconds - elapsed))
+                else:
+                    self._acts_before_upgrade.append(f"act {self._name} {self._cancellation}")
             for node, key in owners(self._workflow.program, self._name):
                 if node.kind == "until" and node.seconds and Random(node.seconds).random() < 0.6:
                     group.create_task(self._signal(node, key))
 
     async def _cancel(self, delay: float) -> None:
         await asyncio.sleep(delay)
-        what = WITH_CHILDREN if self._workflow.cancels_children else CANCELLED
-        self._log.timeline.append((self._c.now, self._name, what))
+        self._log.timeline.append((self._c.now, self._name, self._cancellation))
         answer = await self._handle().cancel(children=self._workflow.cancels_children)
         self._answers.append(f"answer of cancel() {answer}")
 
@@ -155,6 +158,7 @@ class Player:
         """Return the lines that are compared. The program itself comes first, for whoever reads a difference."""
         return [
             *(f"program {line}" for line in str(self._workflow.program).splitlines()),
+            *self._acts_before_upgrade,
             *self._acts(),
             *self._answers,
             *self._outcomes(),
