@@ -42,7 +42,7 @@ class Cart(Actor, expose=True):
 
 async def shop(secret: str) -> None:
     """Run a node, in a process of its own, until that is ended."""
-    async with Node(cluster="shop", secret=secret, discovery=[]) as node:
+    async with Node(cluster="shop", secret=secret, listen="127.0.0.1:0", discovery=[]) as node:
         print(node.address, flush=True)
         await asyncio.Event().wait()
 

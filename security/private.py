@@ -69,6 +69,11 @@ def read_verbatim(path: Path, what: str) -> bytes:
             data = file.read(_BYTES_MAX + 1)
     except PermissionError as error:
         raise ConfigError(f"{what} {path} {private.why_unreadable(error)}") from error
+    except FileNotFoundError as error:
+        raise ConfigError(
+            f"{what} {path} cannot be read: {error.strerror}. Check the path. If the file is on another machine, "
+            "copy it from there with `scp -p`"
+        ) from error
     except (OSError, ValueError) as error:
         raise ConfigError(f"{what} {path} cannot be read: {getattr(error, 'strerror', None) or error}") from error
     if len(data) > _BYTES_MAX:

@@ -217,7 +217,7 @@ class Inquiry:
             silent = "".join(f"; {at}: {why}" for at, why in zip(addresses, answers, strict=True))
             raise NoAnswerError(
                 f"no node of cluster {self._trust.cluster!r} answers on this machine{silent}. Start one with "
-                "`ringcast up`, give the cluster's name with --cluster and its secret with --secret, or name a node "
-                "with --node host:port"
+                "`ringcast up`. If one runs, give its secret with --secret and its cluster's name with --cluster, or "
+                "name it with --node host:port"
             )
         return statuses
