@@ -34,7 +34,11 @@ SET_UP = frozenset(
 """Private names with which tests make secrets, credentials and stores, or run a command. They are not the subject."""
 
 MANUAL = "tests/test_docs.py"
-_NOT_ABOUT_BEHAVIOUR = re.compile(r"tests/(fuzz|released|simulation|swarm|typing|unit/(benchmarks|chaos))/|tests/test_")
+_NOT_ABOUT_BEHAVIOUR = re.compile(
+    r"tests/(fuzz|released|simulation|swarm|typing|unit/(benchmarks|chaos))/"
+    r"|tests/test_"
+    r"|tests/integration/test_benchmarks\.py"
+)
 _RIGS = "benchmarks/", "tests/chaos/", "tests/hostile/", "tests/upgrade/", "tests/namespaces.py"
 """What measures, or injects faults into real processes. A test that uses it is not public."""
 _PRIVATE = re.compile(r"ringcast\.(actors|discovery|runtime|security)[\w.]*")
@@ -43,6 +47,8 @@ _SERVERS = "tests.servers", "benchmarks.servers"
 """The module that starts database servers, which is the same to a test wherever it is."""
 _SCHEDULING = "pytest.mark.slow", "pytest.mark.smoke"
 """Marks that only say in which stage a test runs."""
+_SCRIPT_IMPORT = re.compile(r"^from (tests\.[\w.]+) import", re.MULTILINE)
+"""An import in a script that a test keeps in a string."""
 _PROGRAM = re.compile(r"^```(?:python|console)\n.*?^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -199,7 +205,9 @@ class Sources:
             definitions = [one for ones in module.definitions.values() for one in ones]
             imports = [*module.imports.values(), *(found for one in definitions for found in one.imports)]
             named = {self._file_of(name) for source, leaf in imports for name in (source, f"{source}.{leaf}")}
-            named.update(file for one in definitions for text in one.texts for file in self._programs.get(text, ()))
+            for text in {text for one in definitions for text in one.texts}:
+                named.update(self._programs.get(text, ()))
+                named.update(map(self._file_of, _SCRIPT_IMPORT.findall(text)))
             paths += [file for file in named if file and file.startswith("tests/") and file not in paths]
         return set(paths)
 
