@@ -171,7 +171,7 @@ def main(arguments: list[str]) -> int:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("curves", nargs="*", metavar="CURVE", help="default: all")
-    parser.add_argument("--quick", action="store_true", help="count lines at two small sizes, as CI does")
+    parser.add_argument("--quick", action="store_true", help="count lines at two small sizes, as .ci/full does")
     parser.add_argument("--full", action="store_true", help="measure the slow sizes too; takes minutes")
     parser.add_argument("--svg", type=Path, metavar="FOLDER", help="draw the timed curves into this folder")
     options = parser.parse_args(arguments)

@@ -237,9 +237,10 @@ async def test_a_limited_node_gets_no_remembered_replies_of_others(edge: Edge) -
 async def test_a_connection_ends_when_the_credential_expires(tmp_path: Path) -> None:
     async with an_edge(tmp_path, ttl=3.0) as edge:
         assert (await edge.call("say", key_of(edge.node), 1))[2] == 1
+        link = edge.node._parts.peers.link(edge.trust.node_id)  # the node forgets it soon after it has closed
         await rest_of(edge.reader)
         assert not edge.is_connected
-        assert "has expired" in edge.node._parts.peers.link(edge.trust.node_id).down_reason
+        assert "has expired" in link.down_reason
 
 
 async def test_a_non_member_is_disconnected_when_its_key_is_dropped(tmp_path: Path) -> None:
@@ -249,10 +250,11 @@ async def test_a_non_member_is_disconnected_when_its_key_is_dropped(tmp_path: Pa
         reader, writer = await greeted(Trust.found(SECRET.render().encode(), cluster, node_id="ghost"), node)
         late = Trust.found(SECRET.render().encode(), cluster, node_id="late")
         late_reader, late_writer = await dial_as(late, node, LINKS)
-        assert node._parts.peers.link("ghost").is_up
+        link = node._parts.peers.link("ghost")  # the node forgets it soon after it has closed
+        assert link.is_up
         write_private(file, Secret((new,)).render())
         await rest_of(reader)
-        assert "was dropped" in node._parts.peers.link("ghost").down_reason
+        assert "was dropped" in link.down_reason
         say_hello(late, node, late_writer)
         assert b"was dropped" in await rest_of(late_reader)
         for used in (writer, late_writer):
