@@ -188,7 +188,11 @@ class Overtaking:
         runner = self._runner
         cell = runner.cell
         answer: asyncio.Future[bool] = runner.actor.loop.create_future()
-        last = next(reversed(cell.parked.values()))[0] if cell.parked else (cell.queue or ())[-1]
+        if cell.parked:
+            last, _ = next(reversed(cell.parked.values()))
+        else:
+            assert cell.queue is not None, "some message is waiting"
+            last = cell.queue[-1]
         earlier = cell.waiting
         scheduler = None if run.execution is None else run.execution.scheduler
         if scheduler is not None:
