@@ -17,11 +17,13 @@ class ChildOptions:
             None if that was not recorded, as for an actor under the root or one that an earlier release spawned.
         rank: The position of an added child among its siblings.
         shutdown: Seconds that the child may take to stop; None for the node's default.
+        is_provisional: Whether a node has brought it back after rejoining, and no spawn of its name has come since.
     """
 
     is_declared: bool | None = None
     rank: int = 0
     shutdown: float | None = None
+    is_provisional: bool = False
 
 
 NO_OPTIONS = ChildOptions()

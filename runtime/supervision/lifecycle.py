@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from ...actors.messages import TIMEOUT_MAX
 from ..registry.locator import Locator
 from ..registry.registry import Registry
+from .rejoining.provisional import ProvisionalActors
 from .rejoining.revival import ActorRevival
 from .rejoining.stop_exchange import StopExchange
 from .rejoining.tree_changes import TreeChanges
@@ -105,6 +106,7 @@ class ActorLifecycle:
         self.stop_exchange = StopExchange(host, system, self)
         self.revival = ActorRevival(host, system, self)
         self.tree_changes = TreeChanges(host, system, self)
+        self.provisional = ProvisionalActors(host, system, self)
 
         # The host calls these methods of the parts directly; see `activation.interfaces.LifecyclePort`.
         self.spawn = self.spawner.spawn

@@ -5,7 +5,7 @@ but pass these texts on unchanged. So later facts are stored as texts with a pre
 
 | Text | Meaning |
 | --- | --- |
-| ``\0declared``, ``\0added <rank>``, ``\0shutdown <seconds>`` | The actor's own `ChildOptions` |
+| ``\0declared``, ``\0added <rank>``, ``\0shutdown <seconds>``, ``\0provisional`` | The actor's own `ChildOptions` |
 | ``\1<restart policy> <class> <name>`` | A declaration of this supervisor is *completed* |
 | ``\1/<row id as JSON><text>`` | A text that this supervisor *carries* for the inner supervisor with that row id |
 | ``/topic <subscription>`` | A subscription to a topic |
@@ -55,6 +55,12 @@ def options_in(notes: Notes) -> ChildOptions:
     return options_from_wire(notes.removed)
 
 
+def notes_marked_provisional(notes: Notes) -> Notes:
+    """Return the same notes, but with `ChildOptions.is_provisional` set."""
+    options = replace(options_in(notes), is_provisional=True)
+    return replace(notes, removed=encode_texts(options, skipped_in(notes), subscriptions_in(notes)))
+
+
 @lru_cache(maxsize=256)
 def _encode_options(options: ChildOptions) -> Notes:
     texts: list[str] = []
@@ -64,6 +70,8 @@ def _encode_options(options: ChildOptions) -> Notes:
         texts.append(f"{_OPTION}added {options.rank}")
     if options.shutdown is not None:
         texts.append(f"{_OPTION}shutdown {float(options.shutdown)}")
+    if options.is_provisional:
+        texts.append(f"{_OPTION}provisional")
     return Notes(tuple(texts))
 
 
@@ -81,7 +89,7 @@ def _decode_options(texts: tuple[str, ...]) -> ChildOptions:
     elif "added" in values:
         is_declared = False
     shutdown = float(values["shutdown"]) if "shutdown" in values else None
-    return ChildOptions(is_declared, int(values.get("added", 0)), shutdown)
+    return ChildOptions(is_declared, int(values.get("added", 0)), shutdown, "provisional" in values)
 
 
 # ---- the children that a supervisor skips --------------------------------------------------------

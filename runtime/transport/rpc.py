@@ -162,6 +162,7 @@ ROW_OF: RpcMethod[[str, str], Parts | None] = RpcMethod("row_of", feature=STOPS)
 RESTORE_CHILDREN: RpcMethod[[str, str, list[str], list[str], list[Parts]], bool] = RpcMethod(
     "restore_children", feature=STOPS
 )
+CONFIRM_OR_STOP: RpcMethod[[str, Key, bytes, str, float | None], None] = RpcMethod("confirm_or_stop", feature=STOPS)
 
 # ---- keys that linger: `supervision.watches.pin_exchange`
 # ------------------------------------------------------------------

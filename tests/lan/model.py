@@ -26,12 +26,14 @@ class Model:
         wanted: The state of each root and child.
         sides: For each root, the sides of the present split that have changed it or its children.
         stopped_in_split: The roots that a side of the present split has stopped.
+        has_namesakes: Whether the sides have never met and need a majority, so that each has started its own actors.
         forbidden: The roots that must not even start, because the whole cluster knows that they were stopped.
     """
 
     wanted: dict[str, Wanted] = field(default_factory=lambda: dict.fromkeys((*ROOTS, *CHILDREN), Wanted.STOPPED))
     sides: dict[str, set[int]] = field(default_factory=dict[str, set[int]])
     stopped_in_split: set[str] = field(default_factory=set[str])
+    has_namesakes: bool = False
     forbidden: set[str] = field(default_factory=lambda: set(ROOTS))
 
     def started(self, root: str, side: int) -> None:
@@ -50,6 +52,8 @@ class Model:
         self.stopped_in_split.add(root)
         if is_shared and root == "sampler":
             self.doubt(root)  # this side may never have heard that it keeps running
+        elif is_shared and self.has_namesakes:
+            self.doubt(root)  # if this side yields, the other keeps its own actor of that name
         else:
             self._set_with_children(root, Wanted.STOPPED)
 
@@ -75,6 +79,7 @@ class Model:
             is_running = running.get("tree/first" if name == "tree" else name, 0) > 0
             self.wanted[name] = Wanted.RUNNING if is_running else Wanted.STOPPED
         self.sides.clear()
+        self.has_namesakes = False
         self.stopped_in_split.clear()
         self.forbidden = {root for root in ROOTS if self.wanted[root] is Wanted.STOPPED}
         return problems

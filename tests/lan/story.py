@@ -150,7 +150,7 @@ class Story:
         self._note("late switch", sides)
         for node in self._c.nodes:
             await self._c.power_off(node)
-        self._model = Model()
+        self._model = Model(has_namesakes=not self._continues)
         self._refs.clear()
         self._may_run_twice = True  # clusters that have never met know nothing of each other
         await self._c.partition(*sides)

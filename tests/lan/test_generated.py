@@ -28,7 +28,7 @@ async def _restore_nothing(*args: Any, **options: Any) -> None:
 @pytest.mark.parametrize(
     ("owner", "method", "bug", "finding"),
     [
-        (StopLog, "cancels", lambda *args: False, "stopped"),
+        (StopLog, "cancels", lambda *args, **options: False, "stopped"),
         (AlwaysOnActors, "revive", lambda *args: None, "sampler should be running"),
         (TreeChanges, "restore", _restore_nothing, "tree/"),
     ],

@@ -5,5 +5,5 @@ A *fence* ends all of a node's activations, because the node was cut off or its 
 
 `revival` starts actors again, from the `snapshot` that the node took at its fence, and `tree_changes` restores their
 children. `stop_log` and `stop_exchange` keep them from bringing back what was stopped on purpose meanwhile.
-`loss_reports` logs what stays away.
+`provisional` lets a later spawn replace what they have brought back. `loss_reports` logs what stays away.
 """

@@ -38,12 +38,13 @@ from ...flow.slices import TASKS_PER_SLICE
 from ...registry.rows import RegistryRow, RowId, row_from_wire
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
+from ..notes_format import options_in
 from ..spawn_state import spawn_state_of
 from .loss_reports import LossReports
 from .snapshot import FenceSnapshot, for_each_row, group_by_parent, rows_of_tree
 from .stop_exchange import has_older_member
 from .stop_log import origin_in
-from .tree_changes import row_for_revival, with_inner_skips
+from .tree_changes import as_provisional, row_for_revival, with_inner_skips
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -66,6 +67,9 @@ REJOIN_WAIT = 0.7
 SPAWNER_WAIT = 0.5
 """Seconds by which a node that has only spawned an actor lets the others go first. Their rows are more recent."""
 
+RETURN_WAIT = 2.0
+"""Seconds for which a watch waits for a missing actor, once the nodes have begun to bring actors back."""
+
 CLAIMS_AT_ONCE = 100
 """The most actors that one node brings back, or looks up, at the same time."""
 
@@ -84,6 +88,8 @@ class ActorRevival:
         """The named actors under the root that this process has spawned or found, until they are stopped."""
         self._snapshot: FenceSnapshot | None = None
         """Set from a fence until all is back."""
+        self._returns_expected_until = 0.0
+        """The monotonic time until which other nodes may be about to bring actors back."""
         self._missing_peers: set[str] = set()
         """The ids of the former peers with ``split_brain="continue"`` that this node has not met again."""
         self._task: asyncio.Task[None] | None = None
@@ -154,6 +160,33 @@ class ActorRevival:
             return None
         return state.row.to_wire()
 
+    # ---- what watchers need to know --------------------------------------------------------------
+
+    def may_yet_return(self, actor: ActorId, claim: str) -> bool:
+        """Return whether an actor that the registry lacks may be about to be brought back, so that it has not ended.
+
+        `claim` is the id of its spawn. It is empty if that is unknown, or if the actor was brought back before.
+        """
+        origin = origin_in(claim)
+        if claim and origin is None:
+            return False  # its kind never comes back, or its parent starts a new one
+        was_stopped = self._stop_exchange.is_stopped(actor, origin) if claim else self._stop_exchange.log.knows(actor)
+        if was_stopped:
+            return False
+        are_others_at_work = monotonic() < self._returns_expected_until
+        snapshot = self._snapshot
+        if snapshot is None:
+            return are_others_at_work
+        type_name, _ = actor
+        needs_majority = not is_decided_by_store(snapshot.last_view) and not all_continue(snapshot.last_view)
+        if needs_majority and self._host.kinds.named(type_name).supervises:
+            return False  # since release 0.4, this notice is how a program learns that its tree starts anew
+        return are_others_at_work or not snapshot.has_rejoined or _row_id_of(actor) in snapshot.rows
+
+    def expect_returns(self) -> None:
+        """Record that actors are being brought back just now, by this node or by others."""
+        self._returns_expected_until = monotonic() + RETURN_WAIT
+
     # ---- the fence -------------------------------------------------------------------------------
 
     def _on_fenced(self, last_view: View, replicated: Iterable[RegistryRow]) -> None:
@@ -168,9 +201,11 @@ class ActorRevival:
         self._add_running_actors(snapshot)
         snapshot.always_on.update(self._lifecycle.always_on.known_origins())
 
-        # Even a node without actors has work to do if it knows of stops, which the others may lack.
+        # Even a node without actors has work to do if it knows of stops, which the others may lack. And its watches
+        # must wait for the actors that the others bring back.
         has_actors = bool(snapshot.rows or snapshot.always_on or self._spawned)
-        if not has_actors and self._stop_exchange.log.is_empty:
+        has_watches = bool(self._lifecycle.watchers.table.by_number)
+        if not has_actors and not has_watches and self._stop_exchange.log.is_empty:
             return
         self._snapshot = snapshot
         if self._task is not None:
@@ -265,6 +300,12 @@ class ActorRevival:
         snapshot.rows = {row.id: row for root in roots for row in rows_of_tree(root, children)}
         snapshot.has_rejoined = True
 
+        # From now on the other nodes claim what they knew, and some of it may be unknown here.
+        self.expect_returns()
+        only_spawned_here = self._mark_provisional(only_spawned_here, snapshot, view)
+        roots = self._mark_provisional(roots, snapshot, view)
+        children = {parent: self._mark_provisional(rows, snapshot, view) for parent, rows in children.items()}
+
         async def revive(row: RegistryRow) -> None:
             running = await self._claim(with_inner_skips(row, children))
             # In its own generation, a tree that has kept its row has also kept its children.
@@ -284,8 +325,7 @@ class ActorRevival:
         if row.parent is not None or row.is_local or row.restart is TEMPORARY:
             return False
         # After a takeover by the store the old generation cannot serve, so even an unnamed actor cannot run twice.
-        is_takeover = snapshot.is_new_generation(view) and is_decided_by_store(snapshot.last_view)
-        if is_takeover and self._host.wall_clock.since(founded_at(view.lineage)) < TAKEOVER_WINDOW:
+        if self._has_survived_takeover(snapshot, view):
             return True
         if not row.is_named:
             return False
@@ -293,6 +333,30 @@ class ActorRevival:
         would_know_its_stop = knows_all_stops and origin_in(row.claim) is not None
         is_supervisor = self._host.kinds.named(row.type_name).supervises
         return snapshot.may_bring_back(view, knows_all_stops=would_know_its_stop, is_supervisor=is_supervisor)
+
+    def _has_survived_takeover(self, snapshot: FenceSnapshot, view: View) -> bool:
+        """Return whether this node has joined a generation that a takeover by the store has just founded."""
+        is_takeover = snapshot.is_new_generation(view) and is_decided_by_store(snapshot.last_view)
+        return is_takeover and self._host.wall_clock.since(founded_at(view.lineage)) < TAKEOVER_WINDOW
+
+    def _mark_provisional(self, rows: list[RegistryRow], snapshot: FenceSnapshot, view: View) -> list[RegistryRow]:
+        """Return the rows, with those marked as provisional that a program may believe to have ended.
+
+        Release 0.4 brought back only supervisors in a new generation, and all actors under the root after a takeover.
+        Its manual told programs to spawn or add the others again. It did not have ``split_brain="continue"``.
+        """
+        if all_continue(snapshot.last_view):
+            return rows
+        is_new_generation = snapshot.is_new_generation(view)
+        has_survived_takeover = self._has_survived_takeover(snapshot, view)
+
+        def may_be_spawned_again(row: RegistryRow) -> bool:
+            if row.parent is not None:
+                return options_in(row.notes).is_declared is False
+            is_supervisor = self._host.kinds.named(row.type_name).supervises
+            return not (has_survived_takeover or (is_supervisor and is_new_generation))
+
+        return [as_provisional(row) if may_be_spawned_again(row) else row for row in rows]
 
     def _report_others(self, snapshot: FenceSnapshot, view: View, roots: list[RegistryRow]) -> None:
         """Have the snapshot's actors other than `roots` logged, unless something else brings them back soon."""

@@ -25,6 +25,7 @@ from ringcast.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
 from ....actors.ref import display
+from ....discovery.agreement.continuing import all_continue
 from ....discovery.member import Identity, Member, View
 from ...routing.node_calls import FIRST_RETRY, LAST_RETRY, NodeCalls
 from ...transport import rpc
@@ -61,6 +62,8 @@ class StopExchange:
         self._lifecycle = lifecycle
         self._unsent: list[StopRecord] = []
         self._latest_announcement: asyncio.Task[None] | None = None
+        self._overdue: dict[Member, asyncio.Task[None]] = {}
+        """The members that have not acknowledged an announcement in time, and the tasks that go on sending it."""
         self._has_older_member = False
         self._members: set[Identity] = set()
         """The members of the last view."""
@@ -84,7 +87,13 @@ class StopExchange:
 
     def is_stopped(self, actor: ActorId, origin: StartOrigin | None) -> bool:
         """Return whether the actor that began at `origin` is known to have been stopped."""
-        return origin is not None and self.log.cancels(actor, origin)
+        if origin is None:
+            return False
+        view = self._host.kinds.view
+        if view is not None and all_continue(view):
+            return self.log.cancels(actor, origin)  # the sides of a split are equals, so the later call wins
+        # A cluster that has yielded may have stopped its own actor of this name. That says nothing about this one.
+        return self.log.cancels(actor, origin, prevailing=self._short_generation)
 
     def is_row_stopped(self, row: RegistryRow) -> bool:
         """Return whether the spawned actor that a registry row describes is known to have been stopped."""
@@ -133,7 +142,13 @@ class StopExchange:
     async def _announce(self) -> None:
         stops = self._unsent
         self._unsent = []
-        await asyncio.gather(*(self._send(member, stops) for member in self._peers()))
+        sends = {member: self._host.background(self._send(member, stops)) for member in self._peers()}
+        # A member whose event loop is blocked delays only the first stop, and not each of them.
+        self._overdue = {member: send for member, send in self._overdue.items() if not send.done()}
+        awaited = [send for member, send in sends.items() if member not in self._overdue]
+        if awaited:
+            await asyncio.wait(awaited, timeout=EXCHANGE_TIMEOUT)
+        self._overdue.update((member, send) for member, send in sends.items() if not send.done())
 
     async def _send(self, member: Member, stops: list[StopRecord]) -> None:
         """Send stops to a member in batches. Each also says since when this node's log is complete."""

@@ -3,6 +3,7 @@
 Each named spawn, and each request to keep an actor running, gets a `StartOrigin`. It stays with the actor through moves
 and revivals. A `StopRecord` cancels the origin that it names. Across a network split the two sides may have started one
 name independently, so a stop also cancels the earlier origins of that name from other generations of the cluster.
+`StopLog.cancels` can limit that to the stops of the generation that has prevailed.
 
 Only that last comparison uses the machines' clocks. Times are chosen to be later than all that the node knows of the
 name, so a wrong clock cannot reorder a stop and a start of which one was made in the knowledge of the other.
@@ -156,10 +157,13 @@ class StopLog:
         """Record that stops up to this Unix time may be missing."""
         self.complete_since_ms = max(self.complete_since_ms, until_ms)
 
-    def cancels(self, actor: ActorId, origin: StartOrigin) -> bool:
-        """Return whether the actor that began at `origin` was stopped."""
+    def cancels(self, actor: ActorId, origin: StartOrigin, prevailing: str | None = None) -> bool:
+        """Return whether the actor that began at `origin` was stopped.
+
+        If a `prevailing` generation is given, the stop of a namesake counts only if it was made in that one.
+        """
         stops_of_actor = self._by_actor.get(actor)
-        return stops_of_actor is not None and stops_of_actor.cancels(origin)
+        return stops_of_actor is not None and stops_of_actor.cancels(origin, prevailing)
 
     def knows(self, actor: ActorId) -> bool:
         """Return whether any actor of this name is known to have been stopped."""
@@ -206,9 +210,12 @@ class _StopsOfActor:
         if not stops_of_call:
             del self._by_call[stop.call]
 
-    def cancels(self, origin: StartOrigin) -> bool:
+    def cancels(self, origin: StartOrigin, prevailing: str | None) -> bool:
         """Return whether a stop names this origin, or cancels it by time, as the latest of a group may."""
-        return origin.call in self._by_call or any(stop.cancels(origin) for stop in self._latest.values())
+        if origin.call in self._by_call:
+            return True
+        groups = self._latest.keys() if prevailing is None else self._latest.keys() & {prevailing, None}
+        return any(self._latest[group].cancels(origin) for group in groups)
 
 
 def _digest_of(stop: StopRecord) -> int:

@@ -25,7 +25,14 @@ from ....actors.supervision import TEMPORARY, TRANSIENT
 from ...registry.rows import RegistryRow, RowId, row_from_wire
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
-from ..notes_format import completed_name, is_among_completions, notes_carrying, options_in, skipped_in
+from ..notes_format import (
+    completed_name,
+    is_among_completions,
+    notes_carrying,
+    notes_marked_provisional,
+    options_in,
+    skipped_in,
+)
 from ..spawn_state import SpawnState, children_of, spawn_state_of
 from .stop_log import origin_in, revived_claim
 
@@ -48,6 +55,11 @@ BATCH = 50
 def row_for_revival(row: RegistryRow, by: Identity) -> RegistryRow:
     """Return the row with which the node incarnation `by` claims an actor again, from the row that it had."""
     return replace(row, claim=revived_claim(row.claim, by), host=None, version=(0, 0))
+
+
+def as_provisional(row: RegistryRow) -> RegistryRow:
+    """Return a row whose actor gives way to a different spawn of its name; see `provisional`."""
+    return replace(row, notes=notes_marked_provisional(row.notes))
 
 
 def with_inner_skips(row: RegistryRow, children: RowsByParent) -> RegistryRow:

@@ -103,6 +103,8 @@ class SpawnedCells:
         cell.children = inherited or None
         if row.notes is not NONE:
             state.restore_from(row.notes)
+            if state.watching and not is_restart and is_revived_claim(row.claim):
+                lifecycle.revival.expect_returns()  # the actors that it watches may be a moment behind it
             lifecycle.watchers.resume(cell)
 
         # A revived claim is that of an actor which a node has brought back after it was declared lost and has rejoined.

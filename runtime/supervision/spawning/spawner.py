@@ -137,9 +137,14 @@ class Spawner:
         await self._host.wait_until_hosted(kind)
         key = new_actor_key(parent, name)
         ref = self.make_ref(kind, key)
-        was_child = parent is not None and parent.children is not None and ref in parent.children
-
+        options = NO_OPTIONS if shutdown is None else ChildOptions(shutdown=shutdown)
         transaction = open_transaction()
+        if transaction is None and parent is not None and parent.kind.supervises and _is_child(ref, parent):
+            # This comes first, because the supervisor forgets a child that gives way.
+            wanted = self.encode(ChildDeclaration(kind.name, restart, options), props, on)
+            await self._lifecycle.provisional.confirm_or_stop_child(ref, wanted)
+        was_child = parent is not None and _is_child(ref, parent)
+
         stands_by = self._host.kinds.stands_by
         if wait and transaction is not None:
             raise TypeError("add_child(wait=True) cannot wait in a durable turn, whose children start once it is saved")
@@ -148,7 +153,6 @@ class Spawner:
             props = self._with_copied_arguments(props)  # the caller may change them before the actor starts
 
         self.add_to_parent(parent, ref, restart, is_up=False, is_named=name is not None)
-        options = NO_OPTIONS if shutdown is None else ChildOptions(shutdown=shutdown)
         # The parent declares children or restarts them in groups, so the child's position is recorded.
         if parent is not None and name is not None and orders_children(parent.kind):
             options = self._lifecycle.declarer.record_added_child(parent, ref, options, is_new=not was_child)
@@ -356,8 +360,9 @@ class Spawner:
         local_arguments = lifecycle.hosting.local_arguments
         if declaration.is_local:
             local_arguments[claim_id] = props.args, props.kwargs
+        claim = partial(self._claim, ref, row, declaration, is_held=is_held)
         try:
-            result = await self._system.repeat(partial(self._claim, ref, row, is_held), RETRY_DELAY, despite=())
+            result = await self._system.repeat(claim, RETRY_DELAY, despite=())
         finally:
             local_arguments.pop(claim_id, None)
         if is_revivable and parent is None:
@@ -370,7 +375,9 @@ class Spawner:
         ends_with_parent = None if is_named or parent_state is None else parent_state.outlives_its_node
         return new_claim_id(me, next(self._claim_numbers), ends_with_parent=ends_with_parent)
 
-    async def _claim(self, ref: ActorRef, row: RegistryRow, is_held: bool) -> SpawnResult | TryAgain:
+    async def _claim(
+        self, ref: ActorRef, row: RegistryRow, declaration: ChildDeclaration, *, is_held: bool
+    ) -> SpawnResult | TryAgain:
         """Ask the registry once to create a row. Ask for a retry if it names an actor that is no longer there."""
         relatives = self._lifecycle.relatives
         if relatives.is_last_member_leaving():
@@ -379,6 +386,8 @@ class Spawner:
         if host is None:  # the actor waits for a suitable node
             return SpawnResult(None, is_new)
         node, _ = host
+        if not is_new and row.parent is None:
+            await self._lifecycle.provisional.confirm_or_stop(ref, node, declaration)
         if not is_new and await self.ask_if_up(ref, node) is None:
             return TryAgain()  # the leader does not know yet that the actor has ended
         return SpawnResult(node, is_new)
@@ -448,6 +457,10 @@ def new_actor_key(parent: Cell | None, name: str | None) -> tuple[str, str]:
         _, parent_path = parent.key
     last_segment = os.urandom(6).hex() if name is None else name
     return SPAWNED, f"{parent_path}/{last_segment}"
+
+
+def _is_child(ref: ActorRef, parent: Cell) -> bool:
+    return parent.children is not None and ref in parent.children
 
 
 def _check_spawn_arguments(props: object, name: object, restart: object, on: Placement | None) -> None:

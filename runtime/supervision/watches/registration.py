@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from ringcast.delays import delays
 from ringcast.errors import CallError
 
+from ....actors.ref import display
 from ...registry.registry import HasEnded
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
@@ -95,15 +96,19 @@ class WatchRegistration:
             CallError: If no member hosts a keyed target, or its owner does not reply.
         """
         last_tried = ""
+        has_waited_for_return = False
         stale_pauses = itertools.islice(delays(STALE_DELAY, STALE_DELAY_MAX), STALE_MAX)
 
         async def attempt() -> TryAgain | None:
-            nonlocal last_tried
+            nonlocal last_tried, has_waited_for_return
             if not self._registry.has_view:  # fenced: the target's node would drop the watch with this incarnation
                 return TryAgain()
             try:
                 node = await self._registry.locate(watch.ref, afresh=bool(last_tried))
             except HasEnded:
+                if self._lifecycle.revival.may_yet_return(watch.target, watch.target_claim):
+                    has_waited_for_return = True
+                    return TryAgain()  # a watcher that replaced it would end up with two
                 is_node_gone = watch.ref._node not in self._host.kinds.members
                 self._notices.fire(watch, "lost" if is_node_gone else "ended")
                 return None
@@ -114,6 +119,9 @@ class WatchRegistration:
                     return None
                 await self._host.wait_for_view(pause)
             if await self._register_with(watch, node):
+                if has_waited_for_return and self._is_waiting(watch):
+                    what = "a watcher gets no notice, because its actor has come back after a node rejoined"
+                    self._host.log.warning(what, actor=display(*watch.target))
                 return None
             last_tried = node
             return AT_ONCE

@@ -34,6 +34,18 @@ def test_a_stop_cancels_its_own_start_and_earlier_ones_elsewhere(
     assert not log.cancels(("Oven", "right"), ORIGIN)
 
 
+@pytest.mark.parametrize(
+    ("call", "prevailing", "cancels"),
+    [(ORIGIN.call, "aaaa", True), ("", "aaaa", True), ("another", "bbbb", True), ("another", "aaaa", False)],
+)
+def test_the_stop_of_a_namesake_counts_only_in_the_prevailing_generation(
+    call: str, prevailing: str, cancels: bool
+) -> None:
+    log = StopLog()
+    log.add(StopRecord(ACTOR, call, "bbbb", 2000))
+    assert log.cancels(ACTOR, ORIGIN, prevailing) == cancels
+
+
 def test_logs_agree_in_whatever_order_they_learn() -> None:
     rng = random.Random(0)
     for _ in range(100):
