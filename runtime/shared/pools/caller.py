@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, CallTimeout
 
+from ....actors.call_limits import limited_calls
 from ....actors.ref import POOL, ActorRef, UnknownRef, display, ref_class
 from ....actors.turn import running_turn
 from ....actors.verbs import tell, using
@@ -227,6 +228,9 @@ class PoolCaller:
 
     async def _ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         end = monotonic() + self._limit(ref, message)
+        if ref._options is None or not ref._options.timeout:
+            # A workflow's step must not take the timeout below for its program's own. This holds only in this task.
+            limited_calls.set(None)
         stopped: ActorRef | None = None
         while True:
             balancer, actor, has_waited = await self._acquire(ref, message, end, stopped)

@@ -20,6 +20,7 @@ from ringcast import (
     RunCancelled,
     WrongArguments,
     handler,
+    props,
     start,
     tell,
     using,
@@ -149,6 +150,33 @@ async def test_only_a_call_without_its_own_timeout_waits_out_a_full_mailbox(
         assert limit is None or calls["mailed"] <= 1
         # The durable ask ends with a plain `CallTimeout`, which was never an outage.
         assert len(warnings(c, "the timeout of its call has run out")) == (1 if limit and how != "durable" else 0)
+
+
+@pytest.mark.parametrize(("limit", "outcome"), [(5, "fallback"), (None, "scored")])
+@simulated()
+async def test_the_wait_for_a_free_actor_of_a_pool_gives_a_call_no_timeout_of_its_own(
+    limit: float | None, outcome: str
+) -> None:
+    async def score(order: Order) -> None:
+        try:
+            await order.context.step("score", using(pool, timeout=limit).score, 0)
+        except CallError:
+            await order.context.step("close", count, "fallback")
+        else:
+            await order.context.step("close", count, "scored")
+
+    workflow.append(score)
+    async with cluster(1, hosts=[__name__]) as c:
+        pool = await c.node(0).pool(props(Scorer), size=1)
+        # The step waits in line behind this ask, and then finds the mailbox full.
+        first = asyncio.create_task(pool.score(1))
+        await asyncio.sleep(0.1)
+        await tell(c.ref(Order, 1).run)
+        for seconds in (100, 0, 0):
+            await tell(pool.score, seconds)
+        await first
+        await asyncio.sleep(10 if limit else 150)
+        assert calls == {outcome: 1}
 
 
 @simulated()
