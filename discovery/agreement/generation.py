@@ -460,7 +460,7 @@ class GenerationState:
         self._unwanted = unwanted.identity
         what = (
             f"member {path.source.id} cannot connect to member {path.host.id}, so {unwanted.id} is to leave the view, "
-            f"and gets no keys until that path works. Look at the firewalls and routes between the two"
+            f"and may get no keys until that path works. Look at the firewalls and routes between the two"
         )
         # A warning about this node itself would stand for a second process with its id.
         about = path.source if path.host.id == self.me.id else path.host
