@@ -142,6 +142,24 @@ def _second_cancellation_was_used_up(old: list[str], new: list[str]) -> bool:
     )
 
 
+def _watcher_heard_lost(old: list[str], new: list[str]) -> bool:
+    """Return whether the one difference of a tree is a single notice that says "lost" instead of "stopped".
+
+    The release gives either for an actor that is stopped while a node leaves. Its other timings do not excuse that,
+    because they also decide other races of the same story in another way.
+    """
+    changed = [(before, after) for before, after in zip(old, new, strict=False) if before != after]
+    if len(old) != len(new) or len(changed) != 1:
+        return False
+    before, after = changed[0]
+    steps = [line for line in old[: old.index(before)] if not line.startswith(" ")]
+    return (
+        before.endswith("its watcher: stopped")
+        and after == before.removesuffix("stopped") + "lost"
+        and any(step.startswith("leave ") for step in steps[-1:])
+    )
+
+
 CORRECTIONS = [
     Correction(
         "8f42bf3a",
@@ -160,5 +178,10 @@ CORRECTIONS = [
         "8f42bf3a",
         "a second cancel() cut a compensation off; it now waits, and stops the next step behind the compensation",
         _second_cancellation_was_used_up,
+    ),
+    Correction(
+        "8f42bf3a",
+        "no correction, but a race of the release too: a stop during a leave is reported as lost",
+        _watcher_heard_lost,
     ),
 ]

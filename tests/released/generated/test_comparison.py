@@ -85,3 +85,9 @@ def test_the_order_of_siblings_counts_unless_a_node_was_lost() -> None:
     events = [("top/a", "starts"), ("top/b", "starts")]
     assert describe(events, has_lost_node=False) != describe(events[::-1], has_lost_node=False)
     assert describe(events, has_lost_node=True) == describe(events[::-1], has_lost_node=True)
+
+
+@pytest.mark.parametrize(("step", "is_excused"), [("leave node-1", True), ("_stop top/a", False)])
+def test_a_notice_may_say_lost_only_while_a_node_leaves(step: str, is_excused: bool) -> None:
+    old, new = ([step, f"  top/a is reported to its watcher: {reason}"] for reason in ("stopped", "lost"))
+    assert excuses(old, new) == [CORRECTIONS[-1].reason if is_excused else None]
