@@ -155,8 +155,6 @@ class _Exchange:
         if about_approvals is not None:
             return await self._call(who, actor, approvals.respond(run.handle, operation, self._request))
         if operation == "cancel":
-            if query.get("force", "false") != "false":  # ignoring it would let the user think that it was done
-                raise Problem(403, "Only a full member or an operator may cancel a run by force.", name="NotAllowed")
             if (children := query.get("children", "false")) not in ("true", "false"):
                 raise Problem(422, "`children=` takes true or false.")
             return await self._call(who, actor, run.cancel(children == "true"))

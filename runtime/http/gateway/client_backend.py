@@ -6,6 +6,7 @@ import asyncio
 import uuid
 from collections import Counter
 from collections.abc import Collection
+from functools import partial
 from typing import Any
 
 from ....actors.messages import TIMEOUT_MAX
@@ -14,7 +15,7 @@ from ...clients.client import Client
 from ...links.calls import OutstandingCall
 from ...routing.router import Router
 from ...routing.streams import StreamReader
-from .disconnects import abandon_once_sent
+from .disconnects import abandon_once_sent, replace_by_tell
 from .invocation import Invocation
 
 MAX_VALUES = 1 << 16
@@ -48,19 +49,36 @@ class ClientBackend:
     async def call(self, invocation: Invocation) -> Any:
         """See `Backend.call`."""
         if invocation.asks_workflow:
-            router, call = self.begin(invocation)
-            try:
-                return await asyncio.shield(call)
-            except asyncio.CancelledError:
-                abandon_once_sent(router, call)
-                raise
+            return await self._ask_workflow(invocation)
         method, args, kwargs = self._method(invocation), invocation.args, invocation.kwargs
         return await (tell(method, *args, **kwargs) if invocation.is_told else method(*args, **kwargs))
 
+    async def _ask_workflow(self, invocation: Invocation) -> Any:
+        """Return the result of a run, which also starts if the caller hangs up while the request is queued.
+
+        A node keeps a client's cancelled ask only if it has an idempotency key. The gateway does not make one up,
+        because the result would then have to be stored, and a request that `authorize` refuses would stay queued too.
+        """
+        router, call = self._ask(invocation, invocation.idempotency_key)
+        try:
+            return await asyncio.shield(call)
+        except asyncio.CancelledError:
+            if invocation.is_revoked:
+                router.abandon(call.number)
+            elif invocation.idempotency_key is not None:
+                abandon_once_sent(router, call)
+            else:
+                tell_instead = partial(tell, self._method(invocation), *invocation.args, **invocation.kwargs)
+                replace_by_tell(router, call, tell_instead)
+            raise
+
     def begin(self, invocation: Invocation) -> tuple[Router, OutstandingCall]:
         """See `Backend.begin`. A node withdraws the asks of a client that has gone, unless they have a key."""
+        return self._ask(invocation, invocation.idempotency_key or uuid.uuid4().hex)
+
+    def _ask(self, invocation: Invocation, idempotency_key: str | None) -> tuple[Router, OutstandingCall]:
         ref: Any = self._client.ref(invocation.cls, invocation.key)
-        ref = using(ref, timeout=invocation.timeout, idempotency_key=invocation.idempotency_key or uuid.uuid4().hex)
+        ref = using(ref, timeout=invocation.timeout, idempotency_key=idempotency_key)
         return ref._caller, ref._caller.ask(ref, invocation.message, invocation.args, invocation.kwargs)
 
     def stream(self, invocation: Invocation) -> StreamReader:

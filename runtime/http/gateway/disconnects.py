@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+import contextvars
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from starlette.requests import ClientDisconnect
 from starlette.types import Receive
+
+from ringcast.errors import NOT_SENT, CallError, CallTimeout
 
 from ...links.calls import OutstandingCall
 from ...routing.router import Router
@@ -49,3 +52,47 @@ def abandon_once_sent(router: Router, call: OutstandingCall) -> None:
         router.loop.call_later(GRACE, abandon_once_sent, router, call)
     else:
         router.abandon(call.number)
+
+
+def replace_by_tell(router: Router, call: OutstandingCall, tell: Callable[[], Awaitable[object]]) -> None:
+    """Stop waiting for a client's ask of a workflow, and call `tell` if its run has not begun.
+
+    The ask is made to time out at once, because only a timeout says whether it was still queued. Any other failure
+    becomes a dead letter of the client, since nobody is left to hear of it.
+    """
+    request_context = contextvars.copy_context()  # It has the variables that the client carries.
+
+    async def finish() -> None:
+        try:
+            if await _withdraw(call):
+                await request_context.run(lambda: asyncio.ensure_future(tell()))
+        except Exception as error:
+            router.host.dead.record(call.message, call.route.key, f"{type(error).__name__}: {error}")
+
+    if router.stopped is None:
+        router.host.background(finish())
+    else:
+        abandon_once_sent(router, call)
+
+
+async def _withdraw(call: OutstandingCall) -> bool:
+    """End a client's ask of a workflow. Return True if it has started no run, and False if it has.
+
+    Raises:
+        Exception: The ask's error, if the run has failed or it is unknown whether there is one.
+    """
+    while call.is_waiting and not call.done():  # It has not left this process yet.
+        await asyncio.wait([call], timeout=GRACE)
+    if not call.done() and call.link is not None and call.link.is_up:
+        call.link.send_cancel(call.message, call.number, call.route.key, True)
+    try:
+        await call
+    except CallError as error:
+        # The error may also be that of a call which the workflow has made.
+        is_own = (error.actor, error.method) == (call.route.name, call.message.name)
+        if is_own and error.certainty is NOT_SENT:
+            return True
+        is_running = is_own and isinstance(error, CallTimeout) and (error.place or "").startswith("running")
+        if not is_running:
+            raise
+    return False

@@ -43,7 +43,7 @@ def _sections(document: Schema) -> Iterator[str]:
             yield _section(f"{', '.join(methods).upper()} {root}{path}", post["description"], rows)
             if run := document["paths"].get(f"{path}/runs/{{id}}"):
                 operations = [(method.upper(), one["summary"]) for method, one in run.items()]
-                listing = document["paths"][f"{path}/runs/{{id}}?approvals=true"]["get"]
+                listing = run["get"]["x-approvals"]
                 operations.append(("GET ?approvals=true", listing["summary"]))
                 yield _section(
                     f"{root}{path}/runs/{{id}}", "A POST with Prefer: respond-async gives this address.", operations

@@ -76,8 +76,10 @@ def describe(endpoints: list[Endpoint], errors: Errors, security: Mapping[str, A
             path = f"/{one.class_name}/{{key}}/{one.message.name}/runs/{{id}}"
             paths[path] = _run_operations(post, key, schemas[one, "result"], failures)
             paths[path]["post"] = _answer_operation(post, key, failures)
-            # As a parameter of the run's own GET, this would turn that one's result into a union in generated clients.
-            paths[f"{path}?approvals=true"] = {"get": _approvals_operation(post, key, failures)}
+            # The list of approvals is an extension. OpenAPI allows no query in a path, and as a parameter of the run's
+            # own GET it would turn that one's result into a union in generated clients.
+            paths[path]["get"]["x-approvals"] = _approvals_operation(post, key, failures)
+            paths[path]["get"]["description"] = "With `?approvals=true`, it lists the run's exposed approvals instead."
     classes = {one.class_name: inspect.cleandoc(one.cls.__doc__ or "") for one in endpoints}
     document: Schema = {
         "openapi": "3.1.0",

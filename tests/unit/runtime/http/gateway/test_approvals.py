@@ -52,7 +52,9 @@ async def test_a_user_confirms_what_is_exposed_under_their_own_name() -> None:
                 ({"deny": SLY}, b"", 409),
             ]
             paths = (await web.get("/openapi.json")).json()["paths"]
-            listing = paths["/Order/{key}/refund/runs/{id}?approvals=true"]["get"]["responses"]["200"]
+            assert not [path for path in paths if "?" in path]  # OpenAPI allows no query there
+            assert "GET ?approvals=true" in (await web.get("/docs")).text
+            listing = paths["/Order/{key}/refund/runs/{id}"]["get"]["x-approvals"]["responses"]["200"]
             assert listing["content"]["application/json"]["schema"]["items"]["required"] == list(shown)
             answering = paths["/Order/{key}/refund/runs/{id}"]["post"]
             for query, body, status in attempts:

@@ -35,6 +35,12 @@ class Order(DurableActor[list[str]], name="hung-up.Order", expose=True, mailbox=
         await self.context.sleep(5, name="wait")
         return "done"
 
+    @handler(resumable=True)
+    async def fail_late(self) -> None:
+        await self.context.step("note", self._note, "begun")
+        await self.context.sleep(3, name="wait")
+        raise ConnectionError("the carrier is down")
+
 
 async def post(app: Any, path: str, *, hangs_up: bool) -> httpx.Response:
     async def hanging_up(scope: Any, receive: Any, send: Any) -> None:
@@ -75,6 +81,31 @@ async def test_so_does_one_at_the_gateway_of_a_client() -> None:
         await asyncio.sleep(15)
         assert await c.read(c.ref(Order, "a")) == ["paid"]
         assert c.running[0].stats()["messages_put_aside"] == 1
+
+        # A run that has begun is not started again.
+        await client.run(lambda own: post(gateway(own, [Order]), "/Order/b/fail_late", hangs_up=True))
+        await asyncio.sleep(5)
+        assert await c.read(c.ref(Order, "b")) == ["begun"]
+        assert c.running[0].stats()["messages_put_aside"] == 2
+        assert "dead letter" not in [entry.event for entry in c.sim.log]
+
+
+@simulated(tls=True)
+async def test_the_gateway_of_a_client_withdraws_a_refused_request() -> None:
+    def authorize(*_: object) -> bool:
+        return asyncio.get_running_loop().time() < began + 2
+
+    credential = issue(Secret.parse(SECRET, "secret"), "simulated", "client", "web", now=time.time(), ttl=600)
+    async with cluster(1) as c:
+        client = await c.client(credential=credential)
+        began = asyncio.get_running_loop().time()
+        await tell(c.ref(Order, "a").be_busy, 5)
+        refused = await client.run(
+            lambda own: post(gateway(own, [Order], authorize=authorize), "/Order/a/paid", hangs_up=False)
+        )
+        assert refused.status_code == 403
+        await asyncio.sleep(6)
+        assert not await c.read(c.ref(Order, "a"))
 
 
 @simulated()

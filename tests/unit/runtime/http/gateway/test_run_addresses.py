@@ -178,8 +178,7 @@ async def test_the_events_of_a_run_that_does_not_succeed_end_with_its_status(web
     failing, stopped = await started(web, "fail"), await started(web, "stop")
     await gates.entered("stop")
     following = asyncio.ensure_future(web.get(stopped, headers=EVENTS))
-    assert (await web.delete(f"{stopped}?force=true")).status_code == 403
-    assert (await web.delete(stopped)).status_code == 202
+    assert (await web.delete(f"{stopped}?force=true")).status_code == 202  # an unknown parameter is ignored
     for address, status, response in [
         (stopped, "cancelled", await following),
         (stopped, "cancelled", await web.get(stopped, headers=EVENTS)),
