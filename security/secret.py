@@ -145,7 +145,12 @@ class Secret:
             return (Key(_check_entropy(data, what)),)
         text = data.strip()
         lines = [_unquoted(line) for line in text.split(b"\n")]
+        is_key_in_comment = any(line.startswith(b"#") and f" {_VERSION}.".encode() in line for line in lines)
         lines = [line for line in lines if line and not line.startswith(b"#")]
+        if not lines and is_key_in_comment:  # as after a file was pasted into a field of one line
+            raise ConfigError(
+                f"{what} has lost its line breaks; give only its last line, which starts with {_VERSION}."
+            )
         if not lines:
             raise ConfigError(f"{what} is empty; {_MAKE_ONE}")
         if has_keys or any(line.startswith(f"{_VERSION}.".encode()) for line in lines):

@@ -201,3 +201,9 @@ class TestFinding:
     def test_an_invalid_type_is_refused(self) -> None:
         with pytest.raises(ConfigError, match="path of a file, or bytes"):
             find_secret(5, {})  # type: ignore[arg-type]
+
+
+def test_a_file_that_was_pasted_into_one_line_is_refused_with_the_cause() -> None:
+    one_line = " ".join(Secret((new_key(1_800_000_000),)).render().splitlines())
+    with pytest.raises(ConfigError, match="has lost its line breaks"):
+        Secret.parse(one_line.encode(), "the secret")
