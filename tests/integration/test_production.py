@@ -188,7 +188,6 @@ async def test_a_rolling_deployment_fails_no_request_and_books_each_order_once(p
 
 async def test_web_processes_reach_one_worker_through_the_database_also_while_it_is_away(platform: Platform) -> None:
     procfile = dict(line.split(": ", 1) for line in block_with("worker: ").splitlines())
-    del platform.environment["RINGCAST_LISTEN"]
     health = f"127.0.0.1:{servers.free_port()}"
     work = [*shlex.split(procfile["worker"]), "--http", health]
     worker = await platform.start(work)
