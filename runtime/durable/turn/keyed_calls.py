@@ -154,7 +154,8 @@ async def _stored_outcome(cell: TransactionalCell, sink: IdempotentCall, envelop
     for name in cell.kind.actor.names_of(envelope.message.name):
         found = receipt or await _read_reply(cell, reply_key(name, sink.key))
         if found is not None:
-            arguments, *outcome = cell.store.codec.unpack_stored(found, value_at=1)
+            stored: list[Any] = cell.store.codec.unpack_stored(found, value_at=1)
+            arguments, *outcome = stored
             if repeats_call(cell, name, arguments, sink, envelope):
                 return outcome
     return None
