@@ -11,8 +11,10 @@ import contextlib
 import math
 import re
 import time
+import traceback
 from collections.abc import Iterator, Mapping
 from email.utils import parsedate_to_datetime
+from types import FrameType
 from typing import Any, cast
 
 RETRY_AFTER_MAX = 3600.0
@@ -33,7 +35,7 @@ _LOST_CONNECTIONS = frozenset(
 """The names of the base classes of errors that mean a lost connection."""
 
 _LOST_BEDROCK_CONNECTIONS = frozenset({"botocore.exceptions.HTTPClientError", "urllib3.exceptions.ProtocolError"})
-"""Those of Bedrock's client, by their full names, because other packages use the short ones for final errors."""
+"""Those of Bedrock's client. A tool's HTTP client raises them too, so they count only in a call of a model."""
 
 _PROVIDER_MODULES = re.compile(r"(agents|anthropic|google\.genai|groq|langchain\w*|openai|pydantic_ai)(\.|$)")
 """The packages of the providers' SDKs and of the agent libraries."""
@@ -85,18 +87,44 @@ def is_transient(error: Exception) -> bool | float:
 
 def _is_from_provider(error: BaseException) -> bool:
     """Return whether an error is one of a model's provider or of an agent library."""
-    if type(error) is ValueError:  # LangChain has no class for an error in a stream of responses.
-        return True
+    if type(error) is ValueError:  # LangChain may have no class for an error in a stream of responses.
+        modules = [_module_of(frame) for frame in _frames(error)]
+        return bool(modules) and modules[-1].startswith("langchain_openai.chat_models")
+    if any(base.__name__ == "ToolException" for base in type(error).__mro__):  # LangChain's class for tools' errors
+        return False
     if str(getattr(error, "operation_name", "")).startswith(_BEDROCK_OPERATIONS):
         return True
     return any(_PROVIDER_MODULES.match(base.__module__) for base in type(error).__mro__)
 
 
 def _is_lost_connection(error: BaseException) -> bool:
-    return any(
-        base.__name__ in _LOST_CONNECTIONS or f"{base.__module__}.{base.__name__}" in _LOST_BEDROCK_CONNECTIONS
-        for base in type(error).__mro__
-    )
+    bases = type(error).__mro__
+    if any(base.__name__ in _LOST_CONNECTIONS for base in bases):
+        return True
+    if any(f"{base.__module__}.{base.__name__}" in _LOST_BEDROCK_CONNECTIONS for base in bases):
+        return any(_is_bedrock_call(frame) for frame in _frames(error))
+    return False
+
+
+def _is_bedrock_call(frame: FrameType) -> bool:
+    """Return whether a frame asks a model of Bedrock, or reads its answer. The error itself does not say that."""
+    module = _module_of(frame)
+    if module == "botocore.client":
+        operation = frame.f_locals.get("operation_name")
+    elif module == "botocore.eventstream":
+        operation = getattr(frame.f_locals.get("self"), "_operation_name", None)
+    else:
+        return module.startswith(("langchain_aws.chat_models", "langchain_aws.llms"))
+    return str(operation).startswith(_BEDROCK_OPERATIONS)
+
+
+def _frames(error: BaseException) -> list[FrameType]:
+    """Return the frames that an error has passed through. The last one has raised it."""
+    return [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:

@@ -532,14 +532,28 @@ class _Invocation:
                 input = None if answer is None else Command(resume=answer)
         elif input is not None and now.next and not self._chosen_checkpoint:
             # The application may bring the answer to a pause as new input, which the graph routes to the open calls.
-            is_paused = bool(now.interrupts) or _any_in(now.next, self._graph.interrupt_before_nodes)
-            if self._has_approvals or not (is_paused and routes_its_input(self._graph)):
+            may_be_answer = not self._has_approvals and await self._is_paused()
+            if not (may_be_answer and await routes_its_input(self._graph, self.newest)):
                 input = await with_open_calls_closed(self._graph, self.newest, input)
         try:
             await self._superstep(cast("object", input), config)
         except LostToolError as error:
             await self._history.block(lost_tool(self._graph.get_name(), error.args[0]))
         return tuple(await self._position(self.newest))
+
+    async def _is_paused(self) -> bool:
+        """Return whether an unfinished thread waits at an ``interrupt`` or a breakpoint, and was not stopped there."""
+        graph = self._graph
+        state = await graph.aget_state(self.newest)
+        # A node that was resumed and then cancelled still shows its interrupt.
+        if any("CancelledError" in repr(task.error) for task in state.tasks):
+            return False
+        if state.interrupts or _any_in(state.next, graph.interrupt_before_nodes):
+            return True
+        if not graph.interrupt_after_nodes or state.parent_config is None:
+            return False
+        before = await graph.aget_state(state.parent_config)
+        return _any_in([task.name for task in before.tasks], graph.interrupt_after_nodes)
 
     async def _result(self) -> _Typed:
         state = await self._graph.aget_state(self.newest)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, cast
 from uuid import UUID
 
@@ -26,10 +26,16 @@ async def run_superstep(
     """Run a graph until its next checkpoint, inside a step. With `stream`, its models stream their answers."""
     options: dict[str, Any] = {"context": context, "interrupt_before": "*", "durability": "sync"}
     messages = _Messages(output.new_output(), is_bare_text=output.events == "text")
-    config = merge_configs(config, {"callbacks": [_ModelCalls(messages.abandon)]})
+    config = merge_configs(config, {"callbacks": [_ModelCalls(messages)]})
     if stream:
-        async for _, (message, _) in graph.astream(input, config, stream_mode="messages", subgraphs=True, **options):
-            messages.add(message)
+        try:
+            chunks = graph.astream(input, config, stream_mode="messages", subgraphs=True, **options)
+            async for _, (message, _) in chunks:
+                messages.add(message)
+        except BaseException:
+            with contextlib.suppress(Exception):  # A refused event must not replace the step's own error.
+                messages.abandon_all()
+            raise
     elif output.events == "ag-ui":
         # The mode "messages" would make the models stream. An update may repeat messages that the thread has already.
         state = await graph.aget_state(config)
@@ -48,15 +54,15 @@ async def run_superstep(
 class _ModelCalls(BaseCallbackHandler):
     """Ends the model calls of a superstep once the task that has made this handler is cancelled.
 
-    LangGraph cancels each node only once, and then waits for it. `on_failure` gets the id of each message whose stream
-    has broken off.
+    LangGraph cancels each node only once, and then waits for it. The handler also tells `messages` which call each
+    chunk belongs to, and which streams have broken off.
     """
 
     run_inline = True
 
-    def __init__(self, on_failure: Callable[[str | None], None]) -> None:
-        self._on_failure = on_failure
-        self._message_ids: dict[UUID, str | None] = {}
+    def __init__(self, messages: _Messages) -> None:
+        self._messages = messages
+        self._streaming: set[UUID] = set()
         task = asyncio.current_task()
         assert task is not None
         self._task = task
@@ -69,8 +75,8 @@ class _ModelCalls(BaseCallbackHandler):
 
     def on_llm_end(self, response: Any, *, run_id: UUID, **kwargs: Any) -> None:
         self._stop_watch(run_id)
-        if run_id in self._message_ids:  # The answer was streamed.
-            del self._message_ids[run_id]
+        if run_id in self._streaming:
+            self._streaming.remove(run_id)
             message = getattr(response.generations[0][0], "message", None)
             if not isinstance(message, AIMessage) or message.usage_metadata is not None:
                 return
@@ -84,13 +90,17 @@ class _ModelCalls(BaseCallbackHandler):
 
     def on_llm_error(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
         self._stop_watch(run_id)
-        if run_id in self._message_ids:
+        if run_id in self._streaming:
+            self._streaming.remove(run_id)
             # The node may run in a thread, and only the event loop may emit.
-            self._task.get_loop().call_soon_threadsafe(self._on_failure, self._message_ids.pop(run_id))
+            self._task.get_loop().call_soon_threadsafe(self._messages.abandon, run_id)
 
     def on_llm_new_token(self, *args: Any, run_id: UUID, chunk: Any = None, **kwargs: Any) -> None:
         """End a stream at its next token. That also reaches one in a thread."""
-        self._message_ids[run_id] = getattr(getattr(chunk, "message", None), "id", None)
+        # Between two tokens the node's own code may run, and a second cancellation would cut its cleanup short.
+        self._stop_watch(run_id)
+        self._streaming.add(run_id)
+        self._messages.expect(getattr(chunk, "message", None), run_id)
         if self._task.cancelling() > self._cancellations:
             raise asyncio.CancelledError
 
@@ -121,35 +131,47 @@ class _Messages:
     def __init__(self, output: Output, *, is_bare_text: bool) -> None:
         self._output = output
         self._is_bare_text = is_bare_text
-        self._call_chunks: dict[str | None, list[AIMessageChunk]] = {}
+        self._call_chunks: dict[object, list[AIMessageChunk]] = {}
         """For each message that has not ended, those of its chunks that have parts of tool calls."""
+        self._expected: dict[int, tuple[object, UUID]] = {}
+        """The chunks that are on their way to `add`, by their identity, each with its model call."""
+
+    def expect(self, chunk: object, model_call: UUID) -> None:
+        """Note which model call a chunk belongs to. Its ``id`` does not say: some providers change that each time."""
+        self._expected[id(chunk)] = (chunk, model_call)
 
     def add(self, message: object) -> None:
         if isinstance(message, AIMessageChunk):
-            self._output.text(message.text, message.id)
-            chunks = self._call_chunks.setdefault(message.id, [])
+            _, key = self._expected.pop(id(message), (message, message.id))
+            self._output.text(message.text, key)
+            chunks = self._call_chunks.setdefault(key, [])
             if message.tool_call_chunks:
                 chunks.append(message)
             if message.chunk_position == "last":
-                self._end(message.id)
+                self._end(key)
         elif isinstance(message, AIMessage):
             self._output.text(message.text, message.id)
             self._output.end(message.id, _calls_of(message))
         elif isinstance(message, ToolMessage):
             self._output.result(message.tool_call_id, message.text)
 
-    def abandon(self, id: str | None) -> None:
+    def abandon(self, key: object) -> None:
         """Keep later messages from waiting for one whose stream has broken off. Only bare text waits."""
         if self._is_bare_text:
-            self._output.end(id)
+            self._output.end(key)
 
-    def _end(self, id: str | None) -> None:
-        chunks = self._call_chunks.pop(id)
-        self._output.end(id, _calls_of(chunks[0] + chunks[1:]) if chunks else [])
+    def abandon_all(self) -> None:
+        """Emit the text that still waits, because the superstep has failed or was cancelled."""
+        if self._is_bare_text:
+            self._output.close()
+
+    def _end(self, key: object) -> None:
+        chunks = self._call_chunks.pop(key)
+        self._output.end(key, _calls_of(chunks[0] + chunks[1:]) if chunks else [])
 
     def close(self) -> None:
-        for id in list(self._call_chunks):
-            self._end(id)
+        for key in list(self._call_chunks):
+            self._end(key)
         self._output.close()
 
 

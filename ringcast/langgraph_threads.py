@@ -7,7 +7,7 @@ from typing import Any, cast
 from langchain_core.messages import AIMessage, RemoveMessage, ToolMessage, convert_to_messages
 from langchain_core.runnables import RunnableConfig
 from langgraph.channels import BinaryOperatorAggregate, DeltaChannel
-from langgraph.constants import START
+from langgraph.constants import END, START
 from langgraph.types import Send, StateSnapshot
 
 from .langgraph_tools import finished_calls
@@ -61,10 +61,38 @@ def _next_nodes(channels: dict[str, Any]) -> list[str]:
     return nodes
 
 
-def routes_its_input(graph: Any) -> bool:
-    """Return whether a graph begins with a conditional edge."""
+async def routes_its_input(graph: Any, config: RunnableConfig) -> bool:
+    """Return whether new input may take another way than to the node that has asked for the thread's open calls."""
     builder = getattr(graph, "builder", None)  # The functional API has none.
-    return builder is not None and bool(builder.branches.get(START))
+    if builder is None:
+        return False
+    if builder.branches.get(START):
+        return True
+    seen = {END, *await _nodes_that_asked(graph, config)}
+    pending = [START]
+    while pending:
+        node = pending.pop()
+        if node in seen:
+            continue
+        seen.add(node)
+        following = [end for start, end in builder.edges if start == node]
+        following += [end for starts, end in builder.waiting_edges if node in starts]
+        # A node without an edge chooses its way with a `Command`, whether or not it declares its `ends`.
+        if not following or builder.branches.get(node) or getattr(builder.nodes.get(node), "ends", None):
+            return True
+        pending += following
+    return False
+
+
+async def _nodes_that_asked(graph: Any, config: RunnableConfig) -> list[str]:
+    """Return the nodes of the superstep that has left a thread with open tool calls."""
+    state = await graph.aget_state(config)
+    while state.parent_config is not None:
+        state = await graph.aget_state(state.parent_config)
+        values = cast("dict[str, Any]", state.values if isinstance(state.values, dict) else {})
+        if not any(_open_calls(value) for value in values.values()):
+            break
+    return [task.name for task in state.tasks]
 
 
 async def with_open_calls_closed(graph: Any, config: RunnableConfig, input: Any) -> Any:

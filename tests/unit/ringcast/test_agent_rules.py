@@ -41,9 +41,12 @@ def boto(status: int, code: str, operation: str = "ConverseStream") -> Exception
         (boto(429, "ThrottlingException"), True),
         (boto(200, "modelStreamErrorException"), True),
         (boto(400, "ValidationException"), False),
-        (error("HTTPClientError", __module__="botocore.exceptions"), True),
         # The errors of a graph's tools, which only look alike.
         (error("HTTPClientError", __module__="shop"), False),
+        (error("HTTPClientError", __module__="botocore.exceptions"), False),
+        (error("ProtocolError", __module__="urllib3.exceptions"), False),
+        (error("ToolException", __module__="langchain_core.tools.base", code="server_error"), False),
+        (ValueError("server_error: the mail was not sent"), False),
         (error("ProtocolError", __module__="xmlrpc.client"), False),
         (error("APIError", __module__="shop", code=409, type="api_error", is_retryable=True), False),
         (boto(409, "BucketAlreadyExists", "CreateBucket"), False),
