@@ -11,11 +11,12 @@ import contextlib
 import math
 import re
 import time
-import traceback
 from collections.abc import Iterator, Mapping
 from email.utils import parsedate_to_datetime
 from types import FrameType
 from typing import Any, cast
+
+from .interpreter.frames import frames_passed_by, module_of, variable_of
 
 RETRY_AFTER_MAX = 3600.0
 """The longest wait that a provider can ask for, in seconds."""
@@ -88,7 +89,7 @@ def is_transient(error: Exception) -> bool | float:
 def _is_from_provider(error: BaseException) -> bool:
     """Return whether an error is one of a model's provider or of an agent library."""
     if type(error) is ValueError:  # LangChain may have no class for an error in a stream of responses.
-        modules = [_module_of(frame) for frame in _frames(error)]
+        modules = [module_of(frame) for frame in frames_passed_by(error)]
         return bool(modules) and modules[-1].startswith("langchain_openai.chat_models")
     if any(base.__name__ == "ToolException" for base in type(error).__mro__):  # LangChain's class for tools' errors
         return False
@@ -102,29 +103,20 @@ def _is_lost_connection(error: BaseException) -> bool:
     if any(base.__name__ in _LOST_CONNECTIONS for base in bases):
         return True
     if any(f"{base.__module__}.{base.__name__}" in _LOST_BEDROCK_CONNECTIONS for base in bases):
-        return any(_is_bedrock_call(frame) for frame in _frames(error))
+        return any(_is_bedrock_call(frame) for frame in frames_passed_by(error))
     return False
 
 
 def _is_bedrock_call(frame: FrameType) -> bool:
     """Return whether a frame asks a model of Bedrock, or reads its answer. The error itself does not say that."""
-    module = _module_of(frame)
+    module = module_of(frame)
     if module == "botocore.client":
-        operation = frame.f_locals.get("operation_name")
+        operation = variable_of(frame, "operation_name")
     elif module == "botocore.eventstream":
-        operation = getattr(frame.f_locals.get("self"), "_operation_name", None)
+        operation = getattr(variable_of(frame, "self"), "_operation_name", None)
     else:
         return module.startswith(("langchain_aws.chat_models", "langchain_aws.llms"))
     return str(operation).startswith(_BEDROCK_OPERATIONS)
-
-
-def _frames(error: BaseException) -> list[FrameType]:
-    """Return the frames that an error has passed through. The last one has raised it."""
-    return [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
-
-
-def _module_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__"))
 
 
 def _causes(error: BaseException | None) -> Iterator[BaseException]:

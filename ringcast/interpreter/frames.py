@@ -18,9 +18,19 @@ _FRAMES_MAX = 10_000
 _CAPTURE_FRAME = compile("frame = current_frame()", "", "exec")
 
 
+def module_of(frame: FrameType) -> str:
+    """Return the name of the module whose code a frame runs."""
+    return str(frame.f_globals.get("__name__"))
+
+
 def package_of(frame: FrameType) -> str:
     """Return the top package of the module whose code a frame runs."""
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
+    return module_of(frame).partition(".")[0]
+
+
+def variable_of(frame: FrameType, name: str) -> object:
+    """Return the value of a frame's local variable, or None if it has none of that name."""
+    return frame.f_locals.get(name)
 
 
 def function_of(frame: FrameType) -> str:
@@ -58,9 +68,14 @@ def format_frames(frames: Sequence[FrameType]) -> str:
     return "".join(summary.format())
 
 
+def frames_passed_by(error: BaseException) -> list[FrameType]:
+    """Return the frames that an exception has passed so far. The last one has raised it."""
+    return [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+
+
 def codes_passed_by(error: BaseException) -> list[CodeType]:
     """Return the code of each function that an exception has passed so far, outermost first."""
-    return [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
+    return [frame.f_code for frame in frames_passed_by(error)]
 
 
 def lines_passed_by(error: BaseException, *, skip: str) -> list[tuple[CodeType, int]]:
