@@ -18,6 +18,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any
 
+from ringcast.cancellation import shielded
 from ringcast.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger, load
@@ -250,7 +251,7 @@ class Membership:
         self._thread.start()
         try:
             # Shielded: cancelling this call must not cancel a future that the thread will complete.
-            await asyncio.shield(asyncio.wrap_future(self._started))
+            await shielded(asyncio.wrap_future(self._started))
         except BaseException:
             await self.stop()
             raise
@@ -348,7 +349,7 @@ class Membership:
         for waits in range(1, _LEAVING_WAITS + 1):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._profile.drain):
-                    await asyncio.shield(asyncio.wrap_future(self._leaving_seen))
+                    await shielded(asyncio.wrap_future(self._leaving_seen))
                 return
             if all(member.leaving or member.id == self._record.id for member in self.view.members):
                 return
@@ -364,7 +365,7 @@ class Membership:
         """
         self._on_driver(Driver.release)
         if self._thread is not None and self._thread.is_alive():
-            await asyncio.shield(asyncio.wrap_future(self._departed))
+            await shielded(asyncio.wrap_future(self._departed))
 
     async def stop(self) -> None:
         """Leave the cluster and stop the thread. May be called repeatedly, and after a failure."""
@@ -372,7 +373,7 @@ class Membership:
             return
         self._call(self._stop_wanted.set)
         # Shielded: the thread must finish its shutdown even if this call is cancelled.
-        await asyncio.shield(asyncio.wrap_future(self._ended))
+        await shielded(asyncio.wrap_future(self._ended))
         self._thread.join()
 
     def give_up(self, why: str) -> None:

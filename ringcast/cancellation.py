@@ -1,4 +1,4 @@
-"""Copes with code that loses a cancellation.
+"""Waits across cancellations, and copes with code that loses one.
 
 On Python 3.11, `asyncio.wait_for` returns normally if it is cancelled just as its work ends. The Redis driver sends
 every command through it, and so may an application's store, handler or callback. A loop around such code goes on, and
@@ -55,6 +55,16 @@ async def wait_for_cancelled(tasks: Sequence[asyncio.Task[T]], max_wait: float) 
         return await asyncio.gather(*tasks, return_exceptions=True)
     finally:
         timer.cancel()
+
+
+async def shielded(future: asyncio.Future[T]) -> T:
+    """Return the result of a future, which goes on if the waiting task is cancelled.
+
+    From Python 3.14 on, `asyncio.shield` would report a later failure to the event loop, even one that is handled.
+    """
+    if not future.done():
+        await asyncio.wait([future])
+    return future.result()
 
 
 async def finish_despite_cancellation(task: asyncio.Task[None]) -> None:

@@ -16,6 +16,8 @@ from zeroconf import DNSQuestionType, IPVersion, ServiceStateChange
 from zeroconf import Zeroconf as Multicast
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
+from ringcast.cancellation import shielded
+
 from ...discovery.sources.multicast import SERVICE_TYPE, address_in, tag_in
 
 SEARCH = 2.5
@@ -82,7 +84,7 @@ async def announcements(
     finally:
         closing = asyncio.create_task(close())
         try:
-            await asyncio.shield(closing)
+            await shielded(closing)
         finally:
             await closing  # a caller's timeout that falls into the closing must not leave the sockets open
 

@@ -20,6 +20,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Literal
 
+from ringcast.cancellation import shielded
 from ringcast.clock import monotonic, real_time
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ringcast.logger import get_logger
@@ -219,7 +220,7 @@ class NodeInstance:
         if self.state == "inherited":  # the node belongs to the parent process, and keeps running there
             return
         if self._left is not None:  # the state may be "stopped" while cleanup is still running
-            await asyncio.shield(self._left)
+            await shielded(self._left)
             return
         if self.state in ("new", "stopped"):
             self.state = "stopped"
@@ -234,7 +235,7 @@ class NodeInstance:
             task = asyncio.current_task()
             is_interrupted = task is not None and task.cancelling() > 0
             self._left = asyncio.ensure_future(self._leave(self._config.drain_timeout, is_interrupted=is_interrupted))
-        await asyncio.shield(self._left)
+        await shielded(self._left)
 
     async def _leave_with_loop(self) -> None:
         """Stop the node when all tasks are cancelled: `asyncio.run` does that at its end, and at a second Ctrl-C."""

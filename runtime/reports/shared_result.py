@@ -7,6 +7,7 @@ import contextvars
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
+from ringcast.cancellation import shielded
 from ringcast.clock import monotonic
 
 T = TypeVar("T")
@@ -31,6 +32,4 @@ class SharedResult(Generic[T]):
             self._began = monotonic()
             task = self._task = asyncio.create_task(self._compute(), context=contextvars.Context())
             task.add_done_callback(lambda done: done.cancelled() or done.exception())  # all callers may have left
-        if not task.done():
-            await asyncio.wait([task])  # Python 3.14's `shield` would report that failure to the event loop
-        return task.result()
+        return await shielded(task)

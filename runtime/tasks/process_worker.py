@@ -10,6 +10,7 @@ import re
 import sys
 from typing import Any, cast
 
+from ringcast.cancellation import shielded
 from ringcast.system.processes import Exit, WorkerStarter
 
 from .execution import Death, Event, Order, Program, Report, Scope
@@ -161,7 +162,7 @@ class ProcessWorker:
         except (EOFError, OSError):
             await asyncio.wait([self.ended], timeout=1.0)
             self.kill()  # in case a task has only closed the socket
-            return Death(await asyncio.shield(self.ended))
+            return Death(await shielded(self.ended))
         if event.__class__ is tuple:
             results, size, seconds, remaining = event
             # Workers count a fixed size for a number, but an int can have any length.

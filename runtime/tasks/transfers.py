@@ -11,6 +11,7 @@ import contextlib
 import weakref
 from typing import TYPE_CHECKING, Any
 
+from ringcast.cancellation import shielded
 from ringcast.errors import NOT_SENT, Unreachable
 
 from .channels import PIECE_BYTES, Channels
@@ -62,7 +63,7 @@ class Transfers:
         await self._roster.introduced(holder)
         why: str | None
         if handle in self._fetches:
-            why = await asyncio.shield(self._fetches[handle])
+            why = await shielded(self._fetches[handle])
         elif self._files.has(handle):
             return
         elif holder not in self._channels.open:
@@ -73,7 +74,7 @@ class Transfers:
             self._fetches[handle] = self._host.loop.create_future()
             self._depends_on[handle] = holder
             self._channels.send(holder, "want", handle)
-            why = await asyncio.shield(self._fetches[handle])
+            why = await shielded(self._fetches[handle])
         if why is not None:
             what = f"a value kept on node {holder} is not available: {why}; compute or put it again"
             raise Unreachable(what, certainty=NOT_SENT, node=holder)

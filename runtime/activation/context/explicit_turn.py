@@ -22,6 +22,7 @@ from collections.abc import Awaitable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol
 
+from ringcast.cancellation import shielded
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, StoreError
 from ringcast.interpreter.awaiting import futures_behind
@@ -244,7 +245,7 @@ class ExplicitTurn:
         cancelled: asyncio.CancelledError | None = None
         while not self._turn_ended.done():
             try:
-                await asyncio.shield(self._turn_ended)
+                await shielded(self._turn_ended)
             except asyncio.CancelledError as error:
                 if host.runners.is_closed:
                     raise
@@ -295,7 +296,7 @@ class ExplicitTurn:
         cancelled: asyncio.CancelledError | None = None
         while not self._block_ended.done():
             try:
-                await asyncio.shield(self._block_ended)
+                await shielded(self._block_ended)
             except asyncio.CancelledError as error:
                 if self._cell.host.runners.is_closed or self.task is None:
                     raise

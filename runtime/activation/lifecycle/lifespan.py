@@ -17,6 +17,8 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, Asyn
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ringcast.cancellation import shielded
+
 from ....actors.actor import Actor
 from ....actors.turn import Turn, current_turn, running_turn, set_turn
 from ..tasks.supervised_tasks import fail_by_task
@@ -109,7 +111,7 @@ class Lifespan:
         self._pending.append(_PendingWork(work, running_turn(), outcome))
         self._wake()
         try:
-            value, error = await asyncio.shield(outcome)
+            value, error = await shielded(outcome)
         except asyncio.CancelledError:
             is_running = self._wakeup is None and self._pending and self._pending[0].outcome is outcome
             if is_running and not self._is_interrupted:

@@ -8,6 +8,7 @@ import inspect
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.cancellation import shielded
 from ringcast.clock import monotonic
 from ringcast.delays import delays
 from ringcast.errors import CallError, ConfigError, StoreError
@@ -239,7 +240,7 @@ class Enqueuing(DurableFeature):
         if self._locating is None or self._locating.done() or self._locating.get_loop() is not loop:
             self._locating = loop.create_task(items.locate_unopened())
         try:
-            location = await asyncio.shield(self._locating)
+            location = await shielded(self._locating)
         except StoreError:  # for example, the application's transactions hold all the connections of a pooler
             return await find_in_catalog(connection, items.schema)
         if location is None:

@@ -9,6 +9,8 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any
 
+from ringcast.cancellation import shielded
+
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.verbs import tell, using
 from ...clients.client import Client
@@ -61,7 +63,7 @@ class ClientBackend:
         """
         router, call = self._ask(invocation, invocation.idempotency_key)
         try:
-            return await asyncio.shield(call)
+            return await shielded(call)
         except asyncio.CancelledError:
             if invocation.is_revoked:
                 router.abandon(call.number)

@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ringcast.cancellation import shielded
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NodeStopped, WrongArguments
 
@@ -72,7 +73,7 @@ class NodeBackend:
             if invocation.is_told and not call.receipt.done():
                 await parts.router.deadlines.wait_until_accepted(call.receipt, call.route, call.message, limit)
             if invocation.asks_workflow:
-                return await asyncio.shield(call)
+                return await shielded(call)
             if not invocation.is_told or not call.receipt.is_accepted:
                 return await call
         except asyncio.CancelledError:

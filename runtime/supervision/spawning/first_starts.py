@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
+from ringcast.cancellation import shielded
 from ringcast.errors import NOT_SENT, ActorStopped, CodecError, Unreachable
 
 from ....actors.ref import ActorRef, display
@@ -49,7 +50,7 @@ class FirstStarts:
         # Shielded, because the child must start or end even if the caller stops waiting.
         # Meanwhile the supervisor answers `Supervisor.child`, which the starting child may call.
         with self._lifecycle.child_lookups.while_waiting(parent, child):
-            await asyncio.shield(self._host.background(start()))
+            await shielded(self._host.background(start()))
         if error is None:
             return
         if isinstance(error, parent.kind.actor.failures):  # raised as it is, it would fail the supervisor
@@ -96,7 +97,7 @@ class FirstStarts:
             self._outcomes[cell] = outcome
             # Start it at once, as a first start and not as a restart.
             self._lifecycle.child_side.revive(type_name, key, 0.0, None, 0, False)
-        errors = await asyncio.shield(outcome)
+        errors = await shielded(outcome)
         if errors:
             # Answer only once the name is free again, so that the caller can add another child at once.
             while cell.is_registered:

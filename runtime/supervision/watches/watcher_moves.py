@@ -19,6 +19,7 @@ import itertools
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
+from ringcast.cancellation import shielded
 from ringcast.clock import monotonic
 from ringcast.delays import delays
 from ringcast.errors import CallError
@@ -123,7 +124,7 @@ class WatcherMoves:
             if end_reason is not None:
                 self._notices.fire(watch, end_reason)
             elif watch.registering is not None:
-                await asyncio.shield(watch.registering)
+                await shielded(watch.registering)
         return True
 
     # ---- keyed watchers: on the former node ------------------------------------------------------
@@ -211,7 +212,7 @@ class WatcherMoves:
             registering = self._registration.register_in_background(watch)
             if is_keyed and last_host is not None and last_host[0] != table.owner_of(handover.target):
                 await self._register_with_former_host(watch, last_host[0])
-            await asyncio.shield(registering)
+            await shielded(registering)
 
         # The watcher may have moved on meanwhile, or belong to a limited node.
         is_active = not watch.is_being_handed_over and watch.number in table.by_number

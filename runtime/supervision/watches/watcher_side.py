@@ -15,6 +15,7 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ringcast.cancellation import shielded
 from ringcast.clock import monotonic
 from ringcast.errors import CallError
 
@@ -199,7 +200,7 @@ class WatcherSide:
         await run_to_end(self._review)
         for watch in target_hosts:
             if watch.registering is not None:
-                await asyncio.shield(watch.registering)
+                await shielded(watch.registering)
         targets = [watch.target for watch in target_hosts]
         members = list(self._host.kinds.members)
         stops = await self._lifecycle.recent_stops.ask_for_missed(fenced, last_view, targets, members)
