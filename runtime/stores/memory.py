@@ -68,8 +68,8 @@ class MemoryStore:
         self._rows_in_commit: dict[str, Callable[[], bool]] = {}
         """The rows whose write waits for an application's commit, each with a test of whether it still does."""
 
-    @cached_property  # unlike an assignment in `__init__`, it lets a subclass have a method of this name
-    def enqueued(self) -> MemoryEnqueued:
+    @cached_property
+    def _enqueued_messages(self) -> MemoryEnqueued:
         """The messages that applications have sent in transactions of their own."""
         return MemoryEnqueued(self, self._add_enqueued)
 

@@ -55,10 +55,9 @@ _TABLE_PAUSE = 60.0
 def enqueued_in(store: Store) -> PostgreSQLEnqueued | MemoryEnqueued | None:
     """Return a store's enqueued messages, or None if it can have none. A wrapper might change what is written."""
     store = cast("Store", unfitted(store))
-    # An application's own store may have an attribute of this name, with another meaning.
     if isinstance(store, MemoryStore):
-        found: object = getattr(store, "enqueued", None)
-        return found if isinstance(found, MemoryEnqueued) else None
+        return store._enqueued_messages
+    # An application's own store may have an attribute of this name, with another meaning.
     if is_instance(store, f"{stores.__name__}.postgresql", "PostgreSQLStore") and not not_own(store, ["enqueued"]):
         from ...stores.postgresql_enqueued import PostgreSQLEnqueued  # it needs asyncpg, which is optional
 

@@ -182,11 +182,18 @@ class CountingMemoryStore(MemoryStore):
 
 
 async def test_an_applications_store_may_have_an_attribute_named_enqueued(database: Database) -> None:
-    for store in (CountingPostgreSQLStore(database.address), CountingMemoryStore()):
-        async with Node(discovery=[], store=store, hosts=[Ledger.__module__]) as node:
-            await node.ref(Ledger, "a").record(1)
-            with pytest.raises(ConfigError, match="without a wrapper"):
-                await node.send(database.admin, node.ref(Ledger, "a").record, 2)
+    async with Node(discovery=[], store=CountingPostgreSQLStore(database.address), hosts=[Ledger.__module__]) as node:
+        await node.ref(Ledger, "a").record(1)
+        with pytest.raises(ConfigError, match="without a wrapper"):
+            await node.send(database.admin, node.ref(Ledger, "a").record, 2)
+
+
+async def test_such_a_memory_store_still_takes_messages(database: Database) -> None:
+    engine = create_async_engine(database.address.replace("postgresql:", "postgresql+asyncpg:"), poolclass=NullPool)
+    async with Node(discovery=[], store=CountingMemoryStore(), hosts=[Ledger.__module__]) as node:
+        async with AsyncSession(engine) as session, session.begin():
+            await node.send(session, node.ref(Ledger, "a").record, 2)
+        assert await recorded(node, "a", 1) == [2]
 
 
 async def test_a_client_refuses_to_guess_between_two_stores(database: Database) -> None:

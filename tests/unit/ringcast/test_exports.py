@@ -39,7 +39,6 @@ FOR_THE_RUNTIME = {
     "Credential.leaf",
     "DeadLetters.record",
     "Member.identity",
-    "MemoryStore.enqueued",
     "Network.__init__",
     "Simulation.lineage_state_of",
 }

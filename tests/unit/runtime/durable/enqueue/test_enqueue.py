@@ -82,7 +82,7 @@ def from_sql(c: Cluster, class_name: str, key: int, method: str, arguments: obje
     """Store what ``ringcast_send`` would."""
     id, header = enqueued_items.new_id(0), json.dumps([class_name, f"i{key}", method])
     prefix = enqueued_items.key_prefix(class_name, f"i{key}")
-    c.sim.store.enqueued.add(prefix, id, f"{header}\n{json.dumps(arguments)}".encode())
+    c.sim.store._enqueued_messages.add(prefix, id, f"{header}\n{json.dumps(arguments)}".encode())
     return id
 
 
@@ -227,7 +227,7 @@ async def test_many_unknown_classes_are_passed_in_whole_pages(monkeypatch: pytes
     async with cluster(1, hosts=HOSTS) as c:
         for number in range(4 * poller.PAGE):
             from_sql(c, str(number), 1, "add", {})
-        items = c.sim.store.enqueued
+        items = c.sim.store._enqueued_messages
         monkeypatch.setattr(items, "page", read := AsyncMock(wraps=items.page))
         await commit(c.node(0), [(c.ref(Bell, 1).ring, 1)])
         await c.until(lambda: rung == [1], 2, "a message beside the others")
@@ -257,7 +257,7 @@ async def test_a_target_behind_an_unknown_class_gets_a_whole_page(monkeypatch: p
 async def test_messages_wait_in_the_store_until_a_node_hosts_their_class() -> None:
     async with cluster(1, hosts=[]) as c:
         ids = await commit(c.node(0), [(c.ref(Till, 1).add, number) for number in range(300)])
-        c.sim.store.enqueued.add(enqueued_items.key_prefix("later", "i1"), "f" * 32, b"\xc1")
+        c.sim.store._enqueued_messages.add(enqueued_items.key_prefix("later", "i1"), "f" * 32, b"\xc1")
         await asyncio.sleep(5)
         listed = await operate(c, "unsent", field="messages")
         assert sorted(one["id"] for one in listed) == sorted([*ids, "f" * 32])
