@@ -11,6 +11,8 @@ beacon, and whoever hears one for the first time, or after a gap, reports its ad
 A node that may be reached at any of its machine's addresses announces on each network the one that it has there, and
 follows them as they come and go.
 
+A node on a LAN that hears only other tags says so once, because a wrong secret would otherwise leave no trace.
+
 Announcements are untrusted: any host on the segment can copy a tag or withdraw another node's announcement. An
 announced address is only dialled, and TLS then authenticates the peer. The cost of a flood is bounded. At most
 `_REPORTED_MAX` addresses are kept, and the oldest is evicted. After a burst of `_BURST` addresses, one is reported
@@ -72,6 +74,9 @@ _BEACON_TTL = 3600
 
 _LOOK_EVERY = 2.0
 """Seconds between two looks at the machine's interfaces."""
+
+_ALONE_FOR = 10.0
+"""Seconds that a node waits for its own cluster after it has heard another, before it warns."""
 
 _NETWORKS_MAX = 16
 """Maximum number of networks with an announcement of their own. Each takes two sockets."""
@@ -151,6 +156,8 @@ class Zeroconf:
         self._waiting: dict[str, str] = {}
         self._reported: dict[str, str] = {}
         self._has_waiting = asyncio.Event()
+        self._has_heard_other = False
+        """Whether the one chance to warn of a node with another tag has been taken."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._changing = asyncio.Lock()
 
@@ -339,6 +346,31 @@ class Zeroconf:
                 # Cancel the oldest query: real nodes answer immediately.
                 self._asking.pop(next(iter(self._asking))).cancel()
             self._asking[name] = self._start(self._ask(zeroconf, name, info))
+        elif tag_in(name) not in (None, *self._tags):
+            self._on_other_tag(zeroconf, name)
+
+    def _on_other_tag(self, zeroconf: Multicast, name: str) -> None:
+        """Prepare a warning, for the first node of another secret or cluster that a lone node hears on its LAN."""
+        from zeroconf.asyncio import AsyncServiceInfo
+
+        # On the loopback, unrelated programs and tests run side by side as a matter of course.
+        if self._is_loopback or self._has_heard_other or self._reported:
+            return
+        info = AsyncServiceInfo(SERVICE_TYPE, name)
+        address = address_in(info) if info.load_from_cache(zeroconf) else None
+        if address is not None and not ip_address(split_address(address)[0]).is_loopback:
+            self._has_heard_other = True
+            self._start(self._warn_if_alone(address))
+
+    async def _warn_if_alone(self, other_address: str) -> None:
+        await asyncio.sleep(_ALONE_FOR)
+        if self._announcement is not None and not self._reported:
+            get_logger("ringcast.discovery").warning(
+                "multicast finds no other node of this cluster, but one with another secret or cluster name: if they "
+                "belong together, give both the same; `ringcast doctor` says more",
+                node=self._announcement.node_id,
+                other=other_address,
+            )
 
     async def _ask(self, zeroconf: Multicast, name: str, info: AsyncServiceInfo) -> None:
         """Resolve an announced service name to its address."""

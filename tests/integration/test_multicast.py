@@ -5,16 +5,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import secrets
 import socket
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable
 
 import pytest
+from structlog.testing import capture_logs
 
 from ringcast.discovery.sources import multicast
 from ringcast.discovery.sources.multicast import SERVICE_TYPE, Zeroconf
 from ringcast.discovery.sources.source import Announcement
 from tests.hostile.gossip import MDNS, announcement, multicaster, packet, record, wire_name
+from tests.unit.runtime.places import eventually
 
 LIMIT = 20.0
 OURS, OTHERS, NEW = "0a" * 16, "0b" * 16, "0c" * 16
@@ -23,9 +26,15 @@ OURS, OTHERS, NEW = "0a" * 16, "0b" * 16, "0c" * 16
 class Listener:
     """A source, and the addresses that it has reported."""
 
-    def __init__(self, tags: tuple[str, ...] = (OURS,), address: str = "127.0.0.1:4000", is_loopback: bool = True):
+    def __init__(
+        self,
+        tags: tuple[str, ...] = (OURS,),
+        address: str = "127.0.0.1:4000",
+        is_loopback: bool = True,
+        node_id: str = "listener",
+    ):
         self.source = Zeroconf(["127.0.0.1"])
-        self.announcement = Announcement(tags, "listener", address, is_loopback)
+        self.announcement = Announcement(tags, node_id, address, is_loopback)
         self.found: list[str] = []
         self.gone: list[str] = []
         self._changed = asyncio.Event()
@@ -101,6 +110,29 @@ async def test_a_node_that_others_can_reach_is_not_made_to_dial_its_own_loopback
         say(udp, [announcement(label(1), "127.0.0.1", 9), announcement(label(2), "10.0.0.1", 9)])
         await one.until(lambda: bool(one.found))
         assert one.found == ["10.0.0.1:9"]
+
+
+async def test_a_lone_node_on_a_lan_warns_once_of_another_secret(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(multicast, "_ALONE_FOR", 0.0)
+    # Tests run side by side on the loopback, so these tags are this test's own.
+    lone_tag, met_tag, local_tag = (secrets.token_hex(16) for _ in range(3))
+    lone = Listener((lone_tag,), "10.9.9.1:4000", is_loopback=False, node_id="lone")
+    met = Listener((met_tag,), "10.9.9.2:4000", is_loopback=False, node_id="met")
+    local = Listener((local_tag,), node_id="local")
+    async with listening(met, local) as udp:
+        say(udp, [announcement(label(1, met_tag), "10.0.0.1", 9)])
+        await met.until(lambda: bool(met.found))
+        with capture_logs() as logs:
+            async with listening(lone):
+                say(udp, [announcement(label(n, OTHERS), f"10.0.0.{n}", 9) for n in (2, 3)])
+                await eventually(lambda: any(entry.get("node") == "lone" for entry in logs))
+                # Once each has found its last announcement, all the earlier ones have been heard.
+                for listener, host in ((lone, "10.0.0.4"), (met, "10.0.0.4"), (local, "127.0.0.1")):
+                    say(udp, [announcement(label(4, listener.announcement.tags[0]), host, 44)])
+                    await listener.until(lambda: f"{host}:44" in listener.found)  # noqa: B023
+    (warning,) = [entry for entry in logs if "another secret" in entry["event"]]
+    assert warning["node"] == "lone"
+    assert not warning["other"].startswith("127.")
 
 
 async def test_a_flood_of_announcements_takes_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
