@@ -12,6 +12,7 @@ from ringcast.errors import ConfigError
 
 from ...actors.actor import Actor, ActorType
 from ...actors.ref import ActorRef
+from ...discovery.agreement.continuing import CONTINUES, all_continue
 from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.lease_gate import Gate
 from ...discovery.member import CALLER, ENDS, HOST, INDEXES, PARENTS, ROLE, WITH_CALLERS, provider_feature
@@ -157,12 +158,20 @@ class Parts:
         self.services = services(self.tasks, self.gateway, shared)
         self.features = self._features()
         lease_watch.waits_out_gaps = self._waits_out_gaps
+        lease_watch.continues_after = self._continues_after
         lease_watch.refused += [ownership, router.sender, self.peers]
         self._wrap_turns(options.carry, options.middleware)
 
     def _waits_out_gaps(self) -> bool:
         view = self.host.kinds.view
         return view is not None and is_decided_by_store(view) and not self.host.is_leaving
+
+    def _continues_after(self) -> float | None:
+        """Return the seconds after which this node goes on without a majority, or None if it waits for one."""
+        view = self.host.kinds.view
+        if view is None or not all_continue(view) or self.host.is_leaving:
+            return None
+        return float(self.features[CONTINUES])
 
     def _features(self) -> dict[str, str]:
         """Return what this node tells the others that it can do."""

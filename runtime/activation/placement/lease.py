@@ -83,6 +83,8 @@ class LeaseWatch:
         """Returns whether work keeps waiting for a lease that is overdue."""
         self.waits_for: Callable[[], str] = lambda: ""
         """Returns what the node waits for if the store has a say in that, and otherwise an empty string."""
+        self.continues_after: Callable[[], float | None] = lambda: None
+        """Returns the seconds after which the node goes on without a majority; None if it waits for one."""
         self.on_changed: Callable[[bool], None] = lambda is_serving: None
         """Called with False when the lease becomes overdue, and with True when it then returns."""
         self.on_leased: Callable[[], None] = lambda: None
@@ -230,6 +232,12 @@ class LeaseWatch:
         waits_for = self.waits_for()
         if waits_for:
             return f"node {self._node_id} has not served{since}, and goes on by itself: it waits for {waits_for}"
+        continues_after = self.continues_after()
+        if continues_after is not None:
+            return (
+                f"node {self._node_id} has had no lease{since}: it is cut off from the majority of its cluster, and "
+                f"continues with the nodes that it reaches once that has lasted {continues_after:g} s"
+            )
         return (
             f"node {self._node_id} has had no lease{since}: it is cut off from the majority of its cluster, serves "
             f"nothing until it reaches it, and then goes on by itself"
@@ -281,9 +289,17 @@ class LeaseWatch:
 
     def _log_loss(self) -> None:
         waits_for = self.waits_for()
+        continues_after = self.continues_after()
         if waits_for:
             calls = "fail at once" if self.is_lost else "wait for that, each until its own timeout"
             self._log.warning("this node serves nothing, and goes on by itself", waits_for=waits_for, calls=calls)
+        elif continues_after is not None:
+            self._log.warning(
+                "this node has lost its lease, and pauses: it does not reach a majority of its cluster. Unless that "
+                "changes within takeover_after seconds, it continues with the nodes that it reaches",
+                after=self._grace_period,
+                takeover_after=continues_after,
+            )
         else:
             self._log.warning(
                 "this node has lost its lease, and serves nothing: it does not reach a majority of its cluster. It "

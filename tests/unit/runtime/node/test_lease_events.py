@@ -5,8 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from ringcast import Event, LeaseLost, LeaseRegained, Node
+import pytest
+
+from ringcast import Actor, Event, LeaseLost, LeaseRegained, Node, Unreachable
 from ringcast.testing import Cluster, cluster, simulated
+
+
+class Lamp(Actor):
+    async def switch(self) -> None:
+        pass
 
 
 def listen(c: Cluster, number: int) -> Callable[[], list[LeaseLost | LeaseRegained]]:
@@ -68,3 +75,25 @@ async def test_a_node_that_leaves_says_nothing_of_its_lease() -> None:
         await asyncio.sleep(0.1)
         await c.leave(1)
         assert told() == []
+
+
+@pytest.mark.parametrize(("other_setting", "continues"), [("continue", True), ("majority", False)])
+@simulated
+async def test_the_warning_and_the_error_say_whether_the_node_will_continue(
+    other_setting: str, continues: bool
+) -> None:
+    async with cluster(1, split_brain="continue", hosts=[__name__]) as c:
+        await c.add(split_brain=other_setting)
+        await c.settled()
+        await c.power_off(1)
+
+        def warnings() -> list[str]:
+            return [entry.event for entry in c.sim.log if "has lost its lease" in entry.event]
+
+        await c.until(lambda: bool(warnings()), 10, "the warning")
+        with pytest.raises(Unreachable) as refused:
+            await c.ref(Lamp, "desk").switch()
+        for text in (warnings()[0], str(refused.value)):
+            assert ("continues with the nodes that it reaches" in text) is continues
+            assert ("serves nothing" in text) is not continues
+        await c.kill(0)
