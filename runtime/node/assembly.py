@@ -169,9 +169,10 @@ class Parts:
     def _continues_after(self) -> float | None:
         """Return the seconds after which this node goes on without a majority, or None if it waits for one."""
         view = self.host.kinds.view
-        if view is None or not all_continue(view) or self.host.is_leaving:
+        seconds = self.features.get(CONTINUES)
+        if seconds is None or view is None or not all_continue(view) or self.host.is_leaving:
             return None
-        return float(self.features[CONTINUES])
+        return float(seconds)
 
     def _features(self) -> dict[str, str]:
         """Return what this node tells the others that it can do."""
