@@ -32,11 +32,19 @@ try:
     from langgraph.config import get_config
     from langgraph.errors import GraphRecursionError, is_invalid_resume
     from langgraph.pregel import Pregel
-    from langgraph.types import Command, Send
+    from langgraph.types import Command, Send, StateSnapshot
 
     from .langgraph_approvals import resume_value
     from .langgraph_output import run_superstep
-    from .langgraph_threads import lost_node, lost_node_reason, routes_its_input, with_open_calls_closed
+    from .langgraph_threads import (
+        begins_where_it_asked,
+        lost_node,
+        lost_node_reason,
+        lost_work_reason,
+        pass_dropped_channels,
+        routes_its_input,
+        with_open_calls_closed,
+    )
     from .langgraph_tools import LostToolError, node_namespace, separate_tool_calls
 except ImportError as error:
     raise ImportError("ringcast.langgraph needs LangGraph: pip install 'ringcast[langgraph]'") from error
@@ -503,9 +511,10 @@ class _Invocation:
 
     # ---- inside steps ----
 
-    async def _position(self, config: RunnableConfig) -> _Position:
+    async def _position(self, config: RunnableConfig, saved: base.CheckpointTuple | None = None) -> _Position:
+        """Return where the graph stands. A caller that has just read the checkpoint gives it as `saved`."""
         state = await self._graph.aget_state(config)
-        saved = await self._graph.checkpointer.aget_tuple(config)
+        saved = saved or await self._graph.checkpointer.aget_tuple(config)
         commanded = sum(write[0] == _NO_TASK for write in saved.pending_writes or ()) if saved else 0
         names = [task.name for task in state.tasks]  # `state.next` lacks a node that waits at its second interrupt
         return _Position(_place(state.config)[2], names, [one.id for one in state.interrupts], commanded)
@@ -523,28 +532,45 @@ class _Invocation:
 
     async def _advance(self, expected: _Position, input: Any, config: RunnableConfig) -> tuple[Any, ...]:
         """Run one superstep, unless an earlier try has done that, and return where the graph stands then."""
-        now = await self._position(self.newest)
+        saved = await self._graph.checkpointer.aget_tuple(self.newest)
+        now = await self._position(self.newest, saved)
         if now.checkpoint != expected.checkpoint or not set(now.interrupts) <= set(expected.interrupts):
             return tuple(now)
+        if _place(config)[2] is not None:
+            saved = await self._graph.checkpointer.aget_tuple(config)
+        if saved is not None:
+            goes_on = input is None or (isinstance(input, Command) and not _targets(cast("Any", input)))
+            reason = lost_work_reason(self._graph, saved.checkpoint) if goes_on and now.next else None
+            if reason is not None:
+                await self._history.block(reason)
+            await pass_dropped_channels(self._graph, saved)
         if isinstance(input, Command):
             if now.commanded > expected.commanded:  # an earlier try has saved all but the answer
                 answer: Any = cast("Any", input).resume
                 input = None if answer is None else Command(resume=answer)
-        elif input is not None and now.next and not self._chosen_checkpoint:
-            # The application may bring the answer to a pause as new input, which the graph routes to the open calls.
-            may_be_answer = not self._has_approvals and await self._is_paused()
-            if not (may_be_answer and await routes_its_input(self._graph, self.newest)):
-                input = await with_open_calls_closed(self._graph, self.newest, input)
+        elif input is not None and now.next and not self._chosen_checkpoint and not await self._keeps_open_calls():
+            input = await with_open_calls_closed(self._graph, self.newest, input)
         try:
             await self._superstep(cast("object", input), config)
         except LostToolError as error:
             await self._history.block(lost_tool(self._graph.get_name(), error.args[0]))
         return tuple(await self._position(self.newest))
 
-    async def _is_paused(self) -> bool:
+    async def _keeps_open_calls(self) -> bool:
+        """Return whether the graph itself may deal with the open tool calls of an unfinished thread on new input."""
+        if self._has_approvals:
+            return False
+        state = await self._graph.aget_state(self.newest)
+        if any(task.error is not None and "CancelledError" not in repr(task.error) for task in state.tasks):
+            # A node has failed, and any node before the model may make its calls again. Without such a node, a
+            # provider would refuse the conversation.
+            return not await begins_where_it_asked(self._graph, self.newest)
+        # The application may bring the answer to a pause as new input, which the graph routes to the open calls.
+        return await self._is_paused(state) and await routes_its_input(self._graph, self.newest)
+
+    async def _is_paused(self, state: StateSnapshot) -> bool:
         """Return whether an unfinished thread waits at an ``interrupt`` or a breakpoint, and was not stopped there."""
         graph = self._graph
-        state = await graph.aget_state(self.newest)
         # A node that was resumed and then cancelled still shows its interrupt.
         if any("CancelledError" in repr(task.error) for task in state.tasks):
             return False

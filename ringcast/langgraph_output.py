@@ -52,10 +52,11 @@ async def run_superstep(
 
 
 class _ModelCalls(BaseCallbackHandler):
-    """Ends the model calls of a superstep once the task that has made this handler is cancelled.
+    """Ends the model calls that are under way when the task that has made this handler is cancelled.
 
-    LangGraph cancels each node only once, and then waits for it. The handler also tells `messages` which call each
-    chunk belongs to, and which streams have broken off.
+    LangGraph cancels each node only once, and then waits for it. A call that begins later is part of a node's cleanup,
+    and may finish. The handler also tells `messages` which call each chunk belongs to, and which streams have broken
+    off.
     """
 
     run_inline = True
@@ -66,10 +67,14 @@ class _ModelCalls(BaseCallbackHandler):
         task = asyncio.current_task()
         assert task is not None
         self._task = task
-        self._cancellations = task.cancelling()
+        self._cancellations_at_start: dict[UUID, int] = {}
         self._watches: dict[UUID, CancellationWatch] = {}
 
+    def on_llm_start(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
+        self._cancellations_at_start[run_id] = self._task.cancelling()
+
     def on_chat_model_start(self, *args: Any, run_id: UUID, **kwargs: Any) -> None:
+        self.on_llm_start(run_id=run_id)
         with contextlib.suppress(RuntimeError):  # The node is a plain function, and runs in a thread.
             self._watches[run_id] = CancellationWatch()
 
@@ -101,7 +106,7 @@ class _ModelCalls(BaseCallbackHandler):
         self._stop_watch(run_id)
         self._streaming.add(run_id)
         self._messages.expect(getattr(chunk, "message", None), run_id)
-        if self._task.cancelling() > self._cancellations:
+        if self._task.cancelling() > self._cancellations_at_start.get(run_id, 0):
             raise asyncio.CancelledError
 
 

@@ -7,6 +7,8 @@ from typing import Any, cast
 from langchain_core.messages import AIMessage, RemoveMessage, ToolMessage, convert_to_messages
 from langchain_core.runnables import RunnableConfig
 from langgraph.channels import BinaryOperatorAggregate, DeltaChannel
+from langgraph.checkpoint.base import Checkpoint, CheckpointTuple, copy_checkpoint
+from langgraph.checkpoint.serde.types import INTERRUPT
 from langgraph.constants import END, START
 from langgraph.types import Send, StateSnapshot
 
@@ -38,7 +40,7 @@ async def lost_node(graph: Any, config: RunnableConfig) -> str | None:
     while pending:
         part, state = pending.pop()
         saved = await graph.checkpointer.aget_tuple(state.config)
-        for node in _next_nodes({} if saved is None else saved.checkpoint["channel_values"]):
+        for node in _next_nodes({} if saved is None else _fresh_values(saved.checkpoint)):
             if node not in part.nodes:
                 return node
         subgraphs = dict(part.get_subgraphs())
@@ -48,17 +50,81 @@ async def lost_node(graph: Any, config: RunnableConfig) -> str | None:
     return None
 
 
+def _fresh_values(checkpoint: Checkpoint) -> dict[str, Any]:
+    """Return the values that the latest superstep has written, and the triggers of deferred nodes, which are pairs.
+
+    Nothing clears the trigger of a node that the graph has lost. An old one is left from before the thread got new
+    input, or was sent another way.
+    """
+    versions: dict[str, Any] = checkpoint["channel_versions"]
+    latest = max(versions.values(), default=None)
+    return {
+        name: value
+        for name, value in checkpoint["channel_values"].items()
+        if versions.get(name) == latest or isinstance(value, list | tuple)
+    }
+
+
+def dropped_channels(graph: Any, checkpoint: Checkpoint) -> list[str]:
+    """Return the channels that the graph no longer has, and whose latest change the thread has yet to pass.
+
+    Each superstep ends at a breakpoint. LangGraph passes that only when it has seen the changes of all channels, and it
+    looks only at today's. So a dropped channel would hold the thread at its checkpoint for ever.
+    """
+    seen = checkpoint["versions_seen"].get(INTERRUPT, {})
+    versions = checkpoint["channel_versions"]
+    return [name for name, version in versions.items() if name not in graph.channels and seen.get(name) != version]
+
+
+def lost_work_reason(graph: Any, checkpoint: Checkpoint) -> str | None:
+    """Return why a run is blocked if one of the `dropped_channels` would have made a node run."""
+    values = _fresh_values(checkpoint)
+    for name in dropped_channels(graph, checkpoint):
+        if name not in values:
+            continue
+        if name.startswith(_TRIGGER):
+            return lost_node_reason(graph.get_name(), name.removeprefix(_TRIGGER))
+        if name.startswith("join:") and _arrived(values[name]):
+            sources, _, node = name.removeprefix("join:").rpartition(":")
+            return (
+                f"its graph {graph.get_name()!r} waits for {sources!r} to run the node {node!r}, and the deployed "
+                f"graph has no such edge, so that work would be dropped. Keep the edge until the threads that wait "
+                f"at it have gone on"
+            )
+    return None
+
+
+async def pass_dropped_channels(graph: Any, saved: CheckpointTuple) -> None:
+    """Note in a checkpoint that its `dropped_channels` were seen. Their values stay, for the case of a rollback."""
+    dropped = dropped_channels(graph, saved.checkpoint)
+    if not dropped:
+        return
+    checkpoint = copy_checkpoint(saved.checkpoint)
+    seen = checkpoint["versions_seen"].setdefault(INTERRUPT, {})
+    seen.update({name: checkpoint["channel_versions"][name] for name in dropped})
+    # A checkpoint is saved under the config of its parent.
+    parent = saved.parent_config or {"configurable": {**saved.config.get("configurable", {}), "checkpoint_id": None}}
+    await graph.checkpointer.aput(parent, checkpoint, saved.metadata, {})
+
+
 def _next_nodes(channels: dict[str, Any]) -> list[str]:
     """Return the nodes that a checkpoint triggers, whatever graph reads it."""
     nodes = [name.removeprefix(_TRIGGER) for name in channels if name.startswith(_TRIGGER)]
     nodes += [send.node for send in channels.get(_SENDS) or () if isinstance(send, Send)]
-    for name, arrived in channels.items():
+    for name, value in channels.items():
         # The channel ``join:a+b:c`` holds those of a and b that have ended, and triggers c once it has both.
-        if name.startswith("join:") and isinstance(arrived, set | list):
+        if name.startswith("join:"):
             sources, _, node = name.removeprefix("join:").rpartition(":")
-            if set(sources.split("+")) == set(cast("set[str]", arrived)):
+            if set(sources.split("+")) == _arrived(value):
                 nodes.append(node)
     return nodes
+
+
+def _arrived(join: Any) -> set[str]:
+    """Return the nodes that have ended, from the value of a join's channel."""
+    # The join before a deferred node is a pair of those nodes and a flag.
+    is_pair = isinstance(join, list | tuple) and any(isinstance(item, bool) for item in cast("list[object]", join))
+    return set(cast("list[str]", join[0] if is_pair else join))
 
 
 async def routes_its_input(graph: Any, config: RunnableConfig) -> bool:
@@ -82,6 +148,15 @@ async def routes_its_input(graph: Any, config: RunnableConfig) -> bool:
             return True
         pending += following
     return False
+
+
+async def begins_where_it_asked(graph: Any, config: RunnableConfig) -> bool:
+    """Return whether new input goes first, and only, to the node that has asked for the thread's open calls."""
+    builder = getattr(graph, "builder", None)
+    if builder is None or builder.branches.get(START):
+        return False
+    first = {end for start, end in builder.edges if start == START}
+    return first <= set(await _nodes_that_asked(graph, config))
 
 
 async def _nodes_that_asked(graph: Any, config: RunnableConfig) -> list[str]:

@@ -113,18 +113,26 @@ class _AgentRun:
                 self.has_approvals |= match["what"] == "approve"
         self.recorded_calls.extend(sorted(found))
 
-    async def require_recorded_calls(self, before: float) -> None:
+    async def require_recorded_calls(self, before: float, sent: Any = ()) -> None:
         """Block the run unless the agent has come to all tool calls that the history has before a place.
 
         pydantic-ai looks a tool up and checks its arguments between steps. If a deployment makes that fail, the call
         never reaches its record. The model would be told that it has failed, and would make it again.
+
+        A call is not lost if the messages that are `sent` to the model have a result of it, such as from a cache.
         """
+        succeeded: set[str] = set()
+        for part in sent[-1].parts if sent else ():
+            if isinstance(part, messages.ToolReturnPart) and part.outcome == "success":
+                succeeded.add(f"{self.prefix} {part.tool_call_id}: tool {part.tool_name}")
+                self.marked_calls.pop(self.mark_of(part.tool_call_id, part.tool_name), None)
         if not self.is_inside_tool:
             for tool in self.marked_calls.values():
                 await history().block(lost_tool(self.agent, tool))
         while self.recorded_calls and self.recorded_calls[0][0] < before:
             _, name, tool = self.recorded_calls.popleft()
-            if not history().is_reached(name):
+            unnumbered = re.sub(r" #\d+$", "", name)
+            if not history().is_reached(name) and unnumbered not in succeeded:
                 await history().block(lost_tool(self.agent, tool))
 
 
@@ -427,7 +435,7 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
                     step = f"{prefix}: model"
                     await check_cancellation(run)
                     numbered_step = next_name(step)
-                    await agent_run.require_recorded_calls(before=history().order_of(numbered_step))
+                    await agent_run.require_recorded_calls(before=history().order_of(numbered_step), sent=cache_key[1])
                     unreported = _unreported_results(agent_run, cache_key[1]) if self._events == "ag-ui" else []
                     answer = await take_step(run, step, partial(self._ask_model, agent_run, call, unreported), **config)
                     if not agent_run.is_inside_tool:

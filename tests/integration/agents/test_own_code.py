@@ -20,9 +20,10 @@ from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.graph.state import CompiledStateGraph
 from langgraph.types import Command, interrupt
 from pydantic_ai.capabilities import AbstractCapability
+from pydantic_ai.exceptions import SkipToolExecution
 from pydantic_ai.models.test import TestModel
 
-from ringcast import Node, RunCancelled
+from ringcast import Node, RunCancelled, current_run
 from ringcast.agent_errors import is_transient
 from ringcast.langgraph import RingcastSaver, invoke
 from ringcast.openai_agents import durable
@@ -134,6 +135,30 @@ async def test_a_node_cleans_up_after_a_stop_between_two_chunks() -> None:
             await run.result(30)
         await asyncio.sleep(10)
     assert log == ["cleaned"]
+
+
+@pytest.mark.parametrize("streams", [False, True])
+@simulated
+async def test_a_model_call_in_the_cleanup_after_a_stop_finishes(streams: bool) -> None:
+    said: list[str] = []
+
+    async def think(state: MessagesState) -> None:
+        try:
+            said.append((await saying("x" * 100).ainvoke("go")).text)
+        finally:
+            if streams:
+                said.append("".join([chunk.text async for chunk in saying("abc").astream("sum up")]))
+            else:
+                said.append((await saying("abc").ainvoke("sum up")).text)
+
+    async with cluster(1) as c:
+        run = await begin(c, lambda: ask(one_node(think)))
+        await asyncio.sleep(10)
+        await run.cancel()
+        with pytest.raises(RunCancelled):
+            await run.result(30)
+        await asyncio.sleep(10)
+    assert said == ["abc"]
 
 
 class ChangingIds(FakeListChatModel):
@@ -249,6 +274,37 @@ async def test_a_new_question_at_a_pause_closes_the_open_calls_unless_it_is_rout
         assert await told(c, lambda: ask(graph)) == ("human ai human" if first == "router" else "human ai tool human")
 
 
+@pytest.mark.parametrize("first", ["recovery", "model"])
+@pytest.mark.parametrize("is_stopped", [False, True])
+@simulated
+async def test_a_node_before_the_model_finds_the_calls_of_a_failed_tool_open(first: str, is_stopped: bool) -> None:
+    async def recovery(state: MessagesState) -> None: ...
+
+    async def model(state: MessagesState) -> Any:
+        if len(state["messages"]) == 1:
+            return {"messages": [AIMessage("", tool_calls=[{"id": "1", "name": "pay", "args": {}}])]}
+        return {"messages": [AIMessage(" ".join(message.type for message in state["messages"]))]}
+
+    async def tools(state: MessagesState) -> None:
+        if not state["messages"][-1].content:
+            await asyncio.sleep(20)
+            raise KeyError("declined")
+
+    builder: Any = StateGraph(MessagesState)
+    builder.add_node(recovery).add_node(model).add_node(tools)
+    builder.add_edge(START, first).add_edge("recovery", "model").add_edge("model", "tools")
+    graph = builder.compile(RingcastSaver())
+    async with cluster(1) as c:
+        run = await begin(c, lambda: ask(graph))
+        await asyncio.sleep(10)
+        if is_stopped:
+            await run.cancel()
+        with pytest.raises(RunCancelled if is_stopped else KeyError):
+            await run.result(30)
+        stays_open = first == "recovery" and not is_stopped
+        assert await told(c, lambda: ask(graph)) == ("human ai human" if stays_open else "human ai tool human")
+
+
 # ---- subclasses, wrappers and providers ----------------------------------------------------------
 
 
@@ -295,6 +351,41 @@ async def test_the_agents_sdk_asks_its_provider_for_each_try(node: Node, client:
 
     assert await told(node, story) == "You said: hello"
     assert [body["model"] for body in provider.bodies] == ["first", "spare"]
+
+
+@pytest.mark.parametrize("is_step", [True, False])
+@pytest.mark.parametrize("skips", [True, False])
+@simulated
+async def test_a_cache_may_answer_a_recorded_tool_call_in_a_replay(skips: bool, is_step: bool) -> None:
+    cache: list[object] = []
+
+    class Cache(AbstractCapability[Any]):
+        async def wrap_tool_execute(self, ctx: Any, **call: Any) -> Any:
+            if not cache:
+                cache.append(await call["handler"](call["args"]))
+            elif skips:
+                raise SkipToolExecution(cache[0])
+            return cache[0]
+
+    async def look() -> str:
+        return "seen"
+
+    tool = pydantic_ai.Tool[Any](look, metadata={"ringcast": {} if is_step else False})
+    agent = pydantic_ai.Agent(TestModel(), name="a", tools=[tool], capabilities=[Cache(), RingcastDurability()])
+
+    outputs: list[str] = []
+
+    async def story() -> None:
+        outputs.append((await agent.run("go")).output)
+        await cast("Any", current_run()).sleep(60, name="wait")
+
+    async with cluster(1) as c:
+        await begin(c, story)
+        await asyncio.sleep(10)
+        await c.leave(0)
+        await c.start(0)
+        await asyncio.sleep(120)
+    assert outputs == ['{"look":"seen"}'] * 2
 
 
 @pytest.mark.parametrize("value", [3, ["a name"], object()], ids=["number", "names", "object"])
