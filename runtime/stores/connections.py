@@ -18,9 +18,10 @@ so a pool that is closing gives it only `LAST_WAIT`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
 from typing import Any
 
 __all__ = ["ConnectionPool"]
@@ -63,6 +64,7 @@ class ConnectionPool:
         self._closing: set[asyncio.Task[None]] = set()
         self._generation = 0
         self._pause_until = 0.0
+        self._may_grow = True
         self._sweep: asyncio.TimerHandle | None = None
 
     def take_idle(self) -> Any:
@@ -127,6 +129,15 @@ class ConnectionPool:
         """Open no second connection for so long."""
         self._pause_until = asyncio.get_running_loop().time() + seconds
 
+    @contextlib.contextmanager
+    def without_growth(self) -> Generator[None]:
+        """Let callers take turns on the connections that are open, until the block ends."""
+        self._may_grow = False
+        try:
+            yield
+        finally:
+            self._may_grow = True
+
     async def close(self) -> None:
         """Close all connections, including those in use."""
         self._most = 0
@@ -153,7 +164,7 @@ class ConnectionPool:
         wanted = min(sum(not waiter.done() for waiter in self._waiting), self._connecting_max)
         loop = asyncio.get_running_loop()
         while self._connecting < wanted and len(self._made) + self._connecting < self._most:
-            if self._made and loop.time() < self._pause_until:
+            if self._made and (not self._may_grow or loop.time() < self._pause_until):
                 return  # wait for an existing connection to be released
             self._connecting += 1
             # The task serves many callers, so it must not inherit the context of the first caller's turn.

@@ -401,7 +401,10 @@ class PostgreSQLStore:
     @cached_property  # unlike a property, it lets a subclass have an attribute of this name
     def enqueued(self) -> PostgreSQLEnqueued:
         """The messages that applications have inserted in transactions of their own."""
-        return PostgreSQLEnqueued(self._server, self._repeatable, self._require_items)
+        return PostgreSQLEnqueued(self._server, self._repeatable, self._require_items, self._without_growth)
+
+    def _without_growth(self) -> contextlib.AbstractContextManager[None]:
+        return contextlib.nullcontext() if self._connections is None else self._connections.without_growth()
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
         """See `Store`."""

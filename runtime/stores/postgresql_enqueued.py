@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, cast
 
@@ -56,6 +57,7 @@ class PostgreSQLEnqueued:
         server: PostgreSQLServer,
         run: Callable[[Callable[[Any], Awaitable[Any]]], Awaitable[Any]],
         require_items: Callable[[], Awaitable[None]],
+        without_growth: Callable[[], AbstractContextManager[None]],
     ) -> None:
         """Use a store's connections.
 
@@ -63,7 +65,9 @@ class PostgreSQLEnqueued:
             server: The store's server.
             run: Calls a function, which must be safe to repeat, with a connection.
             require_items: Creates the table of items if it is missing.
+            without_growth: Returns a block during which the store opens no further connection.
         """
+        self.without_growth = without_growth
         self.schema = server.address.schema
         self.store_name = server.address.name
         self._server = server

@@ -109,6 +109,7 @@ class Enqueuing(DurableFeature):
         if isinstance(items, MemoryEnqueued):
             self.poll_if_used()
         else:
+            self._host.background(self._spare_a_connection(items))
             self._host.background(self._prepare_table(items, store, self._new_first_try()))
 
     def poll_if_used(self) -> None:
@@ -136,6 +137,14 @@ class Enqueuing(DurableFeature):
         """Wait until the table and the function exist, or the first attempt to create them has failed."""
         for first_try in self._first_tries:
             await first_try.wait()
+
+    async def _spare_a_connection(self, items: PostgreSQLEnqueued) -> None:
+        """Keep the store from opening a second connection while the node's start waits for the first attempts.
+
+        The cluster's row connects only afterwards. If the server allows a node just two, it would find both taken.
+        """
+        with items.without_growth():
+            await self.was_prepared()
 
     def _new_first_try(self) -> asyncio.Event:
         self._first_tries.append(asyncio.Event())

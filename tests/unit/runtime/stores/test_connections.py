@@ -69,3 +69,22 @@ async def test_closing_cuts_a_connection_that_does_not_close() -> None:
     pool.drop(connection := await pool.acquire())
     await asyncio.wait_for(pool.close(), TIMEOUT / 5)
     assert connection.is_cut
+
+
+@simulated
+async def test_a_pool_grows_again_only_after_a_block_without_growth() -> None:
+    async def connect() -> Session:
+        return Session(asyncio.Semaphore())
+
+    async def use() -> Session:
+        connection: Session = await pool.acquire()
+        await asyncio.sleep(0.01)
+        pool.release(connection)
+        return connection
+
+    pool = ConnectionPool(connect, CONNECTIONS, TIMEOUT)
+    with pool.without_growth():
+        first = await use()
+        assert await asyncio.gather(use(), use(), use()) == [first] * 3
+    assert len(set(await asyncio.gather(use(), use(), use()))) == 3
+    await pool.close()

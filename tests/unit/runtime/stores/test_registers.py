@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from structlog.testing import capture_logs
 
 from ringcast import Actor, DurableActor, Node, Seeds, StoreError
 from ringcast.discovery.cluster_row import Register
@@ -209,3 +210,16 @@ async def test_a_node_serves_with_one_connection_to_postgresql(split_brain: Any)
             node = Node(listen=me, discovery=[Seeds([me])], store=store, split_brain=split_brain)
             async with asyncio.timeout(60), node:
                 assert await node.ref(Till, 0).add() == total
+
+
+@pytest.mark.slow
+async def test_the_clusters_row_gets_the_second_of_two_connections_to_postgresql() -> None:
+    """The node's first queries must not take both, or the row would share them for as long as the node runs."""
+    with postgresql_server() as server:
+        said(server, "CREATE ROLE double LOGIN CONNECTION LIMIT 2")
+        said(server, "CREATE DATABASE double OWNER double")
+        store = f"postgresql://double@127.0.0.1:{server.port}/double"
+        with capture_logs() as logs:
+            async with asyncio.timeout(60), Node(discovery=[], store=store, split_brain="store") as node:
+                assert await node.ref(Till, 0).add() == 1
+    assert [line for line in logs if "no connection to spare" in line["event"]] == []
