@@ -40,7 +40,7 @@ async def lost_node(graph: Any, config: RunnableConfig) -> str | None:
     while pending:
         part, state = pending.pop()
         saved = await graph.checkpointer.aget_tuple(state.config)
-        for node in _next_nodes({} if saved is None else _fresh_values(saved.checkpoint)):
+        for node in _next_nodes({} if saved is None else _fresh_values(part, saved.checkpoint)):
             if node not in part.nodes:
                 return node
         subgraphs = dict(part.get_subgraphs())
@@ -50,14 +50,16 @@ async def lost_node(graph: Any, config: RunnableConfig) -> str | None:
     return None
 
 
-def _fresh_values(checkpoint: Checkpoint) -> dict[str, Any]:
+def _fresh_values(graph: Any, checkpoint: Checkpoint) -> dict[str, Any]:
     """Return the values that the latest superstep has written, and the triggers of deferred nodes, which are pairs.
 
     Nothing clears the trigger of a node that the graph has lost. An old one is left from before the thread got new
     input, or was sent another way.
     """
     versions: dict[str, Any] = checkpoint["channel_versions"]
-    latest = max(versions.values(), default=None)
+    # The snapshot of a `DeltaChannel` gets a version apart from those of its superstep.
+    written = [version for name, version in versions.items() if not isinstance(graph.channels.get(name), DeltaChannel)]
+    latest = max(written, default=None)
     return {
         name: value
         for name, value in checkpoint["channel_values"].items()
@@ -78,7 +80,7 @@ def dropped_channels(graph: Any, checkpoint: Checkpoint) -> list[str]:
 
 def lost_work_reason(graph: Any, checkpoint: Checkpoint) -> str | None:
     """Return why a run is blocked if one of the `dropped_channels` would have made a node run."""
-    values = _fresh_values(checkpoint)
+    values = _fresh_values(graph, checkpoint)
     for name in dropped_channels(graph, checkpoint):
         if name not in values:
             continue
