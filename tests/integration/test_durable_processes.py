@@ -68,7 +68,7 @@ class Worker:
         await self._reading
 
 
-@pytest_asyncio.fixture(params=["sqlite", "postgresql", "redis"])
+@pytest_asyncio.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.smoke), "redis"])
 async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[str]:
     """The address of an empty store."""
     if request.param == "sqlite":
@@ -78,7 +78,6 @@ async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator
         yield server.address
 
 
-@pytest.mark.smoke
 async def test_no_acknowledged_write_is_lost_and_none_is_applied_twice(store: str) -> None:
     chance = random.Random(3)
     workers = [Worker(store, name) for name in "abc"[:PROCESSES]]

@@ -74,8 +74,9 @@ def _unplugged(victim: Host, others: Sequence[Host]) -> Callable[[], None]:
     return functools.partial(network.plug, victim)
 
 
-@pytest.mark.parametrize("lose", [_deaf, _mute, _unplugged], ids=lambda lose: lose.__name__[1:])
-@pytest.mark.smoke
+@pytest.mark.parametrize(
+    "lose", [_deaf, pytest.param(_mute, marks=pytest.mark.smoke), _unplugged], ids=lambda lose: lose.__name__[1:]
+)
 async def test_a_node_that_is_not_reached_both_ways_is_replaced_and_comes_back(
     lose: Callable[[Host, Sequence[Host]], Callable[[], None]],
 ) -> None:

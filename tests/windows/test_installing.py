@@ -102,7 +102,6 @@ def test_from_a_checkout(plain: Path, environment: Environment) -> None:
     assert "ringcast" in environment.run("python", "-m", "ringcast", "--version", cwd=plain)
 
 
-@pytest.mark.smoke
 def test_from_a_checkout_that_stays_editable_and_runs_its_tests(plain: Path, environment: Environment) -> None:
     environment.install("--editable", plain)
     environment.check(plain / "ringcast")
