@@ -36,7 +36,10 @@ _LOST_CONNECTIONS = frozenset(
 """The names of the base classes of errors that mean a lost connection."""
 
 _LOST_BEDROCK_CONNECTIONS = frozenset({"botocore.exceptions.HTTPClientError", "urllib3.exceptions.ProtocolError"})
-"""Those of Bedrock's client. A tool's HTTP client raises them too, so they count only in a call of a model."""
+"""The full names of the errors with which Bedrock's client reports a lost connection.
+
+A tool's HTTP client raises them too, so they count only in a call of a model.
+"""
 
 _PROVIDER_MODULES = re.compile(r"(agents|anthropic|google\.genai|groq|langchain\w*|openai|pydantic_ai)(\.|$)")
 """The packages of the providers' SDKs and of the agent libraries."""
