@@ -48,6 +48,17 @@ async def ask(graph: Any) -> str:
     return str(state["messages"][-1].content)
 
 
+async def stop_midway(action: Any) -> None:
+    """Run a graph of one node, cancel it after ten virtual seconds, and leave time for its cleanup."""
+    async with cluster(1) as c:
+        run = await begin(c, lambda: ask(one_node(action)))
+        await asyncio.sleep(10)
+        await run.cancel()
+        with pytest.raises(RunCancelled):
+            await run.result(30)
+        await asyncio.sleep(10)
+
+
 def saying(text: str) -> FakeListChatModel:
     """Return a model that streams one character each second."""
     return FakeListChatModel(responses=[text], sleep=1)
@@ -127,13 +138,7 @@ async def test_a_node_cleans_up_after_a_stop_between_two_chunks() -> None:
             await asyncio.sleep(3)
             log.append("cleaned")
 
-    async with cluster(1) as c:
-        run = await begin(c, lambda: ask(one_node(read)))
-        await asyncio.sleep(10)
-        await run.cancel()
-        with pytest.raises(RunCancelled):
-            await run.result(30)
-        await asyncio.sleep(10)
+    await stop_midway(read)
     assert log == ["cleaned"]
 
 
@@ -151,13 +156,7 @@ async def test_a_model_call_in_the_cleanup_after_a_stop_finishes(streams: bool) 
             else:
                 said.append((await saying("abc").ainvoke("sum up")).text)
 
-    async with cluster(1) as c:
-        run = await begin(c, lambda: ask(one_node(think)))
-        await asyncio.sleep(10)
-        await run.cancel()
-        with pytest.raises(RunCancelled):
-            await run.result(30)
-        await asyncio.sleep(10)
+    await stop_midway(think)
     assert said == ["abc"]
 
 
