@@ -3,17 +3,18 @@
     python -m tests.released.check [surface] [data] [store] [upgrade | newest-upgrade | older-upgrades] [RELEASE ...]
 
 surface   every public name, parameter, command, option, fixture, route and metric of a release is still there; from
-          c998b3c on also its environment variables, exit codes and fields of `--json` (surface-RELEASE.json)
+          c998b3c on also its environment variables, exit codes and fields of `--json`; from 97e0fcf6 on the module
+          paths under which its own classes are stored and sent (surface-RELEASE.json)
 data      what a release has stored in SQLite, PostgreSQL and Redis opens, whole; a node starts on its data_dir; and
-          from c998b3c on its backup is restored; from 8f42bf3a on its waiting agents go on, which needs their libraries
-          (data-RELEASE/)
+          from c998b3c on its backup is restored; from 8f42bf3a on its waiting agents go on, which needs their
+          libraries; from 97e0fcf6 on what was enqueued in PostgreSQL is delivered, also from the backup (data-RELEASE/)
 store     stores that an application wrote against the documented interface still serve a node
 upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of this checkout, under calls: none fails,
           durable state goes on, and from e849f8e on so do shared objects, streams, tasks and clients; from c998b3c on
           also sent messages, stored collections and background calls; from 973eae86 on also runs, indexes, actors that
           keep running, the cluster's row and a supervision tree; from 8f42bf3a on also handles, followers, parents, an
-          SQL view and a tree whose declaration changes. The release's code is taken from this checkout's history, so a
-          shallow clone does not do.
+          SQL view and a tree whose declaration changes; from 97e0fcf6 on also approvals, rounds and forced ends. The
+          release's code is taken from this checkout's history, so a shallow clone does not do.
 
 Without a word, all four run. `newest-upgrade` is the upgrade from the newest release alone, which `.ci/run` has, and
 `older-upgrades` are the others, which `.ci/full` has.
@@ -55,7 +56,10 @@ THIRD = "c998b3c"
 """The release that has those too, but no runs, indexes or cluster's row."""
 FOURTH = "973eae86"
 """The release that has those too, but no handles, agents or SQL views."""
-RELEASES = [FIRST, SECOND, THIRD, FOURTH, "8f42bf3a"]
+FIFTH = "8f42bf3a"
+"""The release that has those too, but no approvals, strict runs or enqueued messages."""
+BEFORE_APPROVALS = FIRST, SECOND, THIRD, FOURTH, FIFTH
+RELEASES = [*BEFORE_APPROVALS, "97e0fcf6"]
 """The commits that were released, oldest first."""
 PSQL = ("psql", "-qX", "-v", "ON_ERROR_STOP=1", "-d")
 AT_ONCE = 2
@@ -109,12 +113,20 @@ def opens(commit: str, address: str, *how: str) -> None:
         program("runs.py", "read", address, *how)
     if commit not in (FIRST, SECOND, THIRD, FOURTH):
         program("handles.py", "read", address, *how)
-        program("assistants.py", "read", address)
+        program("assistants.py" if commit == FIFTH else "inboxes.py", "read", address)
+    if commit not in BEFORE_APPROVALS:
+        program("approvals.py", "read", address)
+        if address.startswith("postgresql"):
+            program("tables.py", "read", address)
     if commit not in (FIRST, SECOND):
         program("outboxes.py", "read", address)
     if commit != FIRST:
         program("objects.py", "read", address)
     program("ledger.py", "read", address)
+
+
+def restore(release: Path, address: str) -> None:
+    run(sys.executable, "-m", "ringcast", "store", "restore", release / "store.backup", "--store", address)
 
 
 def in_sqlite(folders: dict[str, Path]) -> None:
@@ -131,6 +143,10 @@ def in_postgresql(folders: dict[str, Path]) -> None:
             run(*PSQL, server.address, "-c", f"CREATE DATABASE of_{commit}")
             run(*PSQL, address := f"{server.address.rpartition('/')[0]}/of_{commit}", "-1f", release / "postgresql.sql")
             opens(commit, address)
+            if commit not in BEFORE_APPROVALS:  # only this store delivers the enqueued messages of a backup
+                run(*PSQL, server.address, "-c", f"CREATE DATABASE of_{commit}_restored")
+                restore(release, f"{address}_restored")
+                program("tables.py", "read", f"{address}_restored", "restored")
 
 
 def in_redis(folders: dict[str, Path]) -> None:
@@ -150,7 +166,7 @@ def in_files(folders: dict[str, Path]) -> None:
         if commit not in (FIRST, SECOND):
             with tempfile.TemporaryDirectory() as folder:
                 address = f"sqlite:///{folder}/store.sqlite"
-                run(sys.executable, "-m", "ringcast", "store", "restore", release / "store.backup", "--store", address)
+                restore(release, address)
                 opens(commit, address, "restored")
 
 
@@ -169,8 +185,8 @@ def upgrade(releases: list[str]) -> list[Job]:
     def roll(commit: str) -> None:
         with tempfile.TemporaryDirectory() as folder:
             extract(commit, Path(folder))
-            work = {FIRST: "actors", SECOND: "objects", THIRD: "sends", FOURTH: "runs"}.get(commit, "handles")
-            program("rolling.py", folder, CHECKOUT, work)
+            work = {FIRST: "actors", SECOND: "objects", THIRD: "sends", FOURTH: "runs", FIFTH: "handles"}
+            program("rolling.py", folder, CHECKOUT, work.get(commit, "approvals"))
 
     def roll_trees(commit: str) -> None:
         with tempfile.TemporaryDirectory() as folder:

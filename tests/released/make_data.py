@@ -26,6 +26,7 @@ from tests.released.check import HERE, apart, program, run
 from tests.servers import postgresql_server, redis_server
 
 STEPS = [
+    ("approvals.py", "future"),
     ("handles.py", "future"),
     ("runs.py", "future"),
     ("objects.py", "future"),
@@ -35,8 +36,9 @@ STEPS = [
     ("objects.py", "past"),
     ("outboxes.py", "past"),
     ("runs.py", "past"),
-    ("assistants.py", "past"),
+    ("inboxes.py", "past"),
     ("handles.py", "past"),
+    ("approvals.py", "past"),
 ]
 """The writers' clocks go back from step to step, so that no step finds an earlier one's reminders due."""
 
@@ -52,8 +54,8 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 """Runs a writer as if the store's server had the writer's date. The server's own date would put expiry off."""
 
 
-def write(store: str) -> None:
-    for name, step in STEPS:
+def write(store: str, *more: tuple[str, str]) -> None:
+    for name, step in (*STEPS, *more):
         run(sys.executable, "-c", WRITER, HERE / "programs" / name, step, store)
 
 
@@ -68,10 +70,6 @@ def main() -> None:
     program("data_dir.py", "write", str(out))
     with tempfile.TemporaryDirectory() as folder:
         write(f"sqlite:///{folder}/store.sqlite")
-        backup = ["store", "backup", str(out / "store.backup"), "--store", f"sqlite:///{folder}/store.sqlite"]
-        subprocess.run([sys.executable, "-m", "ringcast", *backup], check=True)
-        (out / "store.backup").chmod(0o644)
-        impersonal((out / "store.backup").read_bytes())
         with contextlib.closing(sqlite3.connect(f"{folder}/store.sqlite")) as database:
             database.execute("VACUUM")  # free pages hold what was deleted
         impersonal(stored := Path(folder, "store.sqlite").read_bytes())
@@ -79,7 +77,10 @@ def main() -> None:
         for file in Path(folder).glob("store.sqlite-cluster-*"):  # the cluster's row
             (out / file.name).write_bytes(file.read_bytes())
     with postgresql_server() as server:
-        write(server.address)
+        write(server.address, ("tables.py", "past"), ("tables.py", "idle"))
+        run(sys.executable, "-m", "ringcast", "store", "backup", out / "store.backup", "--store", server.address)
+        (out / "store.backup").chmod(0o644)
+        impersonal((out / "store.backup").read_bytes())
         dump = ["pg_dump", "--inserts", "--no-owner", "--no-privileges", "-d", server.address]
         text = subprocess.run(dump, check=True, capture_output=True, text=True).stdout
         impersonal(text.encode() + bytes.fromhex("".join(re.findall(r"'\\x([0-9a-f]*)'", text))))
@@ -88,7 +89,7 @@ def main() -> None:
             for line in text.splitlines()
             if line and not line.startswith(("--", "SET ", "SELECT pg_catalog", "\\"))
         ]
-        (out / "postgresql.sql").write_text("\n".join(lines) + "\n", "utf-8")
+        (out / "postgresql.sql").write_text("\n".join(["SET default_toast_compression = lz4;", *lines, ""]), "utf-8")
     with redis_server() as server:
         write(server.address)
         client: Any = redis.Redis.from_url(server.address)  # pyright: ignore[reportUnknownMemberType]
