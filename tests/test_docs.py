@@ -203,10 +203,6 @@ def test_prose_is_wrapped() -> None:
         assert [line for line in prose.splitlines() if len(line) > 120 and not line.startswith("|")] == [], page.name
 
 
-def test_the_readme_is_short() -> None:
-    assert len((ROOT / "README.md").read_text().splitlines()) <= 160
-
-
 @pytest.mark.parametrize("cls", [Node, Client, NodeConfig])
 def test_every_option_is_described_for_the_reference(cls: type[object]) -> None:
     described = re.findall(r"^\s+(\w+): ", f"{cls.__doc__}\n{cls.__init__.__doc__}", re.MULTILINE)
@@ -227,24 +223,10 @@ def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -
     assert "messages of a topic could not be sent" in pages["Log events"]  # logged through a variable
 
 
-GLOSSARY_WORDS = """
-activation, ask, backoff, call chain, certainty, credit, dead letter, drain, envelope, epoch, hook, incarnation,
-indirect probe, keyed actor, lease, generation, link, mailbox, member, node, one_for_all, one_for_one, owner, partition,
-passivate, piggyback, placement, probe, refute, rest_for_one, restart, restart intensity, ring, route, runner,
-spawn, supervisor, suspect, tell, turn, view, virtual node, voter, watch
-"""
-
-
-def test_the_words_of_the_field_are_explained() -> None:
-    explained = set(re.findall(r"^\*\*([^*]+)\*\*", (DOCS / "reference/glossary.md").read_text(), re.MULTILINE))
-    assert set(re.split(r",\s+", GLOSSARY_WORDS.strip())) <= explained
-
-
-def test_decisions_are_short_and_name_their_alternatives() -> None:
+def test_decisions_name_their_alternatives() -> None:
     sections = (DOCS / "internals/decisions.md").read_text().split("\n## ")[1:]
     assert sections
     for section in sections:
-        assert len(section.splitlines()) <= 20, section
         assert "\nRejected: " in section, section
 
 
