@@ -1,7 +1,10 @@
 """Build the manual and the reference as a static site: ``python -m docs.build_site FOLDER``. A warning fails it.
 
 The pages are plain Markdown that also reads well in the repository. This copies them, with the files that they link
-to, into a temporary folder, and adds the reference and a navigation that follows the table in docs/README.md.
+to, into a temporary folder, and adds the generated API reference. The project's README becomes the front page.
+
+The sidebar follows docs/README.md: each `##` heading is a group, each list item is a page with the link's text as its
+title, and an indented item is placed under the item above it.
 """
 
 import re
@@ -10,15 +13,21 @@ import sys
 import tempfile
 from collections import defaultdict
 from pathlib import Path
+from posixpath import normpath
 
 from sphinx.cmd.build import build_main
 
 from .reference_pages import ROOT, pages
 
+API_GROUP = "API reference"
+"""The heading in docs/README.md under which the generated pages are listed."""
+
+FRONT_PAGE = "index"
+
 
 def copy_with_links(file: Path, source: Path) -> None:
     """Copy a file, and all that it links to. Links to folders become text, because a site has no listings."""
-    copy = source / file.relative_to(ROOT)
+    copy = source / (f"{FRONT_PAGE}.md" if file == ROOT / "README.md" else file.relative_to(ROOT))
     if copy.exists() or not file.exists():  # Sphinx reports the dead link, with its line
         return
     copy.parent.mkdir(parents=True, exist_ok=True)
@@ -29,34 +38,62 @@ def copy_with_links(file: Path, source: Path) -> None:
         if target.is_dir():
             return link[1]
         copy_with_links(target, source)
+        if target == ROOT / "README.md":
+            return link[0].replace(f"]({link[2]}", f"](/{FRONT_PAGE}.md")
         return link[0]
 
     if file.suffix == ".md":
         copy.write_text(re.sub(r"\[([^][]*)\]\(([^)#:\s]+)(?:#[^)]*)?\)", follow, file.read_text("utf-8")), "utf-8")
 
 
+def navigation(contents: str) -> tuple[dict[str, list[str]], dict[str, list[str]]]:
+    """Parse docs/README.md into toctree entries: those of each group, and those that are nested under each page."""
+    groups: dict[str, list[str]] = {}
+    subpages = defaultdict[str, list[str]](list)
+    for section in contents.split("\n## ")[1:]:
+        heading, _, body = section.partition("\n")
+        groups[heading] = []
+        parent = FRONT_PAGE
+        for indent, title, path in re.findall(r"^( *)\* \[(.+?)\]\(([^)#]+)\.md\)", body, re.MULTILINE):
+            page = normpath(f"docs/{path}")
+            entry = f"{title} </{page}>"
+            if indent:
+                subpages[parent].append(entry)
+            else:
+                groups[heading].append(entry)
+                parent = page
+    return groups, subpages
+
+
+def add_toctree(page: Path, entries: list[str], caption: str | None = None) -> None:
+    """Append a table of contents to a page. It appears only in the sidebar."""
+    options = [":hidden:", f":caption: {caption}"] if caption else [":hidden:"]
+    with page.open("a", encoding="utf-8") as file:
+        file.write("\n".join(["", "```{toctree}", *options, "", *entries, "```", ""]))
+
+
 def collect(source: Path) -> None:
     """Write all of the site's sources."""
     copy_with_links(ROOT / "README.md", source)
-    parts = defaultdict[str, list[str]](list, {"Start": ["README", "docs/README"]})
-    for part, row in re.findall(r"^\| (\w+) \|(.*)", (ROOT / "docs/README.md").read_text("utf-8"), re.MULTILINE):
-        parts[part] += [f"docs/{name}" for name in re.findall(r"\(([\w/-]+)\.md\)", row)]
-    guides = {name: (source / f"{name}.md").read_text("utf-8") for names in parts.values() for name in names}
+    groups, subpages = navigation((ROOT / "docs/README.md").read_text("utf-8"))
+    guides = {
+        page.relative_to(source).with_suffix("").as_posix(): page.read_text("utf-8")
+        for page in sorted(source.glob("docs/*/*.md"))
+    }
 
     (source / "reference").mkdir()
     for title, body in pages(guides).items():
         name = f"reference/{title.lower().replace(' ', '-')}"
-        (source / f"{name}.rst").write_text(f"{title}\n{'=' * len(title)}\n\n{body}", "utf-8")
-        parts["Reference"].append(name)
-    copied = {str(page.relative_to(source).with_suffix("")) for page in source.rglob("*.md")}
-    parts["Project"] = sorted(copied - guides.keys())
+        heading = f"{title} reference"  # distinguishes it from the guide of the same name in search results
+        (source / f"{name}.rst").write_text(f"{heading}\n{'=' * len(heading)}\n\n{body}", "utf-8")
+        groups[API_GROUP].append(f"{title} </{name}>")
 
-    trees = (
-        f".. toctree::\n   :caption: {part}\n   :maxdepth: 1\n\n" + "".join(f"   {name}\n" for name in names)
-        for part, names in parts.items()
-        if names
-    )
-    (source / "index.rst").write_text("Contents\n========\n\n" + "\n".join(trees), "utf-8")
+    front_page = source / f"{FRONT_PAGE}.md"
+    add_toctree(front_page, ["Overview <self>", "All pages </docs/README>"])
+    for caption, entries in groups.items():
+        add_toctree(front_page, entries, caption)
+    for parent, entries in subpages.items():
+        add_toctree(source / f"{parent}.md", entries)
 
 
 def build(site: str) -> int:

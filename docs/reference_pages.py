@@ -14,29 +14,35 @@ from ringcast.runtime.http.exposition import METRICS
 ROOT = Path(__file__).resolve().parent.parent
 LEVELS = {"info": "info", "warning": "warning", "error": "error", "exception": "error", "critical": "critical"}
 CHAPTERS = {
-    "ringcast.runtime.tasks": "Tasks",
-    "ringcast.runtime.node.executor": "Tasks",
-    "ringcast.actors.dicts": "Shared objects",
-    "ringcast.actors.pools": "Shared objects",
-    "ringcast.actors.queues": "Shared objects",
-    "ringcast.actors.topics": "Shared objects",
-    "ringcast.actors": "Actors",
-    "ringcast.discovery": "Membership",
-    "ringcast.errors": "Errors",
-    "": "Nodes and clients",
+    "Actors": ["actors"],
+    "Supervision": ["actors.supervision", "actors.supervisor", "actors.props", "actors.placement", "actors.named"],
+    "Nodes and clients": [""],
+    "Membership": ["discovery"],
+    "Durable state": ["actors.durable", "actors.stored", "actors.indexes", "actors.reminders"],
+    "Workflows": ["actors.resumable", "actors.run_handle", "actors.approvals"],
+    "Tasks": ["runtime.tasks", "runtime.node.executor"],
+    "Shared objects": ["actors.dicts", "actors.pools", "actors.queues", "actors.topics"],
+    "Security": ["security", "runtime.links.authorization"],
+    "Errors": ["errors"],
 }
-"""The chapter of a public name, by the first prefix that its module matches."""
+"""The chapters in the sidebar's order, each with the prefixes of its modules. The longest matching prefix wins."""
+
+MAIN_NAMES = {"Actor", "Supervisor", "Node", "Member", "DurableActor", "RunHandle", "Tasks", "RingcastError"}
+"""The names that open their chapters. The others follow in alphabetical order."""
 
 
 def pages(guides: dict[str, str]) -> dict[str, str]:
     """Return each page's body by its title. `guides` has the guides' texts by their document names."""
-    found = defaultdict[str, str](str)
-    for name in ringcast.__all__:
-        module = getattr(ringcast, name).__module__
-        found[next(CHAPTERS[key] for key in CHAPTERS if module.startswith(key))] += _entry("ringcast", name, guides)
+    found = defaultdict(str, dict.fromkeys(CHAPTERS, ""))
+    found["Workflows"] = (
+        "A workflow is declared with `ringcast.handler`, and uses the methods of `ringcast.Context`, "
+        "such as `~ringcast.Context.step` and `~ringcast.Context.until`.\n\n"
+    )
+    for name in sorted(ringcast.__all__, key=lambda name: (name not in MAIN_NAMES, name.lower())):
+        found[_chapter(name)] += _entry("ringcast", name, guides)
     for title, module in {
         "Test tools": "ringcast.testing",
-        "Stores": "ringcast.stores",
+        "Store classes": "ringcast.stores",
         "Types": "ringcast.types",
     }.items():
         found[title] = "".join(_entry(module, name, guides) for name in importlib.import_module(module).__all__)
@@ -48,7 +54,15 @@ def pages(guides: dict[str, str]) -> dict[str, str]:
         "Events whose text is composed at run time, such as warnings about a store's settings, are not listed. "
         "For the audit log, see :doc:`/docs/operations/observe`.\n\n"
     ) + _table(("Event", "Level", "Fields"), sorted(set(_log_events())))
-    return dict(sorted(found.items()))
+    return dict(found)
+
+
+def _chapter(name: str) -> str:
+    if name == "Event":  # a union of membership events, which has no module of its own
+        return "Membership"
+    module = getattr(ringcast, name).__module__.removeprefix("ringcast.")
+    matches = {prefix: title for title in CHAPTERS for prefix in CHAPTERS[title] if module.startswith(prefix)}
+    return matches[max(matches, key=len)]
 
 
 def _entry(module: str, name: str, guides: dict[str, str]) -> str:
