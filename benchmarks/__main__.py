@@ -21,7 +21,7 @@ COMMANDS = {
     "startup": "costs.startup",
     "tracing": "costs.tracing",
     "growth": "growth.work",
-    "overload": "growth.overload",
+    "overload": "overload.command",
     "scale": "growth.scale",
 }
 """For each command, the module whose `main` takes the rest of the command line."""

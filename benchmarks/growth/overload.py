@@ -1,4 +1,4 @@
-"""Measure goodput and latency under overload: ``python -m benchmarks overload``.
+"""Measure goodput and latency under overload: ``python -m benchmarks overload nodes``.
 
 Each scenario first measures the capacity of a server's actors, then offers a fraction or a multiple of it as an
 open-loop load. Handlers compute or wait for long enough that the caller can offer five times the capacity.
@@ -307,7 +307,7 @@ HEADS = (
 def main(args: list[str]) -> int:
     """Measure, and print the results."""
     names = [scenario.name for scenario in SCENARIOS]
-    parser = argparse.ArgumentParser(prog="python -m benchmarks overload", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks overload nodes", description=__doc__)
     parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"any of {', '.join(names)}; default all")
     parser.add_argument("--seconds", type=float, default=30.0, help="duration of each load (default 30)")
     parser.add_argument("--page", type=Path, help="write the table into this page")

@@ -1,0 +1,1 @@
+"""What a node finishes when it is given more work than it can do."""
