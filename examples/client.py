@@ -9,7 +9,6 @@ several machines the steps are the same: run ``ringcast secret new``, start the 
 
 from __future__ import annotations
 
-import asyncio
 import subprocess
 import sys
 import tempfile
@@ -44,7 +43,7 @@ async def shop(secret: str) -> None:
     """Run a node, in a process of its own, until that is ended."""
     async with Node(cluster="shop", secret=secret, listen="127.0.0.1:0", discovery=[]) as node:
         print(node.address, flush=True)
-        await asyncio.Event().wait()
+        await node.serve_forever()
 
 
 async def customer(address: str, credential: Path) -> None:

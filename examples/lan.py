@@ -13,7 +13,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
-import signal
 import socket
 
 from ringcast import Actor, CallError, MemberJoined, MemberLeft, MemberLost, Node, Seeds, Zeroconf, run
@@ -62,14 +61,11 @@ async def main() -> None:
 
     discovery = [Seeds(given.seed)] if given.seed else [Zeroconf()]
     node = Node(cluster="lan-example", listen=given.listen, secret=given.secret, discovery=discovery)
-    stop, loop = asyncio.Event(), asyncio.get_running_loop()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: loop.call_soon_threadsafe(stop.set))
     async with node, asyncio.TaskGroup() as work:
         print(f"this is {node.id} at {node.address}", flush=True)
         doing = tell_who_comes_and_goes(node), write_now_and_then(node, given.interval)
         tasks = [work.create_task(one) for one in doing]
-        await stop.wait()
+        await node.serve_forever()
         for task in tasks:
             task.cancel()
 

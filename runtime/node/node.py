@@ -250,6 +250,21 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             self._renew()
         await self._run.start()
 
+    async def serve_forever(self) -> None:
+        """Wait until the process gets SIGTERM or Ctrl-C, or the node has left, as after `ringcast drain`.
+
+        Make this the last line of ``async with node:``, which then stops the actors and hands them over. The
+        process's signal handlers are replaced meanwhile and restored afterwards, so a second signal has its usual
+        effect. Outside the main thread, signals are not handled.
+
+        Raises:
+            NodeStopped: If the node has failed, so that the process exits with an error and a service manager
+                restarts it. Also if the node has not started.
+        """
+        if self._run.state != "stopped":
+            self._require_running("serve_forever")
+        await self._run.serve_forever()
+
     async def leave(self) -> None:
         """Hand this node's actors over to other members and leave the cluster.
 

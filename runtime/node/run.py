@@ -46,6 +46,7 @@ from .options import hosted
 from .pending_work import reporting_pending_work
 from .providers import Providers
 from .row_use import open_row
+from .signal_trap import catching_stop_signal
 from .stop_signals import on_stop_signal
 from .watchdog import Watchdog
 
@@ -112,7 +113,10 @@ class NodeInstance:
         self._left: asyncio.Task[None] | None = None
         self._first_view: asyncio.Future[None] | None = None
         self._has_begun = asyncio.Event()
-        self._has_failed = False
+        self._failure: BaseException | None = None
+        """The error because of which the node has stopped by itself."""
+        self._stop_serving: list[asyncio.Event] = []
+        """One event for each caller of `serve_forever`."""
         self._loop_changes = contextlib.ExitStack()
         self.forget_definitions: Callable[[], None] = _nothing
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
@@ -215,6 +219,22 @@ class NodeInstance:
             async with asyncio.timeout(self.parts.profile.lease):
                 await self.parts.lease_watch.first.wait()
 
+    async def serve_forever(self) -> None:
+        """See `Node.serve_forever`."""
+        if self.state != "stopped":
+            stop = asyncio.Event()
+            self._stop_serving.append(stop)
+            try:
+                with catching_stop_signal(stop.set):
+                    await stop.wait()
+            finally:
+                self._stop_serving.remove(stop)
+        if self.state == "stopped":
+            await self.leave()  # waits for the rest of the cleanup
+        if self._failure is not None:
+            what = f"node {self.id} has failed: {self._failure}; start the process again"
+            raise NodeStopped(what, certainty=NOT_SENT, node=self.id) from self._failure
+
     async def leave(self) -> None:
         """See `Node.leave`."""
         if self.state == "inherited":  # the node belongs to the parent process, and keeps running there
@@ -275,7 +295,7 @@ class NodeInstance:
         self.has_ended = True
         repeated_lines.flush(self.id)
         self.log.info("node has left")
-        if self.on_lost is not None and (self._has_failed or self.control.was_told_to_leave):
+        if self.on_lost is not None and (self._failure is not None or self.control.was_told_to_leave):
             self.on_lost()
 
     async def _outwait_gap(self, seconds: float) -> None:
@@ -321,6 +341,8 @@ class NodeInstance:
     async def _end(self, why: str) -> None:
         """Stop every part and background task."""
         self.state = "stopped"
+        for stop in self._stop_serving:
+            stop.set()
         self._router.stop(why)
         self._host.end(why)
         self.parts.registry.stop()
@@ -402,14 +424,14 @@ class NodeInstance:
             self._first_view.set_exception(error)
         else:
             self.has_membership = False
-            self._fail()
+            self._fail(error)
 
     def _provider_lost(self) -> None:
         if self.state == "starting":
             self._joining.cancel()
         elif self.state == "running":
             self.log.critical("a provider has ended while its value was in use, so this node stops")
-            self._fail()
+            self._fail(RuntimeError("a provider has ended while its value was in use"))
 
     def _store_lost(self, loss: Loss, error: StoreError) -> None:
         if loss == "replaced":  # after a restart, all nodes would serve an empty store as if nothing had happened
@@ -417,11 +439,11 @@ class NodeInstance:
             return
         what = f"the store has lost saves, so this node is not ready, and stops in {ROLLBACK_GRACE:.0f} s"
         self.log.critical(what, error=error.args[0])
-        self.loop.call_later(ROLLBACK_GRACE, self._fail, context=Context())
+        self.loop.call_later(ROLLBACK_GRACE, self._fail, error, context=Context())
 
-    def _fail(self) -> None:
+    def _fail(self, error: BaseException) -> None:
         if self.state == "running":
-            self._has_failed = True
+            self._failure = error
             self._host.background(self._node.leave())
 
     def give_up(self) -> None:

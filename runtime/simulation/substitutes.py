@@ -44,6 +44,7 @@ from ...security import authority
 from ..config import PROFILES
 from ..logs.setup import set_up_logs
 from ..node.gil_sharing import is_saturated
+from ..node.signal_trap import catching_stop_signal
 from ..reports import observer, reporter
 from ..shared import catalog
 from ..stores import sqlite
@@ -210,6 +211,7 @@ class Substitutes:
             Share: partial(ContestedShare, world),
             LoopThread: partial(VirtualLoopThread, world),
             TickThread: partial(VirtualTickThread, world),
+            catching_stop_signal: contextlib.nullcontext,  # real signals are meant for the test runner
             is_saturated: _never_saturated,
             WorkerPool: partial(VirtualPool, world),
             cpu_quota: lambda: None,
