@@ -29,7 +29,7 @@ the whole `RunMetadata`    an internal record. 0.3 ignores records that no step 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 import msgpack
 
@@ -194,15 +194,37 @@ def patch_name(name: str) -> str:
     return f"{INTERNAL}{PATCH} {name}"
 
 
-def patch_record(name: str, is_patched: bool) -> StepRecord:
-    """Return the note with the answer of ``context.patched(name)``."""
-    outcome = encode({"is_patched": is_patched})
+def patch_record(name: str, is_patched: bool, position: float = 0.0) -> StepRecord:
+    """Return the note with the answer of ``context.patched(name)``, which was asked at a `position` in the history."""
+    outcome = encode({"is_patched": is_patched, "position": position})
     return StepRecord(patch_name(name), PATCH, StepStatus.DONE, outcome=outcome, order=NOTE_ORDER)
 
 
 def patch_answer(record: StepRecord) -> bool:
     """Return the answer that a `patch_record` holds."""
     return bool(decode(record.outcome)["is_patched"])
+
+
+class TakenPatch(NamedTuple):
+    """A call of ``patched`` that was answered True.
+
+    Attributes:
+        position: The order of the last outcome that the handler had got. It is 0 if release 0.5 has recorded the patch.
+        name: The name that the handler has given.
+    """
+
+    position: float
+    name: str
+
+
+def taken_patch(record: StepRecord) -> TakenPatch | None:
+    """Return the patch of a `patch_record`, or None if its answer is False or unreadable."""
+    try:
+        fields = decode(record.outcome)
+        patch = TakenPatch(float(fields.get("position", 0)), record.name.removeprefix(patch_name("")))
+    except (AttributeError, TypeError, ValueError):
+        return None
+    return patch if fields.get("is_patched") else None
 
 
 def encode_timer_origin(origin: TimerOrigin) -> bytes:

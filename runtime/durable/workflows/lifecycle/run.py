@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ....activation.messages.envelope import Envelope
     from ..actor_host import ActorHost
     from ..replay.execution import Execution
-    from ..replay.run_host import ExecutionProgress
+    from ..replay.run_host import ExecutionProgress, LookAheadState
 
 
 @dataclass(slots=True, eq=False)
@@ -36,6 +36,7 @@ class WorkflowRun:
         is_forced: Whether a cancellation with ``force=True`` is saved, so that it is about to end.
         is_held: Whether it is queued, and is to get an execution as soon as it no longer is.
         progress_before_replay: For ``cluster(replay=True)``: how far its previous execution had come.
+        look_ahead: What its executions have found out about a possible rollback, if one has looked.
         ended_as: The status with which it is ending, once that is decided.
         unstored: If its result cannot be stored, the error that is stored in its place.
         extras: Further stored facts, such as its round and the features that a node needs to execute it.
@@ -58,6 +59,7 @@ class WorkflowRun:
     is_forced: bool = False
     is_held: bool = False
     progress_before_replay: ExecutionProgress | None = None
+    look_ahead: LookAheadState | None = None
     ended_as: str | None = None
     unstored: Exception | None = None
 

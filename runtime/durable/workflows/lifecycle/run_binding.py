@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from ringcast.errors import StoreError
 
 from ..history.records import step_id
+from ..replay.run_host import LookAheadState
 from .rounds import begin_round_in_memory, stage_continuation
 
 if TYPE_CHECKING:
@@ -82,6 +83,13 @@ class RunBinding:
     @progress_before_replay.setter
     def progress_before_replay(self, progress: ExecutionProgress | None) -> None:
         self._run.progress_before_replay = progress
+
+    @property
+    def look_ahead(self) -> LookAheadState:
+        """What the run's executions in this activation have found out about a possible rollback."""
+        if self._run.look_ahead is None:
+            self._run.look_ahead = LookAheadState()
+        return self._run.look_ahead
 
     @property
     def may_continue(self) -> bool:

@@ -230,6 +230,7 @@ class WorkflowRunner(TurnParticipant):
             return  # it is about to end
         run.execution = None
         run.progress_before_replay = None
+        run.look_ahead = None
         run.records = dict(run.records)  # a dict keeps the memory of the entries that were removed from it
         self.start_run(run)
 

@@ -36,6 +36,7 @@ from .interruption import Interrupted
 from .lock_blocks import LockBlocks
 from .outline import HistoryOutline
 from .own_primitives import is_reachable
+from .rollbacks import RollbackGuard
 from .runaways import STEPS_AFTER_EVICTION_MAX, weight_of_refused_step
 from .scheduler import ReplayScheduler
 
@@ -108,6 +109,8 @@ class Execution:
         self.reached: set[str] = set()
         self.deviations = Deviations(actor, run, envelope.message, outline, self.reached)
         self.scheduler = ReplayScheduler(actor.loop, self, run.id, run.records, outline, self.reached, self.deviations)
+        if outline.taken_patches and not self.deviations.is_strict:
+            self.scheduler.rollback_guard = RollbackGuard(run, outline.taken_patches, self.reached, self.evict)
         self.lock_blocks = LockBlocks()
         self.idle_tracker = IdleTracker(
             actor, run, self.scheduler, self.steps, self.lock_blocks, outline.open_steps.values()
@@ -230,7 +233,10 @@ class Execution:
 
     async def block(self, reason: str) -> NoReturn:
         """Stop the run until code is deployed that fits it. The handler sees no exception that it could act on."""
-        self.run.block(reason)
+        if self.scheduler.look_ahead is None:
+            self.run.block(reason)
+        else:
+            self.scheduler.look_ahead.conclude(is_complete=False)  # A placeholder may be the cause.
         await self.wait_for_eviction()
 
     # ---- waiting inside a step ----
@@ -386,6 +392,8 @@ class Execution:
 
         A replay reaches them before that outcome. Without a record it would take them for additions by a deployment.
         """
+        if self.scheduler.look_ahead is not None:
+            return
         if self.unrecorded:
             for step in self.unrecorded:
                 self.run.save_soon(partial(self._stage_if_unrecorded, step))

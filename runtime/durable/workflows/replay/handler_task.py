@@ -51,6 +51,9 @@ async def _run_handler(execution: Execution) -> None:
     if execution.is_evicted:
         return  # the handler has caught its eviction, so this is not the run's real outcome
     execution.task = None  # or the eviction below would cancel this very task
+    if execution.scheduler.look_ahead is not None:
+        execution.scheduler.look_ahead.conclude(is_complete=error is None)
+        return
     # In a test with `cluster(replay=True)`, the execution may be replaced by a replay, which then ends the run.
     if execution.run.forces_replay and force_replay(execution):
         return

@@ -9,7 +9,8 @@ import bisect
 import heapq
 from collections.abc import Container, Iterable
 
-from ..history.records import CANCEL, TIMER, StepRecord, StepStatus
+from ..history.format import TakenPatch, taken_patch
+from ..history.records import CANCEL, PATCH, TIMER, StepRecord, StepStatus
 
 
 class HistoryOutline:
@@ -18,6 +19,7 @@ class HistoryOutline:
     Attributes:
         outcomes: The order and the name of each outcome that is to be delivered, as a heap.
         cancellations: The records of requests to cancel the run.
+        taken_patches: The calls of ``patched`` that were answered True.
         open_steps: The steps of the handler that had no outcome yet, by name.
         last_outcome: The order of the last outcome. The replay is over once that is delivered.
         last_step: The order of the last record of a step of the handler.
@@ -28,6 +30,7 @@ class HistoryOutline:
     def __init__(self, records: Iterable[StepRecord] = ()) -> None:
         self.outcomes: list[tuple[float, str]] = []
         self.cancellations: list[StepRecord] = []
+        self.taken_patches: list[TakenPatch] = []
         self.open_steps: dict[str, StepRecord] = {}
         self.last_outcome = 0.0
         self.last_step = 0.0
@@ -56,6 +59,8 @@ class HistoryOutline:
             self.last_step = max(self.last_step, order)
             if record.is_open:
                 self.open_steps[name] = record
+        elif record.kind == PATCH and (patch := taken_patch(record)) is not None:
+            self.taken_patches.append(patch)
         # Neither has an outcome to deliver: an open step has not ended, and a note only holds a fact.
         if record.is_open or record.is_note:
             return

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
@@ -21,6 +22,19 @@ class ExecutionProgress(NamedTuple):
 
     steps: frozenset[str]
     last_order: int
+
+
+@dataclass(slots=True)
+class LookAheadState:
+    """What the look-aheads of `rollbacks` pass on to the next execution. It holds only for the deployed code.
+
+    Attributes:
+        guess: The truth that the next look-ahead assumes for the results of new steps.
+        checked_until: New steps may run in front of the records up to this order.
+    """
+
+    guess: bool = True
+    checked_until: float = 0.0
 
 
 class RunHost(Protocol):
@@ -45,6 +59,11 @@ class RunHost(Protocol):
 
     @progress_before_replay.setter
     def progress_before_replay(self, progress: ExecutionProgress | None) -> None: ...
+
+    @property
+    def look_ahead(self) -> LookAheadState:
+        """The same object for all executions that `restart` links."""
+        ...
 
     @property
     def may_continue(self) -> bool:

@@ -28,6 +28,7 @@ from .loop_interceptor import LoopInterceptor
 from .outcome_order import OutcomeOrder, is_inserted
 from .outline import HistoryOutline
 from .ready_queue import SLICE, ReadyQueue
+from .rollbacks import RollbackGuard
 from .stall import StallRules, StallState, StrictStallRules
 from .stalled_replay import PendingSteps, StalledReplay
 from .tasks import WorkflowTasks
@@ -68,6 +69,8 @@ class ReplayScheduler:
             timers and the answers of ``patched`` that are not saved yet, and the abandoned steps that wait to be
             cancelled again.
         locks_awaited: While this is above 0, nothing happens at all. The run is taking a cluster lock back.
+        rollback_guard: Set while a run that has taken patches is replayed without ``strict=True``.
+        look_ahead: That guard, once it has made this execution a look-ahead, which runs and records nothing.
         is_closed: Whether the execution is over, so that the event loop has taken over its tasks.
     """
 
@@ -99,6 +102,8 @@ class ReplayScheduler:
         self.timers = PendingTimers(records, outline, self.tasks)
         self.holds = 0
         self.locks_awaited = 0
+        self.rollback_guard: RollbackGuard | None = None
+        self.look_ahead: RollbackGuard | None = None
         self.is_closed = False
         self._loop = loop
         self._owner = owner
@@ -134,10 +139,12 @@ class ReplayScheduler:
 
     @property
     def is_verifying(self) -> bool:
-        """Whether this is a strict replay that has yet to show that it matches its history.
+        """Whether this is a look-ahead, or a strict replay that has yet to show that it matches its history.
 
         Until it has, it must record nothing. The run may be blocked, and the former code must then still fit.
         """
+        if self.look_ahead is not None:
+            return True
         is_replaying = self.order.position < self._history.last_outcome or bool(self._unreached_open_steps)
         return is_replaying and self._deviations.is_strict
 
@@ -179,7 +186,12 @@ class ReplayScheduler:
         if self._unreached_open_steps and self._unreached_open_steps.pop(step.record.name, None) is not None:
             self._stall_rules.end_stall()
         # The replay is over, and no other task could act first.
-        if self.order.is_empty and not self._unreached_open_steps and self._try_shortcut():
+        if (
+            self.order.is_empty
+            and not self._unreached_open_steps
+            and self.rollback_guard is None
+            and self._try_shortcut()
+        ):
             return True
         waiting = self._steps.new if is_new else self._steps.known
         waiting.append(step)
@@ -316,6 +328,11 @@ class ReplayScheduler:
 
         # 3. At the end of the history, let the waiting steps start.
         expected = self.order.next_expected
+        if self.rollback_guard is not None and (expected is None or expected.name not in self._arriving):
+            missing = None if expected is None else self._records[expected.name]
+            can_run = self._guard_against_rollback(self.rollback_guard, missing)
+            if can_run is not None:
+                return can_run
         if expected is None:
             return self._end_replay()
 
@@ -351,11 +368,14 @@ class ReplayScheduler:
         unreached = next(iter(self._unreached_open_steps.values()), None)
         if unreached is not None and self._deviations.is_strict:
             return self._handle_stall(unreached)
-        if unreached is not None and self._steps.new:
-            is_on_its_way = self.tasks.has_outside_wait or any(timer.is_sleep for timer in self.timers.new)
-            if not is_on_its_way:
-                self._deviations.log_started_before(self._steps.new, unreached)
+        if unreached is not None and self._steps.new and not self._has_task_on_its_way:
+            self._deviations.log_started_before(self._steps.new, unreached)
         return self._start_waiting_steps()
+
+    @property
+    def _has_task_on_its_way(self) -> bool:
+        """Whether a task may reach a further step without any outcome, as after a thread or a new sleep."""
+        return self.tasks.has_outside_wait or any(timer.is_sleep for timer in self.timers.new)
 
     def _start_waiting_steps(self) -> bool:
         """Start all steps that wait for the end of the replay, in the order of the code. Return if there were any."""
@@ -366,7 +386,58 @@ class ReplayScheduler:
         pending.inserted.clear()  # no recorded outcome is left that they could be in front of
         for step in steps:
             step.release()
+        if steps:
+            self.rollback_guard = None  # From here on, new steps lie in the run's future.
         return bool(steps)
+
+    # ---- a possible rollback ----
+
+    def _guard_against_rollback(self, guard: RollbackGuard, missing: StepRecord | None) -> bool | None:
+        """Begin, continue or end a look-ahead. Return whether tasks can run, or None if the usual rules decide.
+
+        `missing` is the outcome at which the replay has stalled, or None at the end of the history.
+        """
+        pending = self._steps
+        if pending.new and self._finds_suspect(guard, missing) and self.look_ahead is None:
+            if pending.runs_inserted_step:
+                return False  # The end of the look-ahead would cut that step off.
+            self.look_ahead = guard
+        if self.look_ahead is None:
+            return None
+        if missing is None and not (pending.new and guard.has_suspects):
+            if guard.has_suspects and self._fire_new_sleep():
+                return True
+            guard.conclude(is_complete=not self.tasks.has_outside_wait)
+            return False
+        if not pending.new:
+            return self._fire_new_sleep() or None
+        steps, pending.new = pending.new, []
+        for step in steps:
+            step.release()  # It returns a placeholder.
+        return True
+
+    def _finds_suspect(self, guard: RollbackGuard, missing: StepRecord | None) -> bool:
+        """Show the guard each unreached record in whose place a new step would start. Return if it suspects any."""
+        new_steps = {
+            step.workflow_task.identity.path: step for step in self._steps.new if step.record.name not in self._records
+        }
+        # Unchanged code may be slow to reach a record, but has no new step in that record's own task.
+        any_step = None if self._has_task_on_its_way else next(iter(new_steps.values()), None)
+        unreached = self._unreached_open_steps.values() if missing is None else [guard.step_at(missing)]
+        is_suspected = False
+        for record in filter(None, unreached):
+            step = new_steps.get(record.task, any_step)
+            if step is not None:
+                is_suspected |= guard.suspects(record, step)
+        return is_suspected
+
+    def _fire_new_sleep(self) -> bool:
+        """In a look-ahead, end an `asyncio.sleep` that has no record at once. Return whether there was one."""
+        sleep = next((timer for timer in self.timers.new if timer.is_sleep), None)
+        if sleep is None or self.timers.fired_in_a_row > SLICE:  # A polling loop would never end.
+            return False
+        self._fire(sleep)
+        return True
 
     # ---- a stalled replay ----
 
@@ -398,6 +469,8 @@ class ReplayScheduler:
                 self._fire_in_place_of(missing, self.timers.match_for(missing))
             case StallState.FIRING_CHANGED_TIMEOUT:
                 self._fire_in_place_of(missing, stalled.changed_timeout())
+            case StallState.SKIPPING if self.look_ahead is not None:
+                self.order.skip()
             case StallState.SKIPPING:
                 self._deviations.log_skipped(missing)
                 self._skip()

@@ -108,6 +108,10 @@ async def run_step(
                     step.phase = OPEN
                 else:
                     await execution.wait_until(step, step.take_release)
+                if scheduler.look_ahead is not None:
+                    if step.cancellation is not None:
+                        raise step.cancellation
+                    return scheduler.look_ahead.placeholder()
                 await _work_until_saved(execution, step, work, must_run)
 
             # 2. Wait for the turn of that outcome.

@@ -72,7 +72,7 @@ class AdapterAccess:
 
         It is saved no later than the outcome of any step that ends afterwards.
         """
-        if not self.has_mark(name):
+        if not self.has_mark(name) and self._execution.scheduler.look_ahead is None:
             self._new_marks.add(name)
             run = self._execution.run
             record = StepRecord(_mark_name(name), MARK, StepStatus.DONE, order=NOTE_ORDER)

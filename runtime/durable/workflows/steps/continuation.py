@@ -30,6 +30,9 @@ async def continue_as_new(execution: Execution, args: tuple[Any, ...], kwargs: d
     if execution.is_evicted:
         # The execution is over and its tasks are being cancelled, so this raises `CancelledError`.
         await execution.refuse_step()
+    if scheduler.look_ahead is not None:
+        scheduler.look_ahead.conclude(is_complete=True)
+        await execution.wait_for_eviction()
     # A step that the handler has cancelled, such as the loser of a race, is cut off as at the end of a run.
     running = [name.lstrip(INTERNAL) for name, step in execution.steps.items() if not step.was_cancelled]
     if running:

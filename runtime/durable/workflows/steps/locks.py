@@ -68,7 +68,7 @@ class RunLocks:
             # Leaving has failed if the lock was lost, which had cancelled the block's task. With this mark, the replay
             # cancels the task again at the step that was cut off then.
             block.is_lost = end_of_block.status == StepStatus.FAILED
-        elif not block.is_held:
+        elif not block.is_held and self._execution.scheduler.look_ahead is None:
             # The number came from the history: an earlier activation took the lock, and ended inside the block.
             fence = await self._take_back(what, acquire)
         return fence

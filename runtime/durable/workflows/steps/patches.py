@@ -29,12 +29,17 @@ async def is_patched(execution: Execution, name: str) -> bool:
     scheduler = execution.scheduler
     record = run.records.get(patch_name(name))
     if record is not None:
+        if scheduler.rollback_guard is not None:
+            scheduler.rollback_guard.patch_asked(name)
         return patch_answer(record)
 
     answer = not scheduler.has_recorded_later_work()
+    if scheduler.look_ahead is not None:
+        return answer
+    position = scheduler.order.position
 
     def stage() -> None:
-        run.stage_record(patch_record(name, answer), NOTE_ORDER)
+        run.stage_record(patch_record(name, answer, position), NOTE_ORDER)
         if answer:  # a node that cannot ask would run the old code, which this run has left behind
             run.stage_extras(need=NEEDS_PATCHED)
 
