@@ -19,8 +19,8 @@ from ...codec.decoded_records import ReusingDecoder
 from ...codec.extensions import Code
 from ...codec.hints import classes_in
 from ...codec.records import kind_of
+from ...codec.state_format import StateForm
 from ..rows.row_format import FORMAT, RowFormat, pages_of, split_head
-from ..rows.state_format import StateForm
 from .read_fields import encoded_fields, fields_read_by
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec
-    from .state_format import Migrates, StateForm
+    from ...codec.state_format import Migrates, StateForm
 
 FORMAT = 1
 """The version of the payload's layout, independent of the schema of the state in it."""

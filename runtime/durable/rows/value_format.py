@@ -26,8 +26,8 @@ from ringcast.errors import NOT_SENT, CodecError, StoreError
 from ....actors.topics import classes_of
 from ...codec.outdated import outdated
 from ...codec.records import kind_of
+from ...codec.state_format import ATTRIBUTES, StateForm
 from ...codec.unknown_fields import Carried, Fields, carrying
-from .state_format import ATTRIBUTES, StateForm
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec

@@ -10,9 +10,9 @@ from structlog.testing import capture_logs
 
 from ringcast import Actor, CodecError, named
 from ringcast.actors.naming import named_classes, wire_name
+from ringcast.runtime.codec.state_format import StateForm
 from ringcast.runtime.durable.rows.reminder_table import ReminderTable
 from ringcast.runtime.durable.rows.row_format import RowFormat
-from ringcast.runtime.durable.rows.state_format import StateForm
 from tests.unit.runtime.codec.samples import make_codec
 
 IMPORTS = "import enum, msgspec, pydantic, typing\nfrom dataclasses import dataclass\nfrom ringcast import named\n"

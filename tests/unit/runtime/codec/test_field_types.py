@@ -31,7 +31,7 @@ from typing_extensions import TypedDict
 
 from ringcast import At, CodecError, DurableActor, using
 from ringcast.http import gateway
-from ringcast.runtime.durable.rows.state_format import StateForm
+from ringcast.runtime.codec.state_format import StateForm
 from tests.unit.runtime.codec.samples import make_codec
 from tests.unit.runtime.outside import outside
 

@@ -6,7 +6,7 @@ import pytest
 from typing_extensions import TypedDict
 
 from ringcast import DurableActor, StoreError, stored_list, testing
-from ringcast.runtime.durable.rows.state_format import StateForm
+from ringcast.runtime.codec.state_format import StateForm
 from tests.unit.runtime.codec.samples import make_codec
 from tests.unit.runtime.codec.test_unknown_fields import deploy, loaded, saved
 from tests.unit.runtime.codec.test_unknown_fields import undeploy as undeploy

@@ -14,7 +14,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import CodecError, StoreError, named
-from ringcast.runtime.durable.rows.state_format import StateForm
+from ringcast.runtime.codec.state_format import StateForm
 from ringcast.runtime.durable.rows.value_format import ValueFormat
 from tests.unit.runtime.codec.samples import make_codec
 from tests.unit.runtime.codec.test_unknown_fields import HEADS, deploy, loaded, saved, undeploy

@@ -12,8 +12,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import CodecError, DurableActor, NodeConfig, StoreError, testing
+from ringcast.runtime.codec.state_format import StateForm
 from ringcast.runtime.codec.unknown_fields import _warn_of_renaming, carried  # pyright: ignore[reportPrivateUsage]
-from ringcast.runtime.durable.rows.state_format import StateForm
 from ringcast.runtime.stores import MemoryStore
 from tests.unit.runtime.codec.samples import make_codec
 

@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, Client, DurableActor, Node, StoreError, handler, tell
 from ringcast.http import gateway, operations
 from ringcast.logger import recent_warnings
-from ringcast.runtime.durable.rows.state_format import StateForm
+from ringcast.runtime.codec.state_format import StateForm
 from ringcast.runtime.http.gateway import events
 from ringcast.runtime.http.gateway.problems import problem_of
 from ringcast.runtime.http.ports import listen

@@ -10,7 +10,7 @@ import pydantic
 import pytest
 
 from ringcast.errors import NOT_SENT, StoreError
-from ringcast.runtime.durable.rows.state_format import StateForm
+from ringcast.runtime.codec.state_format import StateForm
 
 
 @dataclass

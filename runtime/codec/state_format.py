@@ -22,20 +22,20 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from ringcast.errors import NOT_SENT, CodecError, StoreError
 
-from ....actors.naming import named_classes
-from ....actors.topics import classes_of
-from ...codec.adapters import DumpedField, load_field
-from ...codec.cached_values import is_cached
-from ...codec.dataclass_kind import keeps_all_in_dict
-from ...codec.extensions import Code
-from ...codec.former_names import adopt_former_names
-from ...codec.outdated import StoredFields, fields_of, short_name, warn_of_other_class
-from ...codec.record_kind import RecordKind, restore_attributes
-from ...codec.records import kind_of, name_in_messages
-from ...codec.unknown_fields import Carried, Doubt, carry, unknown_fields
+from ...actors.naming import named_classes
+from ...actors.topics import classes_of
+from .adapters import DumpedField, load_field
+from .cached_values import is_cached
+from .dataclass_kind import keeps_all_in_dict
+from .extensions import Code
+from .former_names import adopt_former_names
+from .outdated import StoredFields, fields_of, short_name, warn_of_other_class
+from .record_kind import RecordKind, restore_attributes
+from .records import kind_of, name_in_messages
+from .unknown_fields import Carried, Doubt, carry, unknown_fields
 
 if TYPE_CHECKING:
-    from ...codec.codec import Codec
+    from .codec import Codec
 
 _DICT_MODULES = ("builtins", "collections.abc")
 ATTRIBUTES = "__attributes__"
