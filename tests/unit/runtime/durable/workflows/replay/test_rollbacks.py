@@ -99,14 +99,18 @@ async def test_other_changes_fit(second: str, expected: list[str]) -> None:
     assert await is_blocked_by(PATCHED, second) == (False, expected)
 
 
+@pytest.mark.parametrize(
+    ("second", "expected"), [("a old b wait:end", (True, [])), ("x a new b wait:end", (False, ["x"]))]
+)
 @simulated()
-async def test_a_patch_that_release_0_5_has_recorded_has_no_position(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_patch_that_release_0_5_has_recorded_has_no_position(
+    second: str, expected: object, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def as_before(name: str, answer: bool, position: float) -> object:
         return patch_record(name, answer)._replace(outcome=encode({"is_patched": answer}))
 
     monkeypatch.setattr(patches, "patch_record", as_before)
-    assert await is_blocked_by(PATCHED, "a old b wait:end") == (True, [])
-    assert await is_blocked_by(PATCHED, "x a new b wait:end") == (False, ["x"])
+    assert await is_blocked_by(PATCHED, second) == expected
 
 
 def test_a_damaged_patch_does_not_keep_the_other_runs_from_loading() -> None:
