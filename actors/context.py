@@ -454,6 +454,22 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         """
         return cast("Coroutine[Any, Any, bool]", self._steps("patched()").patched(name))
 
+    def is_recorded(self: Context[DurableActor[Any]], name: str) -> bool:
+        """In a workflow, return whether the run's history has the step, wait or approval `name`, ended or not.
+
+        It repairs a release that added a step without `patched`, so that some runs have the step and others do not::
+
+            if self.context.is_recorded("receipt") or await self.context.patched("receipt"):
+                await self.context.step("receipt", send_receipt)
+
+        The answer itself is not recorded, and is True in each replay once the step has been taken. So use it only to
+        decide whether to take that step.
+
+        Raises:
+            RuntimeError: If called outside a workflow, or inside a step.
+        """
+        return cast("bool", self._steps("is_recorded()").is_recorded(name))
+
     def continue_as_new(
         self: Context[DurableActor[Any]], /, *args: Any, **kwargs: Any
     ) -> Coroutine[Any, Any, NoReturn]:

@@ -93,6 +93,10 @@ class CurrentRun:
         """Return whether the run takes a changed piece of code, between steps; see `Context.patched`."""
         return cast("Coroutine[Any, Any, bool]", self._context.patched(name))
 
+    def is_recorded(self, name: str) -> bool:
+        """Return whether the run's history has a step of this name, between steps; see `Context.is_recorded`."""
+        return cast("bool", self._context.is_recorded(name))
+
     def approval(
         self, name: str, request: object = None, *, timeout: float | timedelta | None = None, expose: bool = False
     ) -> Coroutine[Any, Any, Decision]:

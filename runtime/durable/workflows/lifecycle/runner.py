@@ -51,9 +51,11 @@ from .wakeup_planner import WakeupPlanner
 
 if TYPE_CHECKING:
     from .....actors.messages import Message
+    from ....codec.codec import Codec
     from ....stores import Write
     from ...turn.cell import TransactionalCell
     from ..actor_host import ActorHost
+    from ..history.records import StoredRun
     from .node_services import NodeServices
     from .run import WorkflowRun
 
@@ -141,17 +143,13 @@ class WorkflowRunner(TurnParticipant):
         """Give a run an execution, or block it if its handler or its arguments no longer fit."""
         if not self._may_execute(run):
             return
-        handler = self._handler_of(run)
-        if handler is None or not handler.options.resumable:
-            alias = f"{run.header.method} = new_name"
-            self.block(run, f"its handler is gone or not resumable; if it was renamed, add `{alias}`")
-            return
         try:
-            call = self._decode_call(run, handler)
-        except Exception as error:  # whatever is wrong with this call must not affect the other runs
-            self.block(run, f"its arguments do not fit its handler: {error}")
+            call = decode_call(run, self._handler_of(run), self.cell.store.codec, self.actor.node_id)
+        except CallMismatch as mismatch:
+            self.block(run, str(mismatch))
             return
-        self._mark_if_strict(run, handler)
+        call.cause = run.cause
+        self._mark_if_strict(run, call.message)
         # A long history is prepared in the background, so that it does not stall the event loop.
         if len(run.records) <= OUTLINE_SLICE:
             self._execute(run, call, HistoryOutline(run.records.values()))
@@ -203,26 +201,6 @@ class WorkflowRunner(TurnParticipant):
         # The execution has what it needs. A run may wait for months, so it keeps no second copy.
         run.call = b""
         run.cause = None
-
-    def _decode_call(self, run: WorkflowRun, handler: Message) -> Envelope:
-        """Return a run's stored call as a message to `handler`. Raise if it is damaged or no longer fits."""
-        codec = self.cell.store.codec
-        args, kwargs, trace, caller = codec.unpack_stored(run.call, spare=lambda parts: parts)
-        args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
-        mismatch = None if handler.function is None else why_not_bound(handler.function, len(args), *kwargs)
-        if mismatch:
-            raise TypeError(mismatch)
-        if not isinstance(trace, str | None):
-            raise TypeError("its stored call is damaged")
-        # The handler's return sends no reply, since the finisher answers the callers. This sink only carries the ids
-        # and the caller's identity, which the handler can read from its context.
-        sink = WorkflowSink(
-            peer=self.actor.node_id,
-            message_id=run.id,
-            caller=caller and Identity(*caller),
-            run_id=id_of(run.id, run.header.key),
-        )
-        return Envelope(handler, args, kwargs, sink, trace=trace, cause=run.cause)
 
     def start_next_round(self, run: WorkflowRun) -> None:
         """Give a run a new execution, now that its new call and its emptied history are saved."""
@@ -499,3 +477,35 @@ class WorkflowRunner(TurnParticipant):
             return due
         self._failed_runs.close(None)
         return min(other_work_due, wakeups.next_wakeup)
+
+
+class CallMismatch(Exception):
+    """The deployed code cannot take a run's call. The message is the reason for which the run is blocked."""
+
+
+def decode_call(run: WorkflowRun | StoredRun, handler: Message | None, codec: Codec, node_id: str) -> Envelope:
+    """Return a run's call as a message to `handler`, which is None if the class has none of the stored name.
+
+    ``ringcast check`` uses this too, so that it decides as an activation would.
+
+    Raises:
+        CallMismatch: If the handler is no workflow, or the call is damaged or no longer fits it.
+    """
+    if handler is None or not handler.options.resumable:
+        alias = f"{run.header.method} = new_name"
+        raise CallMismatch(f"its handler is gone or not resumable; if it was renamed, add `{alias}`")
+    try:
+        args, kwargs, trace, caller = codec.unpack_stored(run.call, spare=lambda parts: parts)
+        args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
+        mismatch = None if handler.function is None else why_not_bound(handler.function, len(args), *kwargs)
+        if mismatch:
+            raise TypeError(mismatch)
+        if not isinstance(trace, str | None):
+            raise TypeError("its stored call is damaged")
+        identity = caller and Identity(*caller)
+    except Exception as error:  # whatever is wrong with this call must not affect the other runs
+        raise CallMismatch(f"its arguments do not fit its handler: {error}") from error
+    # The handler's return sends no reply, since the finisher answers the callers. This sink only carries the ids and
+    # the caller's identity, which the handler can read from its context.
+    sink = WorkflowSink(peer=node_id, message_id=run.id, caller=identity, run_id=id_of(run.id, run.header.key))
+    return Envelope(handler, args, kwargs, sink, trace=trace)

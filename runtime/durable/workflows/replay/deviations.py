@@ -146,7 +146,9 @@ class Deviations:
         """Block a strict run. `instead` says what the handler did in place of reaching `record`."""
         self._run.block(
             f"it has strict=True, and its code does not match its history: that has {describe(record)}, but the "
-            f"handler {instead}. Deploy the former code again, or put the change behind context.patched()"
+            f"handler {instead}. Deploy the former code again, or put the change behind context.patched(). If other "
+            f"runs have already taken an added step, guard it with `context.is_recorded(step) or await "
+            f"context.patched(…)`"
         )
 
 

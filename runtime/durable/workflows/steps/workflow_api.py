@@ -79,6 +79,11 @@ class WorkflowApi:
         execution.awaited_calls.add(answer)
         return answer
 
+    def is_recorded(self, name: str) -> bool:
+        """Return whether the history has a step of this name, whether or not it has ended."""
+        self._check_name(name, STEP)
+        return printable(name) in self._execution.run.records
+
     def continue_as_new(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, NoReturn]:
         """Return the coroutine that starts the handler again with new arguments and an empty history."""
         execution = self._execution
