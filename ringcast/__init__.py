@@ -105,6 +105,7 @@ if TYPE_CHECKING:
     from .runtime.links.authorization import ActorName, Authorize
     from .runtime.node.executor import Executor
     from .runtime.node.node import Node
+    from .runtime.node.store_init import init_store
     from .runtime.run import run
     from .runtime.tasks.api import Tasks
     from .runtime.tasks.kept import Kept
@@ -122,6 +123,7 @@ _LATER = {
     "Proceed": ".runtime.activation.middleware",
     "BlockingClient": ".runtime.clients.blocking",
     "connect": ".runtime.clients.blocking",
+    "init_store": ".runtime.node.store_init",
     "Client": ".runtime.clients.client",
     "trust_clients": ".runtime.codec.constructors",
     "register": ".runtime.codec.registered",
@@ -260,6 +262,7 @@ __all__ = [
     "current_run",
     "handler",
     "index",
+    "init_store",
     "is_ref",
     "named",
     "props",

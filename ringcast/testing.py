@@ -44,12 +44,14 @@ from .actors.supervision import PERMANENT, Restart
 from .actors.supervisor import SupervisorT
 from .discovery.member import Event, Member, View
 from .runtime.clients.client import Client
+from .runtime.durable.enqueue.uncommitted import SentMessage, sent_messages
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.node.node import Node
 from .runtime.simulation import Machine, Network, Observer, Process, ProcessGone, Quality, Simulation, Stalled
 from .runtime.simulation.checks.checkers import OneViewPerNumber
 from .runtime.simulation.checks.store import HEALTHY, Weather
+from .runtime.simulation.sent_work import WorkSurvey, survey_from_any_loop, survey_node, wait_until_finished
 from .runtime.simulation.simulation import LIMIT, PORT
 from .runtime.simulation.skipping import Skip
 from .runtime.simulation.story_finder import StoryFinder
@@ -70,11 +72,14 @@ __all__ = [
     "Process",
     "ProcessGone",
     "Quality",
+    "SentMessage",
     "Simulation",
     "Stalled",
     "cluster",
     "run",
+    "sent_messages",
     "simulated",
+    "wait_for_sent_work",
 ]
 
 A = TypeVar("A")
@@ -645,6 +650,38 @@ async def cluster(count: int, *, replay: bool = False, **options: Any) -> AsyncI
         if node.is_paused:
             await made.resume(node)
     await asyncio.gather(*(made.leave(node) for node in made.running))
+
+
+async def wait_for_sent_work(node: Node | Cluster, /, *others: Node, within: float = 30.0) -> None:
+    """Wait until all sent messages and workflows have ended or are waiting, and raise if any of them has failed.
+
+    This covers committed messages of ``send``, ``ringcast_send`` and ``context.send``, and all runs of workflows. A run
+    is waiting if it sleeps, or waits for a condition, an approval or another waiting run. A message or step that is
+    being retried has not ended yet. The consumers of queues and topics are not covered.
+
+    It works from any event loop, so a synchronous test can call ``asyncio.run(wait_for_sent_work(node))`` while a test
+    client runs the node in another thread.
+
+    Args:
+        node: A running node of this process, or a simulated cluster.
+        others: The other members of that node's cluster, if it has any.
+        within: The most seconds to wait.
+
+    Raises:
+        AssertionError: If the store has a failed or blocked run, a dead-lettered message, or a message for a class that
+            no node hosts. The error lists them.
+        TimeoutError: If work is still under way after `within` seconds. The error says which.
+        NodeStopped: If a node is not running.
+    """
+    if not isinstance(node, Node | Cluster):
+        raise TypeError(f"wait_for_sent_work takes the Node that does the work, and not a {type(node).__qualname__}")
+
+    async def survey_all() -> list[WorkSurvey]:
+        if isinstance(node, Cluster):
+            return [await member.run(survey_node) for member in node.running]
+        return [await survey_from_any_loop(member) for member in (node, *others)]
+
+    await wait_until_finished(survey_all, within)
 
 
 def run(main: Callable[[], Coroutine[Any, Any, T]], seed: int = 0, *, limit: float = LIMIT, **options: Any) -> T:

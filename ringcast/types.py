@@ -26,6 +26,7 @@ from .actors.transaction_sources import AsyncpgPool, PsycopgPool, Session
 from .discovery.profile import Profile
 from .discovery.sources.source import Announcement, Source
 from .runtime.activation.middleware import Middleware
+from .runtime.durable.enqueue.uncommitted import AsyncClosable
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.tasks.api import Items, MapKeywords
@@ -43,6 +44,7 @@ __all__ = [
     "ActorKey",
     "ActorRef",
     "Announcement",
+    "AsyncClosable",
     "AsyncpgPool",
     "CacheOptions",
     "ClassKeywords",

@@ -1,4 +1,4 @@
-"""`ringcast store`: backs up, restores and copies a store. These commands talk to the store, and to no node."""
+"""`ringcast store`: creates, backs up, restores and copies a store. These commands contact no node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ringcast.errors import ConfigError, StoreError
 
 from ..durable.access.file_locks import is_used
 from ..logs.printable import on_lines
-from ..node.options import store_option
+from ..node.store_init import initialize, unopened_store
 from ..stores.address import redis_url
 from ..stores.backup_file import BackupSource, BackupTarget
 from ..stores.transfer import RecordTally, Target, TransferSource, refusal, transfer
@@ -50,7 +50,26 @@ _CLUSTER = cluster_option("Name of the cluster whose default store is meant.")
 
 @click.group()
 def store() -> None:
-    """Back up or restore the store, or copy it to another."""
+    """Create, back up or restore the store, or copy it to another."""
+
+
+@store.command(context_settings=_LENIENT)
+@_STORE
+@_CLUSTER
+@AS_JSON
+def init(address: str | None, cluster: str, as_json: bool) -> None:
+    """Create the store's tables without starting a node.
+
+    On PostgreSQL, also create the function ringcast_send, and revoke it from PUBLIC. It is safe to repeat this command,
+    even while nodes are running.
+    """
+    with _refusing():
+        chosen = unopened_store(address, cluster)
+        is_new = asyncio.run(initialize(chosen))
+    if as_json:
+        print_json({"store": chosen.name, "created": is_new})
+    else:
+        print_line(f"created {chosen.name}" if is_new else f"{chosen.name} is up to date")
 
 
 @store.command(context_settings=_LENIENT)
@@ -122,10 +141,7 @@ def _path(file: str) -> Path:
 
 def _store_at(address: str | None, cluster: str = "") -> SQLiteTransfer | PostgreSQLTransfer | RedisTransfer:
     """Return the store that a node with this address would use. Drivers are imported only when needed."""
-    found = store_option(address, cluster, is_local=True)
-    name = (found() if callable(found) else found).name
-    if name in ("memory:", f"{_SQLITE}:memory:"):
-        raise click.UsageError(f"{name} exists only inside a node: name an SQLite, PostgreSQL or Redis store")
+    name = unopened_store(address, cluster).name
     if address is None or name.startswith(_SQLITE):
         from ..stores.sqlite_transfer import SQLiteTransfer
 

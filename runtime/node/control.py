@@ -277,6 +277,7 @@ class Control:
             case what if _is_limited(who) and what in (
                 *REQUESTS,
                 *AUDITED,
+                "store access",
                 "tasks",
                 "locate",
                 "leave",
@@ -301,6 +302,8 @@ class Control:
                 return {}
             case "status":
                 return self._status()
+            case "store access":
+                return {"remedy": await self._reports.durable.enqueuing.public_access_remedy()}
             case "tasks":
                 return {"tasks": self._reports.tasks.snapshot(), "slots": self._reports.tasks.slot_counts()}
             case "locate":

@@ -6,9 +6,10 @@ References:
 
 from __future__ import annotations
 
+import re
 from typing import NamedTuple
 
-from .enqueued_items import CLOCK_DIGITS, HASH_DIGITS, ID_DIGITS, ID_TIME_DIGITS, ROW, WAITING
+from .enqueued_items import AFTER_ALL, CLOCK_DIGITS, HASH_DIGITS, ID_DIGITS, ID_TIME_DIGITS, ROW, WAITING
 from .sql_views import literal
 
 DATABASE = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
@@ -58,6 +59,15 @@ INSERT = f"""INSERT INTO {{schema}}.ringcast_item (id, key, value)
     SELECT '{ROW}', CAST({{0}} AS text) || {_MICROSECONDS} || CAST({{1}} AS text), CAST({{2}} AS bytea)
     WHERE {DATABASE} = CAST({{3}} AS text) RETURNING 1"""
 """Takes a key's prefix, the id, the value and `Location.database`. In another database it inserts no row."""
+
+# A visible row whose writer is still in progress was written by this transaction, or by one of its savepoints. Their
+# ids follow the transaction's own. `xmin` has only the lower 32 bits of an id, so the whole id comes from the distance.
+UNCOMMITTED = f"""SELECT key, value FROM {{schema}}.ringcast_item, txid_current_if_assigned() AS own,
+        LATERAL (SELECT (CAST(CAST(xmin AS text) AS bigint) - own) & {2**32 - 1} AS distance) AS writer
+    WHERE id = '{ROW}' AND key > '{WAITING}' AND key < '{WAITING}{AFTER_ALL}'
+        AND CASE WHEN distance < {2**31} THEN txid_status(own + distance) = 'in progress' END
+    ORDER BY right(key, {CLOCK_DIGITS + ID_DIGITS})"""
+"""The keys and values of the messages that the open transaction has sent, oldest first."""
 
 # Types are qualified because temporary ones are found first, even with an empty search path.
 _FUNCTION = f"""CREATE OR REPLACE FUNCTION {{schema}}.ringcast_send(
@@ -127,3 +137,9 @@ def function_definitions(schema: str, limits: Limits) -> list[str]:
         _FUNCTION.format(schema=schema, key_type=key_type, letter=letter, limits=limits)
         for key_type, letter in KEY_TYPES.items()
     ]
+
+
+def argument_limit_in(source: str) -> int | None:
+    """Return the `Limits.arguments` that the source of an existing ``ringcast_send`` enforces."""
+    found = re.search(r"octet_length\(body\) > (\d+)", source)
+    return None if found is None else int(found[1])

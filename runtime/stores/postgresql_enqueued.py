@@ -16,6 +16,7 @@ from .enqueue_statements import (
     DATABASE,
     Limits,
     Location,
+    argument_limit_in,
     closing_statement,
     function_definitions,
     function_signatures,
@@ -42,6 +43,10 @@ _SCHEMA = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = 'ri
 _LOCATION = f"SELECT ({_SCHEMA}), {DATABASE}"
 _MICROSECONDS = "SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
 _SOURCE = "SELECT prosrc FROM pg_proc WHERE oid = to_regprocedure($1)"
+_OPEN_TO_PUBLIC = """SELECT string_agg(signature, ', ') FROM unnest($1::text[]) AS signature
+    WHERE has_function_privilege('public', to_regprocedure(signature), 'EXECUTE')"""
+_LOCK = "SELECT pg_advisory_xact_lock(7214063)"
+"""Concurrent changes to one function in the catalog would conflict."""
 _LOCATION_IF_THERE = f"""SELECT relnamespace::regnamespace::text, {DATABASE}
     FROM pg_class WHERE oid = to_regclass('ringcast_item')"""
 _MAY_HAVE_TABLE = """SELECT coalesce(
@@ -118,7 +123,7 @@ class PostgreSQLEnqueued:
         statements = ""
         try:
             async with connection.transaction(isolation="read_committed"):
-                await connection.execute("SELECT pg_advisory_xact_lock(7214063)")  # concurrent CREATEs would conflict
+                await connection.execute(_LOCK)
                 statements = await _missing_statements(connection, schema, limits)
                 if statements:
                     await connection.execute(statements)
@@ -128,6 +133,47 @@ class PostgreSQLEnqueued:
                 f"tables run, in one transaction:\n{statements}",
                 certainty=NOT_SENT,
             ) from None
+
+    async def argument_limit(self) -> int | None:
+        """Return the most bytes of arguments that ``ringcast_send`` takes, or None if it does not exist."""
+
+        async def read_source(connection: Any) -> Any:
+            signatures = function_signatures(await connection.fetchval(_SCHEMA))
+            return await connection.fetchval(_SOURCE, signatures[0])
+
+        return argument_limit_in(await self._run(read_source) or "")
+
+    async def public_access_remedy(self) -> str | None:
+        """If every role may call ``ringcast_send``, as after a restore without ACLs, return what to do about it."""
+        signatures = await self._run(_open_to_public)
+        if signatures is None:
+            return None
+        return (
+            "let its owner run these statements, the first for each role that calls it or fires a trigger that does: "
+            f"GRANT EXECUTE ON FUNCTION {signatures} TO your_role; REVOKE ALL ON FUNCTION {signatures} FROM PUBLIC;"
+        )
+
+    async def revoke_from_public(self) -> None:
+        """Close ``ringcast_send`` to the roles without a grant of their own."""
+
+        async def revoke(connection: Any) -> None:
+            async with connection.transaction(isolation="read_committed"):
+                await connection.execute(_LOCK)
+                if signatures := await _open_to_public(connection):
+                    await connection.execute(f"REVOKE ALL ON FUNCTION {signatures} FROM PUBLIC")
+
+        await self._run(revoke)
+        # PostgreSQL only warns if a role that does not own the function tries to revoke it.
+        if remedy := await self.public_access_remedy():
+            raise StoreError(
+                f"{self.store_name}: this role may not revoke ringcast_send from PUBLIC; {remedy}", certainty=NOT_SENT
+            )
+
+
+async def _open_to_public(connection: Any) -> str | None:
+    """Return the signatures of ``ringcast_send`` that every role may call, as a list in SQL, or None."""
+    signatures = function_signatures(await connection.fetchval(_SCHEMA))
+    return cast("str | None", await connection.fetchval(_OPEN_TO_PUBLIC, signatures))
 
 
 async def _missing_statements(connection: Any, schema: str, limits: Limits) -> str:

@@ -67,6 +67,12 @@ def adapt(given: Any) -> ApplicationConnection | None:
     return None
 
 
+def leads_to_postgresql(given: Any) -> bool:
+    """Return False for a session of SQLAlchemy on another database, as tests with the memory store may use."""
+    engine = getattr(unscoped(given), "bind", None)
+    return engine is None or engine.dialect.name == "postgresql"
+
+
 def _require_postgresql(name: str) -> None:
     if name != "postgresql":
         raise ConfigError(f"send needs a connection to the PostgreSQL database of the store, and this one is to {name}")

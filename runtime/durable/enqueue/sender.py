@@ -119,7 +119,8 @@ async def find_in_catalog(connection: ApplicationConnection, schema: str = "") -
     if not stores:
         raise ConfigError(
             "send has found no ringcast store in this connection's database. The cluster's store must be the "
-            "PostgreSQL database that has your tables, and a node must have started on it once"
+            "PostgreSQL database that has your tables, and a node must have started on it once. Without a node, "
+            "`ringcast store init` creates the tables"
         )
     writable = [row for row in stores if row[3]] or stores  # without the right, the INSERT says which is missing
     chosen = writable if len(writable) == 1 else [row for row in writable if row[2]]

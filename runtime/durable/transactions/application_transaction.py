@@ -329,7 +329,8 @@ class ApplicationTransaction(WriteCarrier):
         return ConfigError(
             f"{self._cell.name}.{self._turn.method} is {self._turn.undone_phrase}, because the connection of "
             f"context.transaction() cannot write the actor's state: {why}. It must lead to the database of "
-            f"{self._store.name}, as a role with SELECT, INSERT, UPDATE and DELETE on ringcast's tables"
+            f"{self._store.name}, as a role with SELECT, INSERT, UPDATE and DELETE on ringcast's tables. If the "
+            "handler uses SET ROLE, grant that role nothing: flush, and run RESET ROLE before the handler ends"
         )
 
     async def abort(self) -> None:

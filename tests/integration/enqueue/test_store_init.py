@@ -1,0 +1,90 @@
+"""``ringcast store init`` prepares a database without a node, and nobody misses a function that is open to PUBLIC."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any, cast
+
+import asyncpg
+import pytest
+import structlog
+
+from ringcast import Client, Node, NodeConfig, StoreError, init_store
+from tests.integration.enqueue.shop import NOWHERE, Database, Ledger, connected, recorded
+from tests.unit.runtime.cli.beside_nodes import invoke
+
+pytestmark = pytest.mark.slow
+
+errors = cast("Any", asyncpg)
+SEND = """SELECT ringcast_send('enqueue.Ledger', 'ann', 'record', '{"number": 2}')"""
+OPEN_TO_PUBLIC = "GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA public TO PUBLIC"
+
+
+async def may_send(address: str) -> bool:
+    async with connected(address) as connection:
+        try:
+            await connection.execute(SEND)
+        except errors.InsufficientPrivilegeError:
+            return False
+    return True
+
+
+async def doctors_advice(node: Node) -> list[str]:
+    options = [f"--node={node.address}", "--interface=127.0.0.1", "--seconds=0", "--timeout=30", "--json"]
+    done = await invoke("doctor", *options)
+    return [finding["todo"] for finding in json.loads(done.stdout)["findings"] if finding["about"] == "store"]
+
+
+@pytest.mark.smoke
+async def test_messages_can_be_sent_before_any_node_has_started(database: Database) -> None:
+    address = f"{database.address}?schema=work"
+    await asyncio.gather(*(asyncio.to_thread(init_store, address) for _ in range(3)))
+    client = Client(NOWHERE)
+    await client.send(database.admin, client.ref(Ledger, "ann").record, 1)
+    await database.admin.execute(SEND.replace("ringcast_send", "work.ringcast_send"))
+
+    assert init_store(address) is False
+    async with database.node(store=address) as node:
+        assert await recorded(node, "ann", 2) == [1, 2]
+
+
+async def test_it_revokes_the_function_from_public_and_keeps_other_grants(database: Database) -> None:
+    assert init_store(database.address) is True
+    stranger = await database.role()
+    billing = await database.role("EXECUTE ON FUNCTION ringcast_send(text, text, text, jsonb)")
+    assert not await may_send(stranger)
+
+    await database.admin.execute(OPEN_TO_PUBLIC)
+    not_the_owner = await database.role("ALL ON ALL TABLES IN SCHEMA public")
+    with pytest.raises(StoreError, match=r"may not revoke.*REVOKE ALL ON FUNCTION"):
+        init_store(not_the_owner)
+    assert await may_send(stranger)
+
+    init_store(database.address)
+    assert not await may_send(stranger)
+    assert await may_send(billing)
+
+
+async def test_it_keeps_the_limit_of_running_nodes(database: Database) -> None:
+    async with database.node(config=NodeConfig(max_state_bytes=70_000)):
+        await asyncio.to_thread(init_store, database.address)
+        with pytest.raises(errors.ProgramLimitExceededError, match="70000"):
+            await database.admin.execute("SELECT ringcast_send('a', 1, 'b', to_jsonb(repeat('x', 80000)))")
+
+
+async def test_a_node_and_the_doctor_warn_while_the_function_is_open(database: Database) -> None:
+    init_store(database.address)
+    await database.admin.execute(OPEN_TO_PUBLIC)
+    stranger = await database.role()
+    with structlog.testing.capture_logs() as lines:
+        async with database.node() as node:
+            [advice] = await doctors_advice(node)
+            assert await may_send(stranger), "a node must not stop the application's triggers"
+
+            await database.admin.execute(advice[advice.index("GRANT") :].replace("your_role", "CURRENT_USER"))
+            assert not await may_send(stranger)
+            assert await doctors_advice(node) == []
+        async with database.node():
+            pass
+    assert [line["advice"] for line in lines if "every database role" in line["event"]] == [advice]
