@@ -92,9 +92,13 @@ class Session:
         self.environment = {**kept, "RINGCAST_CLUSTER": f"docs-{uuid.uuid4().hex}", "PYTHONPATH": str(folder)}
 
     def save(self, block: Block) -> str:
-        named = re.match(r"# (\w+\.py)\n", block.text)
+        named = re.match(r"# ((?:\w+/)?\w+\.py)\n", block.text)
         assert named, f"line {block.line}: a program's first line is its name, such as `# counter.py`"
-        (self.folder / named[1]).write_text(block.text)
+        file = self.folder / named[1]
+        if file.parent != self.folder:
+            file.parent.mkdir(exist_ok=True)
+            file.with_name("__init__.py").touch()
+        file.write_text(block.text)
         return named[1]
 
     def run(self, command: str, expected: str) -> None:
@@ -174,6 +178,11 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     assert programs
     imported = {f"{name}.py" for text in programs.values() for name in re.findall(r"^from (\w+) import", text, re.M)}
     imported.add("conftest.py")
+    # A package's module is used by its dotted name: in an import, a setting or a command.
+    all_text = "\n".join([*programs.values(), *commands])
+    for name in programs:
+        if "/" in name and name.removesuffix(".py").replace("/", ".") in all_text:
+            imported.add(name)
     imported.update(SERVED_ELSEWHERE.get(Path(page).stem, ()))
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 

@@ -216,6 +216,8 @@ class Bench:
             "pytest",
             "-p",
             "old_tests",
+            "-p",
+            "no:django",  # pytest-django would take over the settings that old tests configure
             "-q",
             "--tb=native",
             "--continue-on-collection-errors",
