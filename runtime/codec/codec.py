@@ -143,6 +143,7 @@ class Codec(Decoder):
         self._with_scripts: dict[bool, Codec] = {}
         self._copier = Copier(self._take_apart, self._repacked, self.explain, ref_type)
         self.copy = self._copier.copy
+        self.shared_arguments = self._copier.shared_arguments
         self._whole_values = WholeValueCheck()
         self._may_be_torn = False  # whether a stored frame ran Python code, and so other threads, while it was packed
         self._pack = self._frame_packer()

@@ -304,6 +304,7 @@ class RouteTable:
 
     def _drop_idle(self) -> None:
         """Start dropping the idle routes, and schedule the next round unless the table is empty."""
+        self.host.kinds.forget_refs()
         self.host.run_in_slices(self._forget_idle(monotonic()))
         self._idle_timer = self.loop.call_later(IDLE, self._drop_idle) if self._routes else None
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, cast
+from uuid import UUID
 
 from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
@@ -45,6 +46,13 @@ if TYPE_CHECKING:
     from ....actors.durable import DurableActor
     from ....discovery.partitions.table import Share
     from ..cell import Cell
+
+RECENT_REFS_MAX = 16_384
+"""The most refs of one class that are kept for reuse."""
+
+_REUSED_KEY_TYPES = frozenset({str, int, UUID})
+"""The exact types whose equal values are interchangeable. ``True``, ``1.0`` and an enum member all equal ``1``, and a
+tuple may contain any of them."""
 
 KINDS_MAX = 65_536
 """Maximum number of known classes, so that peers cannot fill a node's memory with names."""
@@ -228,8 +236,8 @@ class HostedClasses:
         """Whether a member is of the release that cannot take enum members in keys; see `wire_key`."""
         self._hosts: dict[str, tuple[str, ...]] = {}
         """The ids of the members that host each group."""
-        self._keyed: dict[type[Any], tuple[type[ActorRef], str]] = {}
-        """The ref class and the name of each class that `ref` has validated."""
+        self._keyed: dict[type[Any], tuple[type[ActorRef], str, dict[Any, ActorRef]]] = {}
+        """The ref class, the name and the recent refs of each class that `ref` has validated."""
 
     # ---- classes ---------------------------------------------------------------------------------
 
@@ -281,7 +289,7 @@ class HostedClasses:
                 # the handlers of one copy cannot run on instances of the other.
                 return kind
             # Its module was reloaded, so `ref` must validate it again.
-            self._keyed = {cls: (ref_cls, name) for cls, (ref_cls, name) in self._keyed.items() if name != kind.name}
+            self._keyed = {cls: known for cls, known in self._keyed.items() if known[1] != kind.name}
         kind.replace(actor)
         return kind
 
@@ -324,10 +332,14 @@ class HostedClasses:
             TypeError: If the class cannot be activated by key, or the key is invalid.
         """
         try:
-            make_ref, name = self._keyed[cls]
+            make_ref, name, recent = self._keyed[cls]
         except (KeyError, TypeError):  # it is used for the first time, or is not even hashable
             cls = unsubscripted(cls)
-            make_ref, name = self._validate_keyed(cls)
+            make_ref, name, recent = self._validate_keyed(cls)
+        # A ref is immutable and caches its route, so `node.ref(Cart, key).add()` in each request gets the same one.
+        is_reused = type(key) in _REUSED_KEY_TYPES
+        if is_reused and (ref := recent.get(key)) is not None:
+            return ref
         if type(key) is not str and type(key) is not int:
             key = key_for(cls, key)
             if is_spawned(key):
@@ -335,10 +347,20 @@ class HostedClasses:
                     f"{key!r} cannot be an actor's key: it names a spawned actor; use the ref that spawn returned"
                 )
         check_key(key)
-        return make_ref(self._caller, name, key, None)
+        ref = make_ref(self._caller, name, key, None)
+        if is_reused:
+            if len(recent) >= RECENT_REFS_MAX:
+                recent.clear()
+            recent[key] = ref
+        return ref
 
-    def _validate_keyed(self, cls: type[Any]) -> tuple[type[ActorRef], str]:
-        """Check that a class can be activated by key. Cache and return its ref class and its name.
+    def forget_refs(self) -> None:
+        """Release the refs that are kept for reuse, so that they do not keep idle routes in memory."""
+        for _, _, recent in list(self._keyed.values()):  # another thread may add a class
+            recent.clear()
+
+    def _validate_keyed(self, cls: type[Any]) -> tuple[type[ActorRef], str, dict[Any, ActorRef]]:
+        """Check that a class can be activated by key. Make and return its entry in `_keyed`.
 
         Raises:
             TypeError: If it is not a concrete actor class, or its constructor requires arguments.
@@ -351,7 +373,7 @@ class HostedClasses:
                 f"name; give the constructor defaults, or start it with spawn(props({cls.__qualname__}, …))"
             )
         kind = self.of(actor)
-        self._keyed[cls] = (ref_class(kind.actor), actor.name)
+        self._keyed[cls] = (ref_class(kind.actor), actor.name, {})
         return self._keyed[cls]
 
     def ref_by_name(self, name: str, key: Any, node: str | None) -> ActorRef:
