@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from .shapes import NodeReport
 
 NOTABLE_CHANGE = 0.02
-"""A smaller rise in the fraction of remote messages is ignored."""
+"""A smaller change in the fraction of remote messages is ignored."""
 
 _REMOTE_PRICE = "A remote call costs several times as much as a local one"
 
@@ -42,10 +42,12 @@ def _about_remote_calls(plan: Plan) -> Iterator[str]:
                 f"{_REMOTE_PRICE}, so with more nodes the loops may be busier than predicted."
             )
         return
-    if remote_after - remote < NOTABLE_CHANGE:
+    if abs(remote_after - remote) < NOTABLE_CHANGE:
         return
     change = f"{percent(remote)} of the messages cross between nodes now, and about {percent(remote_after)} will."
-    if any(node["busy_after_high"] is not None for node in plan["nodes"]):
+    if remote_after < remote:
+        yield f"{change} {_REMOTE_PRICE}. With short handlers, the loops may be far less busy than predicted."
+    elif any(node["busy_after_high"] is not None for node in plan["nodes"]):
         yield f"{change} {_REMOTE_PRICE}. With short handlers, expect the higher figure, or a little more."
     else:
         yield (
