@@ -107,7 +107,7 @@ class Host(HostServices):
 
         # Running turns.
         self.runners = RunnerPool()
-        self.turn_queue = TurnQueue(self.runners)
+        self.turn_queue = TurnQueue(self.runners, node_id)
         self.refuse_if_store_is_late: Callable[[Cell, Envelope], bool] | None = None
         """Set while the store is overloaded. Fails an ask that would be saved too late, and says whether it has."""
         self.inline_until = 0.0

@@ -54,6 +54,9 @@ RECENT = 60.0
 RAN_LEAST = 0.05
 """A process that has used this fraction of a core during a delay is not said to have been stopped."""
 
+MANY_TASKS = 3
+"""A late loop that is in another task at each of this many checks is busy, and not blocked by any one of them."""
+
 _LOOP_FUNCTIONS = frozenset({("asyncio", "_run_once"), ("asyncio", "run"), ("uvloop", "run")})
 """The package and function in which a loop runs its callbacks. The frames further out only started the loop."""
 
@@ -87,6 +90,9 @@ class Watchdog:
         self._log = get_logger("ringcast").bind(node=node_id)
         self._beat = 0.0
         self._reported_beat = 0.0
+        self._reported_busy_beat = 0.0
+        self._tasks_seen: deque[int] = deque(maxlen=MANY_TASKS)
+        """The ids of the tasks that were running at the latest checks, since the heartbeat has been late."""
         self._checked_at = self._cpu_time = 0.0
         """The monotonic time and the process's CPU time at the last check."""
         self._suspended = self._suspended_at_beat = 0.0
@@ -177,6 +183,10 @@ class Watchdog:
         beat_seen = self._beat
         overdue = self._late(now)
         sighting = self._try_to_sight() if overdue >= self._limit and beat_seen != self._reported_beat else None
+        if overdue > 0:
+            self._tasks_seen.append(id(asyncio.current_task(self._loop)))
+        else:
+            self._tasks_seen.clear()
         cpu_seconds = process_time() - self._cpu_time
         seconds = now - self._checked_at
         paused = self._suspended_since_check(now)
@@ -196,9 +206,15 @@ class Watchdog:
             self.has_given_up = True
             self._give_up()
             return
-        if sighting is not None and overdue - paused >= self._limit and not is_excused:
+        if sighting is None or overdue - paused < self._limit or is_excused:
+            return
+        if len(set(self._tasks_seen)) < MANY_TASKS:
             self._reported_beat = beat_seen
             self._warn_of_stall(overdue - paused, cpu_seconds / max(seconds, BEAT), sighting)
+        elif beat_seen != self._reported_busy_beat:  # the checks continue, because one of the tasks may yet block
+            self._reported_busy_beat = beat_seen
+            what = "the event loop is overloaded: many tasks or turns run in a row, and no single one blocks it"
+            self._log.warning(what, for_seconds=round(overdue - paused, 1), where=sighting.at, stack=sighting.stack)
 
     def _warn_of_pause(self, seconds: float, cpu_seconds: float, sighting: _Sighting | None) -> None:
         # A busy process can use a core for one `BEAT` before it is stopped.

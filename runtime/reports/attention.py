@@ -6,16 +6,21 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypedDict
 
+from ..activation.overload.diagnosis import OverloadReport
 from .errors import BlockedError, NoAnswerError, RefusedError
 from .rates import Load, notable
 from .rows import is_near_limit
 from .shapes import ActorRow, MemberRow, NodeReport, OutboxReport
 from .throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
-from .wording import clipped, counted, duration, messages_wait
+from .wording import clipped, counted, duration, messages_wait, percent
 
 SHOWN = 5
 LONG_QUEUE, LONG_WAIT = 50, 2.0
 LONG_STALL = 1.0
+STILL_OVERLOADED = 3.0
+"""Seconds for which a report of overload counts as current."""
+MOSTLY_HANDLERS = 0.6
+"""With a smaller share of an overloaded loop, shorter handlers would not help much."""
 RECENT = 60.0
 OVERDUE = 60.0
 """Seconds after which a message that an application has enqueued counts as late."""
@@ -23,7 +28,17 @@ TASK_WITHOUT_NODE = 10.0
 """Seconds after which a task that no member can run is reported. A node for it may just be starting."""
 
 OWN_RULES = (
-    *("blocked", "not_ready", "store", "stall", "dead_letters", "failed_items", "put_aside", "undelivered"),
+    *(
+        "blocked",
+        "not_ready",
+        "store",
+        "overloaded",
+        "stall",
+        "dead_letters",
+        "failed_items",
+        "put_aside",
+        "undelivered",
+    ),
     *("failing", "no_node", "queue", "slow_turn", "overdue", "throttled"),
 )
 """The rules that a node can apply to itself."""
@@ -113,8 +128,12 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
         yield finding("store", f"The store fails on node {node}: {clipped(error)}", detail, node, grave=True)
     throttled = report.get("cpu_throttled", 0.0)
     is_throttled = throttled >= THROTTLED
+    if (overload := report.get("overload")) is not None:
+        yield _overloaded(node, overload)
     if (stall := report["stall_seconds_max"]) >= LONG_STALL:
         detail = "No actor ran there meanwhile. The node's log names the line; move it into asyncio.to_thread."
+        if overload is not None:
+            detail = "The node was overloaded, so many short turns may have run in a row. Its log has the details."
         if is_throttled:
             detail = "No actor ran there meanwhile. Its CPU limit makes each stall longer; its log has the details."
         yield finding("stall", f"The event loop of node {node} stood still for {duration(stall)}", detail, node)
@@ -137,6 +156,21 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
         if failed := queue["counts"].get("failed"):
             detail = f"`ringcast queue failed {shlex.quote(queue['name'])}` lists the errors. Then retry or drop them."
             yield finding("failed_items", f"Queue {queue['name']} has {counted(failed, 'failed item')}", detail, node)
+
+
+def _overloaded(node: str, overload: OverloadReport) -> Attention:
+    state = "is overloaded" if overload["age"] < STILL_OVERLOADED else f"was overloaded {duration(overload['age'])} ago"
+    waiting = counted(overload["waiting"], "actor")
+    what = (
+        f"Node {node} {state}: {waiting} waiting for its event loop, {counted(overload['rejected'], 'call')} rejected"
+    )
+    detail = f"Handlers took {percent(overload['handlers_share'])} of the loop's time"
+    detail += f", above all {clipped(overload['busiest'])}." if overload["busiest"] else "."
+    if overload["handlers_share"] < MOSTLY_HANDLERS:
+        detail += " The rest went to other work, such as web requests and passing messages. Send less, or add nodes."
+    else:
+        detail += " Send less, add nodes, or move long computations to tasks."
+    return finding("overloaded", what, detail, node)
 
 
 def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:

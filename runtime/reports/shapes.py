@@ -5,6 +5,7 @@ Counters are totals since the node started and never fall. Durations are measure
 
 from typing import Final, NotRequired, TypedDict
 
+from ..activation.overload.diagnosis import OverloadReport
 from ..tasks.snapshots import SlotCounts, TasksWithoutNode
 
 BUCKETS: Final = (0.0001, 0.001, 0.01, 0.1, 1.0, 10.0)
@@ -254,6 +255,8 @@ class NodeReport(TypedDict):
     """None until the node has had something to do with tasks."""
     tasks_without_node: NotRequired[list[TasksWithoutNode]]
     """The oldest of this submitter's tasks that no member can run."""
+    overload: NotRequired[OverloadReport | None]
+    """None unless the node had more calls than it could serve in the last minute."""
     cpu_limit: NotRequired[float]
     """The cores that the process's cgroup allows; 0 if there is no limit."""
     cpu_throttled: NotRequired[float]

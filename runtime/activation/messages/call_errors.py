@@ -107,8 +107,10 @@ def node_is_overloaded(cell: Cell, message: Message, waiting: int) -> CallError:
 
 def not_loaded(cell: Cell, waiting: int, envelope: Envelope) -> CallError:
     """Return the error for an ask whose durable actor would be loaded too late, behind `waiting` others."""
+    # A busy event loop reads the store's replies late, however fast the store is.
+    cause = "the event loop" if cell.host.turn_queue.is_busy else "the store"
     what = (
-        f"{cell.name} was not loaded for {envelope.message.name}: the store is overloaded, and {waiting} more actors "
+        f"{cell.name} was not loaded for {envelope.message.name}: {cause} is overloaded, and {waiting} more actors "
         f"of node {cell.host.node_id} wait for it; call fewer inactive actors at once, or give the call more time"
     )
     # `early` puts the time that the call had left into `retry_after`, so that a retry does not lose it.

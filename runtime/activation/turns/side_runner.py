@@ -83,7 +83,14 @@ async def run(
         if message.streams:
             await stream_turn(cell, envelope, cell.run_handler)
         else:
-            value = await (begun or cell.run_handler(envelope))
+            running = begun or cell.run_handler(envelope)
+            turn_queue = cell.host.turn_queue
+            if turn_queue.line is not None:
+                timed = turn_queue.costs.time_turn if begun is None else turn_queue.costs.time_part
+                running = timed(cell, envelope, turn, running)
+            elif not turn_queue.is_probing:
+                turn_queue.probe(envelope)
+            value = await running
             if sink is not None:
                 sink.reply(number, value)
     except BaseException as error:

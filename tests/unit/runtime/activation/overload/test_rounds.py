@@ -1,47 +1,85 @@
-"""The sizes of an overloaded node's rounds, and the pauses between them."""
+"""The lengths of an overloaded node's rounds, and the pauses between them."""
 
 from __future__ import annotations
 
 import pytest
 
-from ringcast.runtime.activation.overload.rounds import PAUSE_ITERATIONS, ROUND, ROUND_ACTORS_MAX, RoundPacing
+from ringcast.runtime.activation.overload.rounds import LONG_ROUND, PAUSE_ITERATIONS, ROUND, WAKE_LEAST, RoundPacing
 
 
-def after_a_pause(iterations: list[float], slice_seconds: float = 0.125) -> RoundPacing:
-    pacing = RoundPacing()
-    pacing.round_ended(1, slice_seconds, slice_seconds + iterations[0])
-    for seconds in iterations:
-        assert pacing.is_pausing
-        pacing.paused(seconds)
-    assert not pacing.is_pausing
-    return pacing
+class Loop:
+    """Plays the cycles of a node whose queue never empties."""
+
+    def __init__(self, timeout: float = 30.0) -> None:
+        self.pacing = RoundPacing()
+        self.timeout = timeout
+        self.now = 0.0
+        self.length = 0.0
+        self.actors = 0
+        self.wait = 0.0
+        self.pause = 0
+
+    def cycle(self, turn: float, other_work: float = 0.0, after_await: float = 0.0) -> None:
+        pacing = self.pacing
+        self.now += other_work
+        pacing.begin_round(self.now, self.timeout)
+        self.length = pacing.seconds_left(self.now)
+        self.actors = 0
+        while self.actors < pacing.actors_to_wake and pacing.admit_actor(self.now):
+            self.actors += 1
+            self.now += turn
+            pacing.expect(after_await)
+        self.wait = pacing.end_round(self.now)
+        self.now += self.wait
+        self.pause = 0
+        while pacing.extend_pause(self.now):
+            self.pause += 1
+            self.now += other_work
 
 
-@pytest.mark.parametrize(("slice_seconds", "size"), [(0.0, 1), (1.0, 1), (ROUND / 4, 4), (1e-6, ROUND_ACTORS_MAX)])
-def test_a_round_is_short_while_only_turns_use_the_loop(slice_seconds: float, size: int) -> None:
-    assert after_a_pause([0.0] * PAUSE_ITERATIONS).round_size(slice_seconds) == size
+@pytest.mark.parametrize("turn", [1e-5, 0.001, 0.05, 1.0])
+@pytest.mark.parametrize("other_work", [0.0, 0.001, 0.01, 0.019, 0.021, 0.5])
+def test_turns_get_half_of_the_loop_whatever_else_runs(turn: float, other_work: float) -> None:
+    loop = Loop()
+    for _ in range(8):
+        began = loop.now
+        loop.cycle(turn, other_work)
+    assert loop.actors * turn >= 0.49 * (loop.now - began)
 
 
-def test_handlers_that_compute_after_an_await_do_not_count_as_other_work() -> None:
-    half = PAUSE_ITERATIONS // 2
-    assert after_a_pause([1.0] * half + [0.0] * half, slice_seconds=0.0).round_size(4.0) == 1
+def test_a_round_stays_short_when_quick_turns_are_followed_by_slow_ones() -> None:
+    loop = Loop()
+    for _ in range(5):
+        loop.cycle(1e-5)
+    assert loop.actors > 1000
+    loop.cycle(0.1)
+    assert (loop.actors, loop.pause, loop.pacing.actors_to_wake) == (1, PAUSE_ITERATIONS, WAKE_LEAST)
 
 
-@pytest.mark.parametrize(("slice_seconds", "size"), [(0.0, ROUND_ACTORS_MAX), (0.125, 8), (5.0, 1)])
-def test_on_a_shared_loop_a_round_takes_as_long_as_the_other_work(slice_seconds: float, size: int) -> None:
-    assert after_a_pause([1.0] * PAUSE_ITERATIONS, slice_seconds).round_size(10.0) == size
+def test_work_after_an_await_is_paid_for_once_and_is_no_other_work() -> None:
+    loop = Loop()
+    loop.cycle(0.0, after_await=0.006)
+    assert (loop.actors, loop.wait) == (4, pytest.approx(0.024))
+    loop.now += 0.01
+    loop.pacing.spent_after_await(0.024, loop.now)  # of which 0.014 were during the wait
+    loop.cycle(0.0, after_await=0.006)
+    assert (loop.length, loop.wait) == (ROUND, pytest.approx(0.014))
 
 
-def test_on_a_shared_loop_only_a_much_longer_iteration_is_followed_by_a_pause() -> None:
-    pacing = after_a_pause([1.0] * PAUSE_ITERATIONS)
-    pacing.round_ended(8, 1.0, 2.0)
-    assert not pacing.is_pausing
-    pacing.round_ended(8, 4.0, 5.0)
-    assert pacing.is_pausing
+def test_neither_one_stall_nor_an_idle_time_makes_a_long_round() -> None:
+    loop = Loop()
+    loop.now += 2
+    loop.cycle(0.005)
+    assert (loop.length, loop.pacing.full_rounds) == (LONG_ROUND, 1)
+    loop.now += 100
+    loop.pacing.resume(loop.now)
+    loop.cycle(0.005)
+    assert (loop.length, loop.pacing.full_rounds) == (ROUND, 1)
 
 
-def test_rounds_are_short_again_when_the_other_work_has_ended() -> None:
-    pacing = after_a_pause([1.0] * PAUSE_ITERATIONS)
-    pacing.round_ended(8, 1.0, 1.0)
-    assert pacing.is_pausing
-    assert pacing.round_size(0.125) == 1
+def test_other_work_that_grows_with_the_rounds_does_not_lengthen_them_for_ever() -> None:
+    loop = Loop(timeout=2.0)
+    for _ in range(20):
+        loop.cycle(0.005, other_work=2 * loop.length)
+    assert loop.length == pytest.approx(0.2)
+    assert loop.pacing.turn_share < 0.3
