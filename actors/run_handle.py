@@ -97,7 +97,8 @@ class RunStep:
 
     Attributes:
         name: Its name.
-        kind: ``step``, ``child`` while it waits for another run, ``sleep``, ``until`` or ``approval``.
+        kind: ``step``, ``child`` while it waits for another run, ``sleep``, ``until`` or ``approval``. A wait for
+            a lock, a semaphore or a limiter has the kind ``lock``, and is listed only while it lasts.
         status: ``running``, ``waiting``, ``done``, ``failed``, ``cancelled``, or ``abandoned`` if the handler has
             cancelled it.
         tries: How often it was called.

@@ -55,6 +55,11 @@ def either(as_packed: bytes, other: bytes) -> bytes:
     return digest
 
 
+def forms_of(digest: bytes | None) -> tuple[bytes | None, ...]:
+    """Return the one or two plain values that a digest equals, the canonical one last."""
+    return (bytes(digest), digest.other) if isinstance(digest, Digest) else (digest,)
+
+
 def digest_parts(digest: Digest) -> list[object]:
     """Return the parts of a read-only memoryview, which equals the bytes in it. `other` stands for "read-only"."""
     return ["B", [len(digest)], digest.other, bytes(digest)]

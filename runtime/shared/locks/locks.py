@@ -224,6 +224,7 @@ class Semaphore:
         """Describe the lock; this sends nothing. With ``durable=None`` it never waits for the store."""
         self._shared, self._places, self._timeout, self._is_durable = shared, places, timeout, durable
         self._key, self._what, self._shard = f"{kind} {name}", f"{kind} {name!r}", shard_of(name)
+        self._is_lock = kind == "lock"
         self._holds: dict[object, list[Hold]] = {}
 
     def __repr__(self) -> str:
@@ -235,15 +236,16 @@ class Semaphore:
         if type(turn := running_turn()) is not BetweenSteps:
             return await self._enter()
         try:
-            fence: int = await turn.steps.locks.take(self._what, self._enter)
+            enter = partial(self._enter, asyncio.current_task())
+            fence: int = await turn.steps.locks.take(self._what, enter, is_lock=self._is_lock)
         except BaseException as error:
             await turn.steps.locks.release(self._what, partial(self._leave, error), has_entered=False)
             raise
         return fence
 
-    async def _enter(self) -> int:
+    async def _enter(self, holder: asyncio.Task[Any] | None = None) -> int:
         self._shared.require_member(self._what)
-        locks, task = self._shared.service(Locks), asyncio.current_task()
+        locks, task = self._shared.service(Locks), holder or asyncio.current_task()
         assert task is not None
         if locks.closed is not None:
             raise locks.stopped(f"{self._what}: {locks.closed}")

@@ -26,7 +26,7 @@ def _rewind_to(step: str | None, records: list[StepRecord], metadata: RunMetadat
     """
     if step is None:
         return {}
-    if all(described["name"] != step for described in describe_steps(records, metadata)):
+    if all(described["name"] != step for described in describe_steps(records, metadata, has_ended=True)):
         raise ValueError(f"the run has no step {step!r:.100}; `ringcast runs show` lists them")
     return for_restart(records, step)
 

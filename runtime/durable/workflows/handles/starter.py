@@ -21,6 +21,7 @@ from .....actors.run_operations import split_operation
 from ....activation.messages.delivery import DeliveryAttempt
 from ....activation.messages.envelope import ClientSink, Envelope, Sink
 from ....activation.messages.idempotency import IdempotentCall
+from ....codec.digests import forms_of
 from ...outbox.outbox import Outbox
 from ...turn.keyed_calls import repeats_call, stored_reply
 from ...turn.step_receipts import StepAsk
@@ -81,7 +82,7 @@ class RunStarter:
         run = None
         if isinstance(sink, IdempotentCall):
             # The key of a parent's step finds its child under any name, because a deployment may have changed the step.
-            run = self._live_run(None if parent_step else envelope.message.name, sink, envelope)
+            run = await self._live_run(None if parent_step else envelope.message.name, sink, envelope)
             if run is None:
                 ended = await self._outcome_if_ended(sink, envelope, parent_step)
                 if ended is not None:
@@ -97,7 +98,7 @@ class RunStarter:
             self._leave_waiting(envelope, run, is_from_parent=parent_step is not None, is_new=is_new)
         return None
 
-    def _live_run(self, method: str | None, sink: IdempotentCall, envelope: Envelope) -> WorkflowRun | None:
+    async def _live_run(self, method: str | None, sink: IdempotentCall, envelope: Envelope) -> WorkflowRun | None:
         """Return the live run that has a call's idempotency key, at `method` or its aliases, or with None at any.
 
         Raises:
@@ -106,9 +107,27 @@ class RunStarter:
         names = [None] if method is None else self._cell.kind.actor.names_of(method)
         for run in filter(None, (self._table.with_key(name, sink.key) for name in names)):
             arguments = keys_of(run.header, run.metadata)[sink.key]
+            if arguments != sink.arguments and run.header.key == sink.key and await self._has_call(run, envelope):
+                return run
             if repeats_call(self._cell, run.header.method, arguments, sink, envelope):
                 return run
         return None
+
+    async def _has_call(self, run: WorkflowRun, envelope: Envelope) -> bool:
+        """Return whether a run was started with a call's arguments. Release 0.5 has stored no canonical digest."""
+        # A later round has other arguments, and a step's call is recognised by its key alone.
+        if run.extras.round or StepAsk.of(envelope) is not None:
+            return False
+        codec = self._cell.store.codec
+        key = self._table.call_key(run)
+        found = await self._cell.store.find_items(self._cell.row.name, [key])
+        try:
+            args, kwargs, *_ = codec.unpack_stored(found[key], spare=lambda parts: parts)
+            return codec.digest([list(args), kwargs or {}]) == codec.digest(
+                [list(envelope.args), envelope.kwargs or {}]
+            )
+        except (CodecError, KeyError, TypeError, ValueError):
+            return False
 
     async def _outcome_if_ended(
         self, sink: IdempotentCall, envelope: Envelope, parent_step: StepAsk | None
@@ -193,7 +212,7 @@ class RunStarter:
         sink = envelope.sink
         run = None
         if isinstance(sink, IdempotentCall):
-            run = self._live_run(envelope.message.name, sink, envelope)
+            run = await self._live_run(envelope.message.name, sink, envelope)
             if run is None:
                 archived = await self._archived_run(sink, envelope)
                 if archived is not None:
@@ -249,10 +268,16 @@ class RunStarter:
             self._stage_replacement(name)
 
         header = RunHeader(name, table.next_began(self._cell.host.wall_clock.now()))
+        other_digests: tuple[tuple[str, bytes | None], ...] = ()
         if isinstance(sink, IdempotentCall):
-            header = header._replace(key=sink.key, arguments=sink.arguments)
+            # Another process packs equal sets and models differently, so a retry may equal only the canonical digest.
+            *others, canonical = forms_of(sink.arguments)
+            header = header._replace(key=sink.key, arguments=canonical)
+            other_digests = tuple((sink.key, digest) for digest in others)
         run = WorkflowRun(sent_id or os.urandom(16).hex(), header, call, cause=envelope.cause)
         table.stage_new(run, is_queued=queues.must_wait(name), is_started=is_started or sent_id is not None)
+        if other_digests:
+            table.stage_metadata(run, joined=other_digests)
         parent_step = StepAsk.of(envelope)
         if parent_step is not None:
             table.stage_record(run, parent_record(parent_step))
@@ -269,15 +294,16 @@ class RunStarter:
 
     def _stage_join(self, run: WorkflowRun, sink: Sink | None, sent_id: str | None) -> None:
         """Let a call's idempotency key, or the id that ``send`` has returned for it, find the run that it joins."""
-        joined = dict(self._table.metadata(run).joined)
+        joined = self._table.metadata(run).joined
+        keys = {key for key, _ in joined} - {run.header.key}
         # The call still shares the run, but a retry of it will not find the run by its key.
-        if len(joined) >= JOINED_MAX:
+        if len(keys) >= JOINED_MAX:
             return
         if isinstance(sink, IdempotentCall):
-            joined = {sink.key: sink.arguments} | joined
-            self._table.stage_metadata(run, joined=tuple(joined.items()))
+            digests = () if sink.key in keys else forms_of(sink.arguments)
+            self._table.stage_metadata(run, joined=(*((sink.key, digest) for digest in digests), *joined))
         elif sent_id is not None:
-            self._table.stage_metadata(run, joined=(*joined.items(), (sent_id, None)), is_started=True)
+            self._table.stage_metadata(run, joined=(*joined, (sent_id, None)), is_started=True)
 
     def _stage_replacement(self, name: str) -> None:
         """Cancel the other runs of a workflow with ``overlap="replace"``. The new run is queued until they end."""

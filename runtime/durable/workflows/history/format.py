@@ -73,6 +73,8 @@ _STEP_ID_LENGTH = 32
 _PARKED_KIND = "child"
 _RAN_IF_SURVIVED_CANCEL = 1e-6
 _RAN_IF_REOPENED = -1.0
+_STOPS_RETRY_LOOPS = True
+"""Follows the fields of a `Cancellation`, where earlier releases ignore it."""
 
 _NUMBER = (int, float)
 _NONE = type(None)
@@ -360,7 +362,7 @@ def cancellation_record(number: int, request: Cancellation | None) -> StepRecord
 
     `request` is None for a cancellation that release 0.3 has saved without a record.
     """
-    outcome = None if request is None else encode(request)
+    outcome = None if request is None else encode((*request, _STOPS_RETRY_LOOPS))
     return StepRecord(f"{INTERNAL}{CANCEL} {number}", CANCEL, StepStatus.DONE, outcome=outcome)
 
 
@@ -377,6 +379,11 @@ def cancellations(records: Iterable[StepRecord]) -> list[Cancellation]:
 def is_cancellation_of_old_release(record: StepRecord) -> bool:
     """Return whether release 0.4 or an earlier one has saved a cancellation. Those store no `Cancellation.force`."""
     return not record.outcome or len(decode(record.outcome)) <= Cancellation._fields.index("force")
+
+
+def stops_retry_loops(record: StepRecord) -> bool:
+    """Return whether a release after 0.5 has saved a cancellation, and so has applied the rule for retry loops."""
+    return bool(record.outcome) and len(decode(record.outcome)) > len(Cancellation._fields)
 
 
 # ---- whole runs ----

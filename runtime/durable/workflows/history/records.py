@@ -17,6 +17,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, cast
 
+from ....codec.digests import either
+
 INTERNAL = "\0"
 """The first character of the name of each internal record."""
 
@@ -80,6 +82,7 @@ class RunMetadata(NamedTuple):
         is_started: Whether a caller has got a handle for it from ``start``.
         events: How many of the events that its steps have emitted are saved.
         joined: The idempotency keys of further calls that share this run, each with the digest of its arguments.
+            A key may be here twice, or here and in the header; see `keys_of`.
         failed: The encoded records of the steps that made it fail, for display. The history no longer has them,
             because a retry must run those steps again.
         retried: If a retry has sent it to the back of its queue, the Unix time that orders it there.
@@ -139,11 +142,14 @@ class TimerOrigin(NamedTuple):
 def keys_of(header: RunHeader, metadata: RunMetadata) -> dict[str, bytes | None]:
     """Return the idempotency keys of all calls that share a run, each with the digest of that call's arguments.
 
-    The key of the call that started the run comes last.
+    The key of the call that started the run comes last. A digest that has two forms is stored as two entries of its
+    key. The canonical form comes second, which is the only one that earlier releases see.
     """
-    keys = dict(metadata.joined)
-    if header.key is not None:
-        keys[header.key] = header.arguments
+    own = () if header.key is None else ((header.key, header.arguments),)
+    keys: dict[str, bytes | None] = {}
+    for key, digest in (*metadata.joined, *own):
+        as_packed = keys.pop(key, None)
+        keys[key] = either(as_packed, digest) if as_packed and digest else digest
     return keys
 
 

@@ -32,7 +32,7 @@ class RunStatus(enum.StrEnum):
     RUNNING = "running"
     """Its own code may be running. Only in this status does a crash count against it."""
     WAITING = "waiting"
-    """Each of its tasks waits for a time, a condition, a next try, a child, or another such task."""
+    """Each of its tasks waits for a time, a condition, a next try, a child, a lock, or another such task."""
     BLOCKED = "blocked"
     """The deployed code does not fit what is stored."""
     DONE = "done"

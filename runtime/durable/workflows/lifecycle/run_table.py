@@ -164,6 +164,10 @@ class RunTable:
             self._last_began = max(self._last_began, run.header.began, run.metadata.retried)
             self._add(run)
 
+    def call_key(self, run: WorkflowRun) -> str:
+        """Return the key of the item that holds a run's encoded call."""
+        return f"{self._prefix}{run.id}:"
+
     async def reload(self, run: WorkflowRun) -> None:
         """Read a run's call and records again, because an execution drops the arguments and results from memory."""
         for stored in await stored_runs(self._items, run.id):

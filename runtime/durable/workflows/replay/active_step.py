@@ -54,6 +54,10 @@ class StepWait(NamedTuple):
     outlasts_activation: bool = True
 
 
+LOCK_WAIT = StepWait(outlasts_activation=False)
+"""The wait for a lock, a semaphore or a limiter of the cluster."""
+
+
 class CallWork(Protocol):
     """The work of a step that calls a function, a method or another actor."""
 
@@ -65,6 +69,10 @@ class CallWork(Protocol):
     @property
     def has_child(self) -> bool:
         """Whether the step calls a child workflow."""
+        ...
+
+    def renew_fence(self, recorded: int, new: int) -> None:
+        """Replace a lock's recorded fence in the call's arguments."""
         ...
 
     def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:

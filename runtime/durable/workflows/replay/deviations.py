@@ -148,7 +148,9 @@ class Deviations:
             f"it has strict=True, and its code does not match its history: that has {describe(record)}, but the "
             f"handler {instead}. Deploy the former code again, or put the change behind context.patched(). If other "
             f"runs have already taken an added step, guard it with `context.is_recorded(step) or await "
-            f"context.patched(…)`"
+            f"context.patched(…)`. "
+            f"If the code is unchanged, it is not deterministic: look for the order of a set, the clock or random "
+            f"numbers between its steps"
         )
 
 

@@ -39,6 +39,7 @@ from .own_primitives import is_reachable
 from .rollbacks import RollbackGuard
 from .runaways import STEPS_AFTER_EVICTION_MAX, weight_of_refused_step
 from .scheduler import ReplayScheduler
+from .unordered_sets import has_unordered_set
 
 if TYPE_CHECKING:
     from ....activation.messages.envelope import Envelope
@@ -329,6 +330,15 @@ class Execution:
         """Log a warning about this run, unless the node has logged it for the same workflow already."""
         if self.run.is_first_warning(f"{self.message.name} {event}"):
             self.actor.log.warning(event, actor=self.actor.name, method=self.message.name, id=self.run.id, **fields)
+
+    def warn_of_sets(self, value: object, **source: str) -> None:
+        """Warn once if recorded data hands the handler a set. `source` says where it comes from."""
+        if has_unordered_set(value):
+            self.warn_once(
+                "a workflow gets a set, whose order may differ after a restart",
+                **source,
+                advice="iterate over sorted(…), or use a list; otherwise a replay may repeat or skip an item",
+            )
 
     def deadlock_error(self) -> BaseException:
         """Return the `RunCancelled` for a task that would wait for ever on one of the run's own queues or events."""

@@ -35,6 +35,7 @@ async def _run_handler(execution: Execution) -> None:
     result = None
     error: BaseException | None = None
     try:
+        execution.warn_of_sets((call.args, call.kwargs), source="its arguments")
         result = await execution.actor.invoke(call)
         if execution.awaited_calls.has_unawaited_call:
             raise execution.unawaited_step_error()

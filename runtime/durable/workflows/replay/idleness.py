@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ringcast.clock import monotonic
 
 from ..history.records import UNTIL, StepRecord
-from .active_step import ActiveStep, StepWait
+from .active_step import LOCK_WAIT, ActiveStep, StepWait
 
 if TYPE_CHECKING:
     from ..actor_host import ActorHost
@@ -70,7 +70,8 @@ class IdleTracker:
         """What the steps are waiting for. After an eviction, what they were waiting for then."""
         if self._at_eviction is not None:
             return self._at_eviction[1]
-        return [step.wait for step in self._steps.values() if step.wait is not None]
+        waits = [step.wait for step in self._steps.values() if step.wait is not None]
+        return [*waits, LOCK_WAIT] if self._scheduler.locks_awaited else waits
 
     @property
     def idleness(self) -> Idleness:
@@ -78,6 +79,9 @@ class IdleTracker:
         if self._at_eviction is not None:
             return self._at_eviction[0]
         scheduler = self._scheduler
+        if scheduler.locks_awaited and not scheduler.has_inserted_steps:
+            # The whole replay is paused until it has a lock back.
+            return Idleness(is_waiting=monotonic() - self.last_active >= QUIET)
         # The scheduler is idle if it has no callback to run, no step to start and no outcome to deliver.
         if monotonic() - self.last_active < QUIET or not scheduler.is_idle:
             return BUSY
@@ -86,7 +90,7 @@ class IdleTracker:
             return BUSY  # some step is executing, or the handler is busy with something that is no step
 
         timers = scheduler.timers.all
-        if not all(timer.is_sleep for timer in timers):
+        if not all(timer.is_sleep for timer in timers) and not any(wait is LOCK_WAIT for wait in waits):
             self._warn_of_timeout()
         # A task in `asyncio.sleep` will run code again soon. A timeout that lies around a wait may never fire.
         if not scheduler.tasks.wait_only_for_workflow or any(timer.is_sleep for timer in timers):

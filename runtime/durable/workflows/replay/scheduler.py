@@ -20,7 +20,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Protocol
 
-from ..history.format import is_cancellation_of_old_release
+from ..history.format import is_cancellation_of_old_release, stops_retry_loops
 from ..history.records import CANCEL, TIMER, StepRecord
 from .active_step import ActiveStep
 from .deviations import Deviations
@@ -136,6 +136,11 @@ class ReplayScheduler:
     def has_inserted_steps(self) -> bool:
         """Whether steps are under way that a deployment has added in front of recorded ones."""
         return bool(self._steps.inserted)
+
+    @property
+    def has_undelivered_cancellation(self) -> bool:
+        """Whether the run was cancelled at a place in the history that the handler has not come to yet."""
+        return self._history.last_cancellation > self.order.position
 
     @property
     def is_verifying(self) -> bool:
@@ -284,7 +289,9 @@ class ReplayScheduler:
             tasks.unwinding = Unwinding(
                 tasks.alive, tasks.mark, self.timers.all, self.order, self.check_soon, self._owner
             )
-        tasks.unwinding.run_cancelled(holds_tasks=not is_cancellation_of_old_release(record))
+        tasks.unwinding.run_cancelled(
+            holds_tasks=not is_cancellation_of_old_release(record), stops_loops=stops_retry_loops(record)
+        )
         tasks.cancel()
         # The replay has come to the cancellation, so inserted steps are no longer in front of it, and end too.
         self._steps.inserted.clear()

@@ -26,13 +26,15 @@ from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.turn import running_turn, set_turn
 from ...turn.stored_errors import has_lost_its_class, rebuild_error
-from ..history.records import INTERNAL, StepRecord, StepStatus
-from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep, CallWork, StepWait
+from ..history.records import INTERNAL, SLEEP, UNTIL, StepRecord, StepStatus
+from .active_step import ENDING, HELD, INTERRUPTED, LOCK_WAIT, OPEN, SAVED, ActiveStep, CallWork, StepWait
 from .execution import Execution
 from .interruption import Interrupted, Interruptible
+from .lock_blocks import reentered_blocks
 from .outcome_order import is_inserted
 from .replay_check import force_replay
 from .stall import REPLAY_TIMEOUT, STALL_MAX
+from .unordered_sets import SCALARS
 
 Work = Callable[[ActiveStep], Awaitable[None]]
 """What a kind of step does: it continues from the step's last record, and returns when the outcome is saved."""
@@ -139,6 +141,8 @@ async def run_step(
             result = execution.decode_result(record.outcome)
         except (CodecError, TypeError, ValueError, LookupError) as error:
             await execution.block(f"the result of its step {name!r} does not load: {error}")
+        if type(result) not in SCALARS:
+            execution.warn_of_sets(result, step=name)
         records[name] = record.done(None)  # the handler has the result now, so the history in memory can drop it
         return result
     finally:
@@ -173,6 +177,8 @@ async def _work_until_saved(execution: Execution, step: ActiveStep, work: Work, 
             step.phase = ENDING if must_run else OPEN  # only an open step can be interrupted
             try:
                 with step.scope:
+                    if execution.lock_blocks.has_entered_early and not must_run:
+                        await _wait_for_locks(execution, step)
                     await work(step)
             except Interrupted:
                 pass  # the run was cancelled, which is saved below
@@ -188,6 +194,18 @@ async def _work_until_saved(execution: Execution, step: ActiveStep, work: Work, 
         # The garbage collector may close an abandoned coroutine inside some other task, whose turn must stay as it is.
         if running_turn() is execution.engine_turn:
             set_turn(handler_turn)
+
+
+async def _wait_for_locks(execution: Execution, step: ActiveStep) -> None:
+    """Hold a step up until the run has taken back the locks of the blocks around it, and give it their new fences."""
+    if step.record.kind in (SLEEP, UNTIL):
+        return  # These do not act, and a condition must not miss a state meanwhile.
+    for block in reentered_blocks.get():
+        with execution.idle_tracker.waiting(step, LOCK_WAIT):
+            fence = await block.reacquired()
+        execution.check_open(step)
+        if fence is not None and step.call is not None:
+            step.call.renew_fence(block.recorded_fence, fence)
 
 
 def _warn_of_skipped_step(execution: Execution, step: ActiveStep) -> None:

@@ -2,13 +2,16 @@
 
 `RunCancelled` is an ordinary exception. Left alone, the first task that raises it would end its siblings, through
 `gather` or a task group, in the middle of their compensation. And a task that waits on a queue would never get it.
-So from the first cancellation on, three rules apply:
+So from the first cancellation on, four rules apply:
 
 1. **A task that is about to end with `RunCancelled` is held** while any other task is *compensating*. So is a task
    whose step is about to raise it in the body of a task group, since that would cancel the tasks of the group.
    When none is compensating, the deepest held tasks in the tree of tasks go on. So a run unwinds from the inside out.
 2. **A step that starts while `RunCancelled` is being handled is spared** by further cancellations.
 3. **If the tasks only wait for each other**, on the run's own queues and events, they get `RunCancelled` there.
+4. **A block that only pauses is no compensation**, as in ``except Exception: sleep``. If a task leaves one while a
+   further cancellation is pending or any task is held, it has *swallowed* the cancellation. From then on its steps
+   outside such a block raise `RunCancelled`, and so does the pause after each, which ends a retry loop.
 
 A task counts as compensating only while it is in a step or in `asyncio.sleep`. Those end without the help of a held
 task, except for an ``until``, whose condition may need another compensation. So that holds only the tasks whose end
@@ -21,6 +24,7 @@ the same at the same place in the history, and nothing has to be recorded.
 from __future__ import annotations
 
 import asyncio
+import enum
 import sys
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
@@ -28,7 +32,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from ringcast.errors import RunCancelled
 
 from ...turn.stored_errors import causes, leaves
-from ..history.records import APPROVAL, SLEEP, UNTIL
+from ..history.records import APPROVAL, LOCK, SLEEP, UNTIL
 from .own_primitives import is_lock, is_made_by
 
 if TYPE_CHECKING:
@@ -37,6 +41,9 @@ if TYPE_CHECKING:
 DEADLOCK_RAISES = 3
 """How often one cancellation raises `RunCancelled` in the deadlocked waits of one task. A task that swallows them all
 and waits again is then cancelled as asyncio does it, which ``except Exception`` does not catch."""
+
+REFUSED_PAUSES_MAX = 100
+"""How many pauses of one task rule 4 ends. A loop that swallows those too must not spin for ever without pausing."""
 
 
 class Task(Protocol):
@@ -48,6 +55,10 @@ class Task(Protocol):
     @property
     def is_cancellation_pending(self) -> bool:
         """Whether it has yet to get the `RunCancelled` of the latest cancellation."""
+        ...
+
+    def set_cancellation_pending(self, is_pending: bool) -> None:
+        """Have its next step that is not spared raise `RunCancelled`."""
         ...
 
     @property
@@ -100,6 +111,15 @@ class _Hold(NamedTuple):
     is_in_step: bool
 
 
+class Reaction(enum.Enum):
+    """What a task has done in its present ``except`` or ``finally`` for a cancellation."""
+
+    NOTHING = "nothing"
+    PAUSED = "paused"
+    """It has only been in sleeps and conditions."""
+    ACTED = "acted"
+
+
 class CancellationState:
     """What the rules need to know about one task. A run that was never cancelled has none of these.
 
@@ -113,14 +133,20 @@ class CancellationState:
         sleep: The timer of its latest `asyncio.sleep`.
         deadlock_raises: How often the latest cancellation was raised in a deadlocked wait of it.
         is_ending: Whether its own code has ended.
+        reaction: What it has done in the block that `is_handling` means.
+        has_swallowed: Whether rule 4 applies to it.
+        refused_pauses: How many of its pauses that rule has ended.
     """
 
     __slots__ = (
         "deadlock_raises",
         "got_cancelled_at",
+        "has_swallowed",
         "is_ending",
         "is_handling",
         "is_step_first_reaction",
+        "reaction",
+        "refused_pauses",
         "sleep",
         "started_by_handler",
         "step_kind",
@@ -135,6 +161,9 @@ class CancellationState:
         self.sleep: object = None
         self.deadlock_raises = 0
         self.is_ending = False
+        self.reaction = Reaction.NOTHING
+        self.has_swallowed = False
+        self.refused_pauses = 0
 
     @property
     def works_for_handler(self) -> bool:
@@ -171,6 +200,8 @@ class Unwinding:
             deadlocks: Tells which waits others may end, and makes the exception for the rest.
         """
         self.holds_tasks = False
+        self._stops_loops = False
+        """Whether rule 4 applies. For the same reason, it does not to a cancellation that release 0.5 has saved."""
         self._check_soon = check_soon
         self._alive: dict[Task, None] = alive
         self._mark = mark
@@ -192,9 +223,10 @@ class Unwinding:
 
     # ---- what the tasks report, from inside their own code ----
 
-    def run_cancelled(self, *, holds_tasks: bool) -> None:
+    def run_cancelled(self, *, holds_tasks: bool, stops_loops: bool) -> None:
         """Take a further cancellation of the run, which gets its own allowance for deadlocked waits."""
         self.holds_tasks |= holds_tasks
+        self._stops_loops |= stops_loops
         for state in self._states.values():
             state.deadlock_raises = 0
 
@@ -213,8 +245,9 @@ class Unwinding:
     def task_started(self, task: Task, parent: Task) -> None:
         """Let a new task share its parent's compensation, as the branches of a `gather` in an ``except`` must."""
         of_parent = self._state(parent)
-        of_parent.is_handling = self._is_in_compensation_block()
+        self._observe(parent, is_pause=False)
         state = self._state(task)
+        state.has_swallowed = of_parent.has_swallowed and not of_parent.works_for_handler
         state.started_by_handler = of_parent if of_parent.is_handling else of_parent.started_by_handler
         state.got_cancelled_at = of_parent.got_cancelled_at
 
@@ -225,19 +258,40 @@ class Unwinding:
         called from the task's own code, where that can be seen. `kind` is that of the step's record.
         """
         state = self._state(task)
-        state.is_handling = self._is_in_compensation_block()
+        is_pause = kind in (SLEEP, UNTIL)
+        is_first_pause = is_pause and state.reaction is Reaction.NOTHING
+        if kind == LOCK and self._is_in_compensation_block():
+            state.is_handling = True  # The exception is leaving the block of a lock, which is no reaction to it.
+        else:
+            self._observe(task, is_pause=is_pause)
         state.step_kind = kind
         is_wait = kind in (SLEEP, UNTIL, APPROVAL)
         # A task may catch the exception, and compensate behind the block. That looks just like a loop which has
         # swallowed it and carries on, so the others wait for one such step only, and not for a wait of any length.
         state.is_step_first_reaction = not is_wait and state.got_cancelled_at == self._order.position
+        if state.has_swallowed and (is_first_pause or not state.works_for_handler):
+            state.refused_pauses += is_pause
+            if not is_pause or state.refused_pauses <= REFUSED_PAUSES_MAX:
+                task.set_cancellation_pending(True)
+                return False
         return state.works_for_handler
+
+    def _observe(self, task: Task, *, is_pause: bool) -> None:
+        """Called from a task's own code as it starts a step, a sleep or a task. Follow it into and out of a block."""
+        state = self._state(task)
+        state.is_handling = self._is_in_compensation_block()
+        if state.works_for_handler:
+            has_only_paused = is_pause and state.is_handling and state.reaction is not Reaction.ACTED
+            state.reaction = Reaction.PAUSED if has_only_paused else Reaction.ACTED
+            return
+        if self._stops_loops and state.reaction is Reaction.PAUSED and (task.is_cancellation_pending or self._held):
+            state.has_swallowed = True
+        state.reaction = Reaction.NOTHING
 
     def sleep_began(self, task: Task, timer: object) -> None:
         """Called from a task's own code when it begins an `asyncio.sleep`, which may be part of a compensation."""
-        state = self._state(task)
-        state.is_handling = self._is_in_compensation_block()
-        state.sleep = timer
+        self._observe(task, is_pause=True)
+        self._state(task).sleep = timer
 
     def task_has_run(self) -> None:
         """Have the rules applied again, because a task has come to its next wait or to its end."""

@@ -33,6 +33,7 @@ from ..replay.execution import Execution
 from .argument_copies import ArgumentCopies
 from .children import cancel_child_of_step
 from .durable_asks import ask_until_answered
+from .fences import with_new_fence
 from .outages import (
     LONGEST_PAUSE,
     LONGEST_PAUSE_OF_FUNCTION,
@@ -100,6 +101,10 @@ class StepCall:
     def has_child(self) -> bool:
         """Whether the step calls a child workflow."""
         return self._target.is_child
+
+    def renew_fence(self, recorded: int, new: int) -> None:
+        """Replace a lock's recorded fence in the call's arguments."""
+        self._target.call = with_new_fence(self._target.call, recorded, new)
 
     def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that cancels the step's child, if it has one and a new cancellation is meant for that."""

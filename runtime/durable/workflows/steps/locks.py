@@ -4,7 +4,7 @@ Entering one is an internal step, and so is leaving a lock. So each has its plac
 uses up a limiter's allowance again nor takes a lock whose block is over.
 
 A run stays in memory while it holds a lock. If a move or a crash ends the activation all the same, the lock is
-released. The next execution then takes it again as soon as its replay enters the block, before it does anything else.
+released. The next execution then takes it again, before any further step in the block; see `reacquisition`.
 """
 
 from __future__ import annotations
@@ -16,16 +16,15 @@ from typing import TYPE_CHECKING, Any
 
 from ...rows.printable import printable
 from ..history.records import INTERNAL, LOCK, StepStatus
-from ..replay.active_step import ActiveStep
+from ..replay.active_step import LOCK_WAIT, ActiveStep
 from ..replay.as_turn import AsTurn
+from ..replay.idleness import QUIET
 from ..replay.lock_blocks import LockBlock
 from ..replay.step_driver import run_step
+from .reacquisition import Reacquisition
 
 if TYPE_CHECKING:
     from ..replay.execution import Execution
-
-RETRY = 1.0
-"""Seconds between two tries to take a lock back, if each ends with the lock's own ``timeout``."""
 
 
 class RunLocks:
@@ -43,18 +42,19 @@ class RunLocks:
         """Pass a rate limiter by calling `enter`, unless the history says that the run has passed it here before."""
         await self._as_step(self._next_name(what), enter)
 
-    async def take(self, what: str, enter: Callable[[], Awaitable[int]]) -> int:
+    async def take(self, what: str, enter: Callable[[], Awaitable[int]], *, is_lock: bool = True) -> int:
         """Enter ``async with context.lock(…)`` in a workflow, and return the lock's fencing number.
 
-        `enter` really takes the lock. A replay does not call it if the history says that the block has ended, and
-        returns the recorded number. If the block has not ended, the lock is taken back, and has a new number.
+        `enter` really takes the lock for the present task, whichever task calls it. A replay does not call it if the
+        history says that the block has ended, and returns the recorded number. If the block has not ended, the lock is
+        taken back, and has a new number.
 
         The caller must call `release` afterwards even if this raises. The block is registered here in any case, and
         the lock may have been taken although the step was cancelled.
         """
         task = asyncio.current_task()
         assert task is not None
-        block = LockBlock(what, self._next_name(what), task)
+        block = LockBlock(what, self._next_name(what), task, is_lock)
         self._blocks.append(block)
 
         async def acquire() -> int:
@@ -70,36 +70,8 @@ class RunLocks:
             block.is_lost = end_of_block.status == StepStatus.FAILED
         elif not block.is_held and self._execution.scheduler.look_ahead is None:
             # The number came from the history: an earlier activation took the lock, and ended inside the block.
-            fence = await self._take_back(what, acquire)
+            fence = await Reacquisition(self._execution, block, acquire).enter(fence)
         return fence
-
-    async def _take_back(self, what: str, acquire: Callable[[], Awaitable[int]]) -> int:
-        """Take a lock again that an earlier activation was holding. The whole workflow stands still meanwhile."""
-        execution = self._execution
-        scheduler = execution.scheduler
-        execution.actor.log.warning(
-            "a run takes its lock again after a move or a crash; another may have held it meanwhile",
-            actor=execution.actor.name,
-            method=execution.message.name,
-            lock=what,
-        )
-        scheduler.locks_awaited += 1
-        try:
-            with AsTurn(execution.engine_turn):  # Workflow code may not call actors, and its sleeps are recorded.
-                while True:
-                    try:
-                        fence = await acquire()
-                        break
-                    except TimeoutError:
-                        # The workflow has already acted on having got the lock, so it must not see a timeout now.
-                        await asyncio.sleep(RETRY)
-            # The real lock has woken this task from the event loop. If it went on from there, its next
-            # `asyncio.sleep(0)` would bypass the ready queue, and recorded outcomes could overtake it.
-            await scheduler.ready_queue.enter()
-            return fence
-        finally:
-            scheduler.locks_awaited -= 1
-            scheduler.check_soon()
 
     async def release(self, what: str, leave: Callable[[], Awaitable[None]], *, has_entered: bool = True) -> None:
         """End the block of a lock. `leave` really releases it, and is called only if this execution holds it.
@@ -108,6 +80,8 @@ class RunLocks:
         """
         block = self._innermost_block(what)
         self._blocks.remove(block)
+        if block.reacquiring is not None:
+            block.reacquiring.cancel()
 
         async def leave_if_held() -> None:
             if block.is_held:
@@ -139,13 +113,30 @@ class RunLocks:
         self._entries[what] += 1
         return printable(f"{INTERNAL}{what} {self._entries[what]}")
 
+    async def _wait_to_enter(self, step: ActiveStep, enter: Callable[[], Awaitable[Any]]) -> Any:
+        """Call `enter`. If that takes a while, show the step to operators, and let the run count as waiting."""
+        execution = self._execution
+
+        def show() -> None:
+            if step.record.name not in execution.run.records and not execution.is_evicted:
+                execution.save_open_step(step, step.record)
+
+        if execution.scheduler.is_inserted(step):
+            return await enter()  # A stalled replay would give up on a step that only waits.
+        timer = execution.actor.loop.call_later(QUIET, show)
+        try:
+            with execution.idle_tracker.waiting(step, LOCK_WAIT):
+                return await enter()
+        finally:
+            timer.cancel()
+
     def _as_step(self, name: str, call: Callable[[], Awaitable[Any]], *, must_run: bool = False) -> Awaitable[Any]:
         """Return an internal step that records the outcome of `call`. No cancellation stops one that `must_run`."""
         execution = self._execution
 
         async def work(step: ActiveStep) -> None:
             try:
-                result = await call()
+                result = await (call() if must_run else self._wait_to_enter(step, call))
                 outcome = step.record.done(execution.encode_result(step.record, result))
             except Exception as error:
                 if execution.is_shutting_down or not execution.actor.is_sound:
