@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 
 from ringcast import Actor, Backoff, DurableActor, RunCancelled, current_run, handler
 from ringcast.testing import Cluster
-from tests.simulation.workflows.programs import Node
+from tests.simulation.workflows.programs import SLOTS, Node
 
 T = TypeVar("T")
 
@@ -30,6 +30,9 @@ class Trace:
     has_ended: bool = False
     unfinished: set[str] = field(default_factory=set[str])
     """The parts with a compensation whose body it has begun, and has not finished."""
+    is_released: bool = False
+    diverted_at: int | None = None
+    """How much it had seen when a step that only its release has was cancelled, in front of one that had run."""
 
 
 @dataclass
@@ -86,7 +89,7 @@ class Plain(Actor, name="workflows.Plain"):
 class Flow(DurableActor[State], name="workflows.Flow", idle_after=2):
     @handler(resumable=True)
     async def run(self, name: str, serial: int = 0) -> str:
-        log.passes[name, str(self.context.message_id)].append(trace := Trace())
+        log.passes[name, str(self.context.message_id)].append(trace := Trace(is_released=log.is_released))
         node = log.nodes[name]
         try:
             await Player(self, trace, log.is_released).play(node.parts[0] if node.kind == "child" else node)
@@ -120,7 +123,7 @@ class Saga(Flow, name="workflows.Saga"):
 
     @handler(resumable=True)
     async def run(self, name: str, serial: int = 0) -> str:
-        log.passes[name, str(self.context.message_id)].append(trace := Trace())
+        log.passes[name, str(self.context.message_id)].append(trace := Trace(is_released=log.is_released))
         node = log.nodes[name]
         try:
             await Player(self, trace, log.is_released).play(node.parts[0] if node.kind == "child" else node)
@@ -246,7 +249,12 @@ class Player:
             return await _effect(node, context.message_id)
 
         if node.release == ("add" if self.is_released else "drop"):
-            await context.step(f"before {name}", asyncio.sleep, node.seconds)
+            try:
+                await context.step(f"before {name}", asyncio.sleep, node.seconds)
+            except RunCancelled:
+                if name in log.effects and self.trace.diverted_at is None:
+                    self.trace.diverted_at = len(self.trace.seen)
+                raise
         if node.kind.endswith("method"):
             lent = [name]
             result: object = await context.step(name, flow._mark, begin, lent, once=once), lent
@@ -341,6 +349,10 @@ class Player:
     async def lock_(self, node: Node) -> None:
         async with self.flow.context.lock(node.name):
             await self.play(node.parts[0])
+
+    async def slot_(self, node: Node) -> None:
+        async with self.flow.context.semaphore("rivals", SLOTS):
+            await self.sequence_(node)
 
     async def limiter_(self, node: Node) -> None:
         async with self.flow.context.limiter("workflows", 5, 1.0):

@@ -26,7 +26,7 @@ from typing import Any
 
 from ringcast import RunHandle, handler, start, using
 from ringcast.testing import Cluster, cluster, run
-from tests.simulation.workflows import actors
+from tests.simulation.workflows import actors, rollbacks
 from tests.simulation.workflows.actors import Flow, Log, Player, Trace
 from tests.simulation.workflows.handles import Violation
 from tests.simulation.workflows.programs import CALLS, SIDE_BY_SIDE, SIGNALLING, Node, draw
@@ -293,14 +293,20 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--count", type=int, default=100, help=f"seeds, of {WORKFLOWS} workflows each")
     parser.add_argument("--default", action="store_true", help="without strict=True")
+    parser.add_argument("--rollbacks", action="store_true", help="roll patches back, without strict=True")
     options = parser.parse_args()
     os.environ.setdefault("RINGCAST_LOG", "critical")
     failed = 0
     for seed in range(options.first, options.first + options.count):
-        found = violations(seed, is_strict=not options.default)
+        found = rollbacks.violations(seed) if options.rollbacks else violations(seed, is_strict=not options.default)
         if found:
             failed += 1
-            print(f"replay it with: --first {seed} --count 1", *found[:8], sep="\n  ", flush=True)
+            print(
+                f"replay it with: {'--rollbacks ' * options.rollbacks}--first {seed} --count 1",
+                *found[:8],
+                sep="\n  ",
+                flush=True,
+            )
     print(f"{options.count - failed} of {options.count} seeds are clean, with {WORKFLOWS} workflows each")
     return int(failed > 0)
 

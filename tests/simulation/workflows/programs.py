@@ -64,6 +64,27 @@ def draw(rng: Random, name: str, side_by_side: tuple[str, ...] = SIDE_BY_SIDE) -
     return Node("sequence", name, parts=[guarded(), rest, guarded(), Node("function", next(names))])
 
 
+SLOTS = 3
+"""The size of the semaphore for which the workflows of `draw_rival` compete."""
+
+
+def draw_rival(rng: Random, name: str) -> Node:
+    """Return a workflow whose tasks each need a slot of the cluster's one semaphore, for several steps."""
+    names = (f"{name}.{number}" for number in itertools.count())
+
+    def work() -> Node:
+        return Node(
+            rng.choice(["function", "function", "method", "sleep", "pause"]), next(names), rng.choice([0.5, 1.5])
+        )
+
+    def slot() -> Node:
+        body = Node(rng.choice(["sequence", "gather all", "group"]), next(names), parts=[work(), work()])
+        return Node("slot", next(names), parts=[work(), body])
+
+    kind = rng.choice(["gather", "gather all", "group", "as_completed", "pool", "race"])
+    return Node("sequence", name, parts=[Node(kind, next(names), parts=[slot() for _ in range(rng.randint(2, 6))])])
+
+
 def draw_saga(rng: Random, name: str) -> Node:
     """Return a workflow that is made to be cancelled: its parts compensate, and then raise their `RunCancelled`.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock
@@ -18,13 +19,15 @@ from ringcast.runtime.durable.workflows.lifecycle.resumer import RunResumer
 from ringcast.runtime.durable.workflows.replay.child_cancellations import ChildCancellations
 from ringcast.runtime.durable.workflows.replay.deviations import Deviations
 from ringcast.runtime.durable.workflows.replay.idleness import Idleness, IdleTracker
+from ringcast.runtime.durable.workflows.replay.rollbacks import RollbackGuard
 from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
 from ringcast.runtime.durable.workflows.replay.stall import StallRules, StrictStallRules
 from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
 from ringcast.runtime.durable.workflows.replay.unwinding import Unwinding
 from ringcast.runtime.durable.workflows.steps.argument_copies import ArgumentCopies
+from ringcast.runtime.durable.workflows.steps.reacquisition import Reacquisition
 from ringcast.runtime.durable.workflows.steps.workflow_api import WorkflowApi
-from tests.simulation.workflows import deployments
+from tests.simulation.workflows import deployments, rollbacks
 from tests.simulation.workflows.trial import FAULTS, violations
 
 Patch = pytest.MonkeyPatch
@@ -63,6 +66,35 @@ def test_a_strict_workflow_that_guesses_is_caught(monkeypatch: Patch) -> None:
     monkeypatch.setattr(StrictStallRules, "decide", StallRules.decide)
     monkeypatch.setattr(Deviations, "block_if_added_before", Mock(return_value=False))
     assert any("other-past" in dict(deployments.violations(seed)) for seed in range(10))
+
+
+@pytest.mark.slow
+def test_a_cancelled_step_that_one_deployment_adds_and_the_next_removes_is_no_violation() -> None:
+    assert not violations(7002)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+def test_no_rollback_lets_both_sides_of_a_patch_act(seed: int) -> None:
+    assert not rollbacks.violations(seed, count=10 if seed else 4)
+
+
+@pytest.mark.slow
+def test_an_unguarded_rollback_is_caught(monkeypatch: Patch) -> None:
+    monkeypatch.setattr(RollbackGuard, "suspects", Mock(return_value=False))
+    assert any("both-sides-acted" in dict(rollbacks.violations(seed)) for seed in range(5))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.smoke), 1, 2])
+def test_workflows_that_compete_for_a_semaphore_end(seed: int) -> None:
+    assert not violations(seed, ("move", "kill"), count=0, extra=0, rivals=8)
+
+
+@pytest.mark.slow
+def test_a_run_that_stands_still_for_its_slots_is_caught(monkeypatch: Patch) -> None:
+    monkeypatch.setattr(Reacquisition, "_pause_limit", Mock(return_value=math.inf))
+    found = (violations(seed, ("move", "kill"), count=0, extra=0, rivals=8) for seed in range(10))
+    assert any("run-stopped" in dict(one) for one in found)
 
 
 def outcomes_come_as_they_are_reached(patch: Patch) -> None:

@@ -26,7 +26,7 @@ from ringcast.types import Overlap
 from tests.simulation.workflows import actors
 from tests.simulation.workflows.actors import ITEMS, Desk, Flow, KeptFlow, Log, Register, SharedRegister
 from tests.simulation.workflows.handles import Line, Page, Violation, followed, listed
-from tests.simulation.workflows.programs import SIDE_BY_SIDE, SIGNALLING, Node, draw, draw_saga
+from tests.simulation.workflows.programs import SIDE_BY_SIDE, SIGNALLING, SLOTS, Node, draw, draw_rival, draw_saga
 from tests.simulation.workflows.sagas import CancelledSaga
 
 WORKFLOWS = 20
@@ -34,6 +34,9 @@ WORKFLOWS = 20
 
 EXTRA = 5
 """How many more workflows of a seed also have queues and events, and how many sagas it cancels."""
+
+RIVALS = 5
+"""How many more compete for a semaphore, in each second seed that the command plays."""
 
 FAULTS = ("move", "kill", "outage", "unanswered", "release", "cancel")
 EXPECTED = {"RunCancelled", "CancelledError", "TimeoutError", "StepInterrupted", "LockLost"}
@@ -43,7 +46,9 @@ EXPECTED = {"RunCancelled", "CancelledError", "TimeoutError", "StepInterrupted",
 class Trial:
     """One cluster, with the workflows and the faults of a seed."""
 
-    def __init__(self, c: Cluster, seed: int, faults: tuple[str, ...] | None, count: int, extra: int) -> None:
+    def __init__(
+        self, c: Cluster, seed: int, faults: tuple[str, ...] | None, count: int, extra: int, rivals: int = 0
+    ) -> None:
         self.c, self.rng, self.log = c, Random(seed), Log(c)
         actors.log = self.log
         self.faults = tuple(self.rng.sample(FAULTS, self.rng.randint(0, 4))) if faults is None else faults
@@ -52,6 +57,7 @@ class Trial:
         rng, kinds = Random(f"{seed} extra"), SIDE_BY_SIDE + SIGNALLING * 4
         self.programs += [draw(rng, f"w{count + number}", kinds) for number in range(extra)]
         self.sagas = [CancelledSaga(self.log, draw_saga(rng, f"s{n}"), Random(f"{seed} s{n}")) for n in range(extra)]
+        self.programs += [draw_rival(rng, f"w{count + extra + number}") for number in range(rivals)]
         programs = [*self.programs, *(saga.program for saga in self.sagas)]
         self.log.nodes = {node.name: node for program in programs for node in program.walk()}
         self.is_harsh = not {"kill", "outage", "unanswered"}.isdisjoint(self.faults)
@@ -84,6 +90,7 @@ class Trial:
             *self.log.violations,
             *self._decisions(),
             *self._effects(),
+            *self._slots(),
             *await self._states(),
             *await self._ends(),
         ]
@@ -155,6 +162,8 @@ class Trial:
         for (name, _), passes in self.log.passes.items():
             for earlier, later in itertools.combinations(passes, 2):
                 past = earlier.seen[: earlier.acted_on]
+                if later.is_released != earlier.is_released:
+                    past = past[: earlier.diverted_at]  # without that step, the task gets the next one's own outcome
                 if (later.acted_on or later.has_ended) and later.seen[: len(past)] != past:
                     at = next(
                         (n for n, pair in enumerate(zip(past, later.seen, strict=False)) if len(set(pair)) > 1), 0
@@ -181,6 +190,22 @@ class Trial:
         for name, count in Counter(name for name, _ in self.log.passes).items():
             if count > 1:
                 yield "run-twice", name
+
+    def _slots(self) -> Iterator[Violation]:
+        """No more blocks of the semaphore are at work than it has slots."""
+        slots = [node for node in self.log.nodes.values() if node.kind == "slot"]
+        slot_of = {name: slot.name for slot in slots for name in _names_in(slot)}
+        began: dict[str, float] = {}
+        tries: list[tuple[float, float, str]] = []
+        for time, name, what in self.log.timeline:
+            if what == "begins":
+                began[name] = time
+            elif name in slot_of:
+                tries.append((began[name], time, slot_of[name]))
+        for moment, _, _ in tries:
+            at_work = {slot for begin, end, slot in tries if begin <= moment < end}
+            if len(at_work) > SLOTS:
+                yield "too-many-holders", " ".join(sorted(at_work))
 
     async def _states(self) -> list[Violation]:
         marks = Counter[str]()
@@ -245,13 +270,13 @@ def _names_in(node: Node) -> set[str]:
 
 
 def violations(
-    seed: int, faults: tuple[str, ...] | None = None, count: int = WORKFLOWS, extra: int = EXTRA
+    seed: int, faults: tuple[str, ...] | None = None, count: int = WORKFLOWS, extra: int = EXTRA, rivals: int = 0
 ) -> list[Violation]:
     """Play the workflows of a seed, by default under its own faults."""
 
     async def main() -> list[Violation]:
         async with cluster(3, hosts=[actors.__name__]) as c:
-            return await Trial(c, seed, faults, count, extra).play()
+            return await Trial(c, seed, faults, count, extra, rivals).play()
 
     return run(main, seed, limit=2000)
 
@@ -269,7 +294,8 @@ def main() -> int:
     options, failed = parser.parse_args(), 0
     os.environ.setdefault("RINGCAST_LOG", "critical")
     for seed in range(options.first, options.first + options.count):
-        if found := violations(seed, _faults_without_deployments(seed) if options.same_code else None):
+        faults = _faults_without_deployments(seed) if options.same_code else None
+        if found := violations(seed, faults, rivals=RIVALS * (seed % 2)):
             failed += 1
             how = f"make workflows SEED={seed} SEEDS=1"
             if options.same_code:
