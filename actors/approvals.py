@@ -20,13 +20,13 @@ BY_MAX = 256
 @named("ringcast.Decision")
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """How an approval has ended. It is true only if it was approved.
+    """The outcome of an approval. It is truthy only if the request was approved.
 
     Attributes:
-        approved: Whether somebody has approved. False after a denial, and after the timeout.
-        value: What came with the answer, such as a corrected amount or the reason for a denial.
-        by: Who has answered, if that is known. For a client or a user of the gateway it is the authenticated name.
-        timed_out: Whether no answer came in time.
+        approved: Whether the request was approved. False if it was denied or timed out.
+        value: The value passed with the answer, such as a corrected amount or the reason for a denial.
+        by: Who answered, if known. For a client or a gateway user, this is the authenticated name.
+        timed_out: Whether the timeout expired without an answer.
     """
 
     approved: bool
@@ -55,10 +55,11 @@ class ForMembers:
 
 @dataclass(frozen=True, slots=True)
 class PendingApproval:
-    """An approval that waits for its answer: ``await pending.run.approve(pending.name)``.
+    """An approval that is waiting for an answer: ``await pending.run.approve(pending.name)``.
 
     Attributes:
-        run: The handle of its run. An answer through it cannot reach a later approval of the same name.
+        run: The handle of its run. An answer sent through this handle never applies to a later approval with the same
+            name.
         key: The key of the run's actor.
         method: The name of the run's handler.
         name: Its name within the run.
@@ -66,7 +67,8 @@ class PendingApproval:
         asked: The Unix time at which it began to wait.
         deadline: The Unix time at which it times out, or None.
         is_exposed: Whether clients, limited nodes and users of the gateway may see and answer it.
-        cursor: From `Node.approvals`: pass it as ``after=`` to continue behind this result. Otherwise None.
+        cursor: In results of `Node.approvals`, the value to pass as ``after=`` to get the following results. Otherwise
+            None.
     """
 
     run: RunHandle[Any]

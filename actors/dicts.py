@@ -18,10 +18,11 @@ P = ParamSpec("P")
 
 
 class Dict(ABC, Generic[K, V]):
-    """Values by key. Each change of one key is a transaction. Get one from `Node.dict`.
+    """A distributed key-value store, in which each change to a key is atomic. Get one from `Node.dict`.
 
-    Keys are those of `Node.ref`. Values are copied in and out. Calls fail like calls to a durable actor. Functions run
-    on the event loop of the node that has the value, so they must be short. They travel like the functions of tasks.
+    Keys have the same types as in `Node.ref`. Values are copied on every read and write. Methods raise the same errors
+    as calls to a durable actor. Functions passed to them are sent in the same way as tasks, but run on the event loop
+    of the node that holds the value, so they must be short.
     """
 
     name: str
@@ -44,7 +45,10 @@ class Dict(ABC, Generic[K, V]):
     async def pop(self, key: K, default: R) -> V | R: ...
     @abstractmethod
     async def pop(self, key: K, default: Any = None) -> Any:
-        """Remove `key` and return its value, or `default` if it has none. A value that does not load stays."""
+        """Remove `key` and return its value, or `default` if it is missing.
+
+        A value that cannot be loaded is not removed; use `discard` for that.
+        """
 
     # Methods with a body are not abstract, so that an application's own stand-in for a dict need not have them.
 
@@ -53,12 +57,12 @@ class Dict(ABC, Generic[K, V]):
         raise NotImplementedError
 
     async def clear(self) -> None:
-        """Remove all values. This is no transaction: a value that is set meanwhile may stay."""
+        """Remove all values. This is not atomic, so a value that is set concurrently may remain."""
         raise NotImplementedError
 
     @abstractmethod
     async def setdefault(self, key: K, value: V) -> V:
-        """Store `value` unless `key` has one, and return the value that it has then."""
+        """Store `value` if `key` is missing, and return the key's current value."""
 
     @abstractmethod
     async def contains(self, key: K) -> bool:
@@ -66,19 +70,20 @@ class Dict(ABC, Generic[K, V]):
 
     @abstractmethod
     async def get_many(self, keys: Iterable[K]) -> dict[K, V]:
-        """Return the values of those keys that have one."""
+        """Return the values of the given keys, omitting keys that are missing."""
 
     @abstractmethod
     async def set_many(self, values: Mapping[K, V] | Iterable[tuple[K, V]]) -> None:
-        """Store many values with few writes. If it fails, some may be stored."""
+        """Store many values in batched writes. If the call fails, some of them may have been stored."""
 
     @abstractmethod
     async def update(self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run ``fn(value, *args, **kwargs)`` where the value is, alone on that key, and return its result.
+        """Run ``fn(value, *args, **kwargs)`` atomically on the node that holds the value, and return its result.
 
-        `fn` changes the value in place, or returns a new value of the dict's type. What it only got out of a dict or
-        list, as with ``value.pop(…)``, is not a new value. If it raises, nothing changes. A missing value starts as the
-        dict's type called without arguments. `mutate` and `transform` say which of the two is meant.
+        `fn` either modifies the value in place or returns a new value of the dict's type; use `mutate` or `transform`
+        to be explicit. A result that was merely extracted from a dict or list, as with ``value.pop(…)``, is not treated
+        as a new value. If `fn` raises an exception, nothing changes. A missing value is created by calling the dict's
+        type without arguments.
 
         Raises:
             KeyError: If the value is missing and cannot be created that way.
@@ -94,21 +99,22 @@ class Dict(ABC, Generic[K, V]):
 
     @abstractmethod
     async def reduce(self, fn: Callable[[V], R], combine: Callable[[list[Any]], Any], *, workers: bool = False) -> R:
-        """Combine ``fn(value)`` of all values: within each part where it is, and then the parts' results here.
+        """Map each value with `fn` and combine the results, first within each shard on its node, and then locally.
 
         Args:
             fn: Maps a value to a result.
-            combine: Makes one result of a list of results, such as `sum` or `max`. Only an empty dict passes it ``[]``.
-            workers: Whether each part is reduced in a worker process, for functions that take long.
+            combine: Combines a list of results into one, such as `sum` or `max`. It receives ``[]`` only if the dict is
+                empty.
+            workers: Whether to reduce each shard in a worker process. Use this for slow functions.
         """
 
     @abstractmethod
     def items(self) -> AsyncIterator[tuple[K, V]]:
-        """Iterate over keys and values, in no particular order. Each of the 64 parts is read at one moment."""
+        """Iterate over keys and values, in no particular order. Each of the 64 shards is read as a snapshot."""
 
     @abstractmethod
     def filter(self, fn: Callable[[V], object]) -> AsyncIterator[tuple[K, V]]:
-        """Iterate like `items` over the values for which `fn` is true. Only these are sent."""
+        """Like `items`, but yield only the values for which `fn` returns true. Other values are not transferred."""
 
 
 class Cache(Dict[K, V]):
@@ -118,8 +124,8 @@ class Cache(Dict[K, V]):
     async def get_or(self, key: K, make: Callable[P, Awaitable[V] | V], /, *args: P.args, **kwargs: P.kwargs) -> V:
         """Return the value of `key`. If it is missing, one caller in the cluster runs `make` while the others wait.
 
-        If the key is set, popped or cleared while `make` runs, its result goes to the callers from before that, and is
-        not stored. A value that does not load as the cache's type counts as missing.
+        If the key is set, popped or cleared while `make` runs, the result is returned to the callers that were already
+        waiting, but is not cached. A value that cannot be loaded as the cache's type is treated as missing.
         """
 
 
@@ -149,7 +155,7 @@ class DictAccess(SharedAccess):
     @overload
     def dict(self, name: str, of: object = ..., **options: Unpack[SchemaOptions]) -> Dict[Any, Any]: ...
     def dict(self, name: str, of: object = object, **options: Unpack[SchemaOptions]) -> Dict[Any, Any]:
-        """Return the dict of this name, which is kept in the store. A dict begins with its first use.
+        """Return the persistent dict with this name. It is created automatically on first use.
 
         Example::
 
@@ -182,8 +188,8 @@ class DictAccess(SharedAccess):
         Args:
             name: The cluster-wide name.
             of: The type of the values.
-            options: `ttl` is the seconds for which a value lives after it was written; by default without limit.
-                `max_bytes` (default 256 MiB) bounds the encoded keys and values in the whole cluster. For `schema` and
-                `migrate`, see `Node.dict`.
+            options: `ttl` is a value's time to live in seconds after it is written, and is unlimited by default.
+                `max_bytes` (default 256 MiB) limits the size of the serialized keys and values across the cluster. For
+                `schema` and `migrate`, see `Node.dict`.
         """
         return cast("Cache[Any, Any]", self._open("cache", checked_name("cache", name), of, **options))

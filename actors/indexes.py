@@ -39,9 +39,9 @@ class Found(Generic[S, V]):
 
     Attributes:
         key: The actor's key.
-        value: What the index function gives for the state. With ``many=True``, the one value that was found.
+        value: The result of the index function for this state. With ``many=True``, the value that matched.
         state: A copy of the saved state.
-        cursor: Continues the search behind this result, as ``after=``. It needs no quoting in a URL.
+        cursor: Pass this as ``after=`` to get the following results. It is URL-safe.
     """
 
     key: Any
@@ -66,7 +66,7 @@ class Index(Generic[S, V]):
 
 
 class DeclaredIndex(Generic[V]):
-    """The result of `index`. As an attribute of a class it gives that class's `Index`."""
+    """The result of `index`. Reading it as a class attribute returns that class's `Index`."""
 
     def __init__(
         self, function: Callable[[Any], Any], version: int, expose: bool | None = None, many: bool = False
@@ -116,14 +116,16 @@ def index(
     Its entries are saved with the state, so `Node.find` shows a change as soon as the call has returned.
 
     Args:
-        function: Gives the value of a state, or None to leave the actor out. It must depend on the state alone. A value
-            is a str, bytes, number, bool, UUID, enum member, date, time, datetime, timedelta, or a tuple of these
-            and None.
-        version: Raise it when the function, or the values of an enum in it, change. The index is then built again in
-            the background.
-        expose: Whether clients may `find` and `count` with it. One such index also lets them `read`, so they see the
-            whole state of every actor of the class. By default as the class's ``expose``, with a warning if that is on.
-        many: Whether the function gives up to 256 values, such as a list of tags. The actor is found under each.
+        function: Returns the indexed value for a state, or None to exclude the actor. It must depend only on the state.
+            The value can be a str, bytes, number, bool, UUID, enum member, date, time, datetime, timedelta, or a tuple
+            of these and None.
+        version: Increase this when you change the function, or the values of an enum that it returns. The index is then
+            rebuilt in the background.
+        expose: Whether clients may use the index with `find` and `count`. Any exposed index also allows `read`, so
+            clients can see the whole state of every actor of the class. Defaults to the class's ``expose``, with a
+            warning if that is true.
+        many: Whether the function returns multiple values (up to 256), such as a list of tags. The actor is indexed
+            under each.
     """
     return DeclaredIndex(function, version, expose, many)
 
@@ -188,21 +190,22 @@ class IndexAccess(ABC):
                 print(found.key, found.state.firmware)
 
         Args:
-            index: An attribute that `index` has declared.
-            equal: Only this value. A shorter tuple matches all that begin with it.
+            index: A class attribute declared with `index`.
+            equal: The value to match. A shorter tuple matches as a prefix.
             start: The lowest value, inclusive.
             stop: The highest value, exclusive.
-            reverse: Whether to begin with the highest.
+            reverse: Whether to sort in descending order.
             after: The `Found.cursor` of the last result of the previous page.
-            limit: The most results.
-            stale_ok: Whether to answer at once from the entries that exist, also during a build. Actors may be missing.
+            limit: The maximum number of results.
+            stale_ok: Whether to respond immediately from the existing entries, even during a build. Some actors may
+                then be missing.
 
         Raises:
-            TypeError: If a bound is not a value that an index can hold, or of another kind than the entries.
+            TypeError: If a bound is not a valid index value, or is of a different kind from the entries.
             ValueError: If the cursor is not from this index, or a bound is NaN, too long or too deep.
-            StoreError: If the store is unavailable, or the index is not whole within the ask timeout, or its entries
-                disagree with the states. A state that does not load is logged and left out.
-            NotAllowed: If the index is closed to this client.
+            StoreError: If the store is unavailable, the index is still incomplete after the ask timeout, or its entries
+                do not match the states. A state that cannot be loaded is logged and omitted.
+            NotAllowed: If this client may not use the index.
         """
         refuse_between_steps("find()", _AS_STEP)
         found = self._open("finder").find(index, equal, start, stop, reverse, after, limit, stale_ok)
@@ -217,7 +220,7 @@ class IndexAccess(ABC):
         stop: object = None,
         stale_ok: bool = False,
     ) -> int:
-        """Return the number of results that `find` would give, without loading their states."""
+        """Return the number of results that `find` would yield, without loading their states."""
         refuse_between_steps("count()", _AS_STEP)
         return cast("int", await self._open("finder").count(index, equal, start, stop, stale_ok))
 
@@ -225,8 +228,8 @@ class IndexAccess(ABC):
         """Return a copy of a keyed actor's saved state, or None if it has none.
 
         Raises:
-            StoreError: If the store is unavailable, or the state does not load.
-            NotAllowed: If the class is closed to this client.
+            StoreError: If the store is unavailable, or the state cannot be loaded.
+            NotAllowed: If this client may not read the class.
         """
         refuse_between_steps("read()", _AS_STEP)
         return cast("S | None", await self._open("finder").read(ref))

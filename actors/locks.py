@@ -19,17 +19,19 @@ class LockAccess(SharedAccess):
     def lock(
         self, name: str, *, timeout: float | None = None, durable: bool = False
     ) -> AbstractAsyncContextManager[int, None]:
-        """Return a lock that one task in the cluster holds at a time, first come, first served.
+        """Return a distributed lock, which one task in the cluster holds at a time, in order of arrival.
 
-        Entering it gives a *fence*, an int that grows with every holder. Pass it to whatever the block changes::
+        Entering it returns a fencing token, an int that increases with every holder. Pass the token to the system that
+        the block modifies::
 
             async with node.lock("nightly-report") as fence:
                 await db.execute("update report set fence = $1 where fence <= $1", fence)
 
         Args:
             name: The cluster-wide name.
-            timeout: The longest wait for the lock in seconds. 0 tries once, and None waits without limit.
-            durable: Require fences that keep growing after all nodes were stopped, which needs a store.
+            timeout: The maximum time to wait for the lock, in seconds. 0 makes one attempt, and None waits
+                indefinitely.
+            durable: Whether tokens must keep increasing after all nodes have stopped. This requires a store.
 
         Raises:
             TimeoutError: If the lock was not free within `timeout`.
@@ -44,10 +46,10 @@ class LockAccess(SharedAccess):
     def semaphore(
         self, name: str, places: int, *, timeout: float | None = None, durable: bool = False
     ) -> AbstractAsyncContextManager[int, None]:
-        """Return a lock with several places: ``async with node.semaphore("gpu-jobs", 4) as fence``.
+        """Return a semaphore that limits concurrent holders: ``async with node.semaphore("gpu-jobs", 4) as fence``.
 
-        Each holder gets its own fence. If callers name different numbers of places, the latest counts. See `lock` for
-        the other arguments and the errors.
+        Each holder gets its own fencing token. If callers specify different capacities, the most recent applies. See
+        `lock` for the other arguments and the errors.
         """
         name, places = checked_name("semaphore", name), _count("places", places)
         made = self._open("semaphore", "semaphore", name, places, _timeout(timeout), bool(durable))
@@ -59,14 +61,14 @@ class LockAccess(SharedAccess):
         """Return a rate limiter for the whole cluster: ``async with node.limiter("smtp", 100, 60.0)``.
 
         Args:
-            name: The cluster-wide name. If callers name different rates, the latest counts.
-            limit: The most entries within any `period`.
+            name: The cluster-wide name. If callers specify different rates, the most recent applies.
+            limit: The maximum number of acquisitions in any `period`.
             period: The length of the sliding window in seconds.
-            timeout: The longest wait for an entry in seconds. 0 tries once, and None waits without limit.
+            timeout: The maximum time to wait, in seconds. 0 makes one attempt, and None waits indefinitely.
 
         Raises:
-            TimeoutError: If no entry was free within `timeout`.
-            ConfigError: If this node returns to a period that it has replaced, before that period is over.
+            TimeoutError: If the limiter could not be acquired within `timeout`.
+            ConfigError: If this node switches back to an earlier `period` for this name before that period has elapsed.
         """
         if isinstance(period, bool) or not isinstance(period, (int, float)) or not 0.001 <= period < math.inf:
             raise ValueError(f"period={period!r:.100}: it takes seconds, at least 0.001")

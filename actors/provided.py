@@ -23,8 +23,8 @@ T = TypeVar("T")
 def provided(key: TypeForm[T], /) -> T:
     """Declare an attribute that the node supplies: ``db = provided(AsyncEngine)`` in the body of an actor class.
 
-    The attribute can be read from ``__init__`` on. All actors of a node share the one value that the node's provider
-    has made; see ``Node(provide=…)``. A node hosts the class only if it provides all that the class declares.
+    The attribute is already available in ``__init__``. All actors on a node share the value that the node's provider
+    created; see ``Node(provide=…)``. A node hosts the class only if it provides all of the class's dependencies.
 
     Args:
         key: A class, a protocol or a `NewType`. The node must have a provider for exactly this type.

@@ -21,13 +21,13 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class FailedItem(Generic[T]):
-    """An item that was put aside after its last try, or a kept topic's message that holds up a cursor.
+    """A queue item that was dead-lettered after its last attempt, or a failing topic message that blocks a cursor.
 
     Attributes:
         id: Identifies it for `Queue.retry`, `Queue.drop` and `Cursor.skip`.
-        item: The value that was put; its stored fields, if they do not load as the queue's type.
+        item: The item's value, or its stored fields if they cannot be loaded as the queue's type.
         error: The type and text of the last error.
-        tries: How often it was tried.
+        tries: The number of attempts made.
     """
 
     id: str
@@ -37,7 +37,7 @@ class FailedItem(Generic[T]):
 
 
 class QueueWriter(ABC, Generic[T]):
-    """The putting side of a queue, which is all that a client may use. Get one from `Client.queue`."""
+    """The producer side of a queue, which is the only side available to clients. Get one from `Client.queue`."""
 
     name: str
 
@@ -48,7 +48,7 @@ class QueueWriter(ABC, Generic[T]):
         Args:
             item: A value of the queue's type.
             delay: Seconds before it can be taken.
-            id: Further puts with this id do nothing for 24 hours.
+            id: A deduplication id. Further puts with the same id are ignored for 24 hours.
 
         Raises:
             TypeError: If `item` is not of the queue's type.
@@ -65,8 +65,9 @@ class Queue(QueueWriter[T]):
     def take(self) -> AbstractAsyncContextManager[T]:
         """Wait for an item, and hold it for an ``async with`` block.
 
-        The item is done when the block ends. If the block raises, it is tried again after a backoff. If the task is
-        cancelled, it goes back at once, and the try is not counted. A leaving node lets running blocks finish.
+        The item is acknowledged when the block ends. If the block raises an exception, the item is retried after a
+        backoff. If the task is cancelled, the item returns to the queue immediately, and this does not count as an
+        attempt. A node that is leaving lets running blocks finish.
 
         Raises:
             NodeStopped: If the node leaves before there is an item.
@@ -74,52 +75,58 @@ class Queue(QueueWriter[T]):
 
     @abstractmethod
     async def serve(self, handle: Callable[[T], object], *, at_once: int = 1) -> None:
-        """Await ``handle(item)`` for each item, `at_once` at a time, until cancelled or until the node leaves.
+        """Await ``handle(item)`` for up to `at_once` items concurrently, until cancelled or until the node leaves.
 
-        Errors are logged, and count as in `take`. A leaving node lets running calls finish. Each call has a task of its
-        own. A plain function runs on the event loop, so it must not block.
+        Exceptions are logged, and items are retried as in `take`. A node that is leaving lets running calls finish.
+        Each call runs in its own asyncio task. A plain function runs on the event loop, so it must not block.
 
         Raises:
-            ValueError: Unless `at_once` is a whole number from 1 to 1,000,000.
+            ValueError: If `at_once` is not an integer from 1 to 1,000,000.
         """
 
     # Methods with a body are not abstract, so that an application's own stand-in for a queue need not have them.
 
     @property
     def try_number(self) -> int:
-        """Which try of its item a `take` block or a handler of `serve` is running, from 1. Elsewhere it is 0."""
+        """The current attempt, starting at 1, inside a `take` block or a `serve` handler. Elsewhere it is 0."""
         return 0
 
     @abstractmethod
     async def waiting(self) -> int:
-        """Return the number of items that are neither taken nor put aside, including delayed ones."""
+        """Return the number of items that are neither in progress nor dead-lettered, including delayed ones."""
 
     @abstractmethod
     def failed(self) -> AsyncIterator[FailedItem[T]]:
-        """Iterate over the items that were put aside."""
+        """Iterate over the dead-lettered items."""
 
     @abstractmethod
     async def retry(self, failed: FailedItem[T] | str) -> bool:
-        """Queue a failed item again with all its tries. Takes it or its id; returns whether it was still there."""
+        """Requeue a failed item, given as the item or its id, and reset its attempts. Return whether it existed."""
 
     @abstractmethod
     async def drop(self, failed: FailedItem[T] | str) -> bool:
-        """Delete a failed item. Takes it or its id; returns whether it was still there."""
+        """Delete a failed item, given as the item or its id. Return whether it existed."""
 
     async def cancel(self, id: ActorKey) -> bool:
         """Delete the waiting item that was put with this `id`, which can then be used again.
 
         Returns:
-            Whether it was waiting. An item that is taken, done or put aside is not affected.
+            Whether it was waiting. An item that is in progress, finished or dead-lettered is not affected.
         """
         raise NotImplementedError
 
     async def clear(self) -> int:
-        """Delete the waiting items, also delayed ones, and return their number. Taken and failed items stay."""
+        """Delete the waiting items, including delayed ones, and return their number.
+
+        Items that are in progress or have failed are kept.
+        """
         raise NotImplementedError
 
     async def delete(self) -> None:
-        """Delete all items, also taken and failed ones, and forget the ids of puts. The name can be used again."""
+        """Delete all items and deduplication ids, including items in progress and failed ones.
+
+        The queue's name can be used again afterwards.
+        """
         raise NotImplementedError
 
 
@@ -145,7 +152,7 @@ class QueueAccess(SharedAccess):
     @overload
     def queue(self, name: str, of: object = ..., **options: Unpack[QueueOptions]) -> Queue[Any]: ...
     def queue(self, name: str, of: object = object, **options: Unpack[QueueOptions]) -> Queue[Any]:
-        """Return the queue of this name. A queue begins with its first use, and outlives its users.
+        """Return the queue with this name. It is created automatically on first use, and outlives its users.
 
         Example::
 
@@ -157,9 +164,9 @@ class QueueAccess(SharedAccess):
         Args:
             name: The cluster-wide name.
             of: The type of the items.
-            options: ``durable=False`` names a separate queue in its owner's memory. `tries` (default 5) and `backoff`
-                apply to items taken through this object, and `max_waiting` to its puts. ``expose=True`` lets clients
-                put through this object, as far as their credentials allow. For `schema` and `migrate`, see `Node.dict`.
+            options: ``durable=False`` selects a separate, in-memory queue. `tries` (default 5) and `backoff` apply to
+                items taken through this object, and `max_waiting` applies to its puts. ``expose=True`` lets clients put
+                items through this object, if their credentials allow it. For `schema` and `migrate`, see `Node.dict`.
 
         Raises:
             ValueError: If an option is invalid.
@@ -179,7 +186,7 @@ class QueueWriterAccess(SharedAccess):
     @overload
     def queue(self, name: str, of: object = ...) -> QueueWriter[Any]: ...
     def queue(self, name: str, of: object = object) -> QueueWriter[Any]:
-        """Return the putting side of a queue that a node has opened with ``node.queue(name, …, expose=True)``.
+        """Return the producer side of a queue that a node has opened with ``node.queue(name, …, expose=True)``.
 
         Example::
 

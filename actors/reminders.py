@@ -72,7 +72,7 @@ class At:
 
 @dataclass(frozen=True, slots=True, init=False)
 class After:
-    """A reminder schedule that fires once, that long after the reminder is set.
+    """A reminder schedule that fires once, after a delay that starts when the reminder is set.
 
     Attributes:
         seconds: The delay. The constructor also takes a `timedelta`.

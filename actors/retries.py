@@ -31,11 +31,11 @@ _LONG_WAIT = 6.0
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """`retry` with other settings: ``await Retry(attempts=10, idempotent=True)(lamp.turn, "on")``.
+    """A configurable version of `retry`: ``await Retry(attempts=10, idempotent=True)(lamp.turn, "on")``.
 
     Attributes:
-        attempts: The maximum number of calls, including the first. Each has the ref's full timeout. If
-            overload refuses one early, most of the time that it had left passes before the next.
+        attempts: The maximum number of calls, including the first. Each has the ref's full timeout. If a call is
+            rejected early because of overload, the next attempt waits for most of that call's remaining time.
         backoff: The delays between the calls.
         idempotent: Declare that the handler may safely run twice, so that any certainty allows a retry.
     """
@@ -99,12 +99,12 @@ def _left_of_turn() -> float:
 
 
 async def retry(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
-    """Ask, and ask again while that is safe: ``await retry(cart.add, "tea")``.
+    """Call a handler, and retry automatically whenever that is safe: ``await retry(cart.add, "tea")``.
 
     `Unreachable`, `MailboxFull` and `CallTimeout` are retried if the handler has certainly not run. If it may have run,
-    they and `StoreError` are retried only for a `read_only` handler, or for a call with an idempotency key to a durable
-    actor. Other errors are raised at once. There are 7 attempts with about 6 s of delays in all, and each
-    has the ref's timeout; see `Retry`.
+    these errors and `StoreError` are retried only for a `read_only` handler, or for a call to a durable actor with an
+    idempotency key. Other errors are raised immediately. There are 7 attempts, each with the ref's timeout, and about 6
+    s of backoff in total. Use `Retry` to change these settings.
     """
     return await Retry()(method, *args, **kwargs)
 

@@ -22,7 +22,7 @@ Migrate = Callable[[Any, int], Any]
 class StoredList(ABC, Generic[V]):
     """A list that is saved and rolled back with a durable actor's state; see `stored_list`.
 
-    Positions count as in a Python list: 0 is the oldest item that is kept, and -1 the newest.
+    Indexes work as in a Python list: 0 is the oldest retained item, and -1 is the newest.
     """
 
     @abstractmethod
@@ -43,7 +43,7 @@ class StoredList(ABC, Generic[V]):
 
     @abstractmethod
     def items(self, start: int = 0) -> AsyncIterator[V]:
-        """Iterate over the items from a position on. Items that are added meanwhile are left out."""
+        """Iterate over the items, starting at the given index. Items added during the iteration are not included."""
 
     @abstractmethod
     async def count(self) -> int:
@@ -151,8 +151,8 @@ def stored_list(
 def stored_list(of: Any, *, name: str | None = None, schema: int = 1, migrate: Migrate | None = None) -> Stored[Any]:
     """Declare a list in the body of a `DurableActor`: ``history = stored_list(Message)``.
 
-    It commits and rolls back with ``self.state``, but a turn reads and writes only the items that it uses. So the cost
-    of a turn does not depend on the length. A turn reads its own changes; other code reads what is committed.
+    The list is committed and rolled back with ``self.state``. A turn reads and writes only the items that it uses, so
+    its cost does not depend on the list's length. A turn sees its own changes; other code sees committed data.
 
     Args:
         of: The type of the items: a class, a union or a `Literal`.

@@ -108,8 +108,9 @@ class OneForAll(Strategy):
     """Supervision strategy that restarts all children when one fails. Also takes the options of `OneForOne`.
 
     Attributes:
-        restart_on_loss: Whether they also restart when one has lost its memory without a failure, because its node has
-            left or was lost, or a release has changed its arguments. That does not count towards `max_restarts`.
+        restart_on_loss: Whether all children also restart when one loses its in-memory state without failing, because
+            its node left or was lost, or because a release changed its arguments. Such restarts do not count towards
+            `max_restarts`.
     """
 
     restart_on_loss: bool = field(default=False, kw_only=True)

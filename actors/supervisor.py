@@ -83,7 +83,8 @@ class Supervisor(Actor, ABC):
     def children(self) -> Sequence[ChildSpec]:
         """Return the child specs in start order. Called each time the supervisor starts.
 
-        If it gives a running child other arguments, it is called once more, to tell a change from the time of day.
+        If it returns different arguments for a running child, it is called a second time, to distinguish a real change
+        from a value that differs on every call, such as the current time.
         """
 
     async def add_child(self, spec: ChildSpec, wait: bool = False) -> Any:

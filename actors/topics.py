@@ -47,7 +47,8 @@ class Inbox(ABC, Generic[T]):
     Attributes:
         missed: The number of messages that this subscriber is known to have missed.
         on_missed: A plain function that is called with each increase of `missed`, or None.
-        try_number: Which try of the latest message this is, from 1. It is counted on nodes, by kept topics' cursors.
+        try_number: The attempt number of the latest message, starting at 1. Attempts are counted only on nodes, for
+            kept topics with a cursor.
     """
 
     missed: int = 0
@@ -78,15 +79,15 @@ class Cursor(ABC, Generic[T]):
 
     @abstractmethod
     async def waiting(self) -> int:
-        """Return the number of kept messages that are not done at this cursor."""
+        """Return the number of retained messages that this cursor has not acknowledged."""
 
     @abstractmethod
     def failed(self) -> AsyncIterator[FailedItem[T]]:
-        """Iterate over the messages that have failed or did not load, and so hold up those behind them."""
+        """Iterate over the messages that block this cursor because they failed or could not be loaded."""
 
     @abstractmethod
     async def skip(self, failed: FailedItem[T] | str) -> bool:
-        """Count a failed message as done. Takes it or its id; returns whether it was still failing."""
+        """Skip a failed message, given as the message or its id. Return whether it was still failing."""
 
     @abstractmethod
     async def clear(self) -> int:
@@ -94,7 +95,7 @@ class Cursor(ABC, Generic[T]):
 
     @abstractmethod
     async def delete(self) -> bool:
-        """Delete the cursor, and return whether it existed. Its subscribers, if any, start again with the oldest."""
+        """Delete the cursor, and return whether it existed. Any subscribers restart from the oldest message."""
 
 
 class Topic(ABC, Generic[T]):
@@ -132,11 +133,11 @@ class Topic(ABC, Generic[T]):
         """
 
     def subscribe(self, *, buffer: int = 1000, when_full: WhenFull = "drop", cursor: str | None = None) -> Inbox[T]:
-        """Return an inbox, which receives messages for the length of an ``async with`` block.
+        """Return an inbox, which receives messages for the duration of an ``async with`` block.
 
         Args:
             buffer: The number of unread messages that the inbox holds.
-            when_full: What happens beyond that. ``"drop"`` discards the oldest message and counts it in
+            when_full: What happens when the buffer is full. ``"drop"`` discards the oldest message and counts it in
                 `Inbox.missed`. ``"wait"`` makes publishers wait. ``"end"`` ends the subscription with `MailboxFull`.
             cursor: On a kept topic, the name of a stored position to continue from. Subscribers with the same cursor
                 share its messages.
@@ -155,7 +156,7 @@ class Topic(ABC, Generic[T]):
         """Create an inbox from validated options."""
 
     def cursor(self, name: str) -> Cursor[T]:
-        """Return the cursor of this name, to look at it, skip a message, or delete it.
+        """Return the cursor with this name, which you can inspect, delete, or use to skip messages.
 
         Raises:
             ValueError: If the topic is not kept, or belongs to a client.
@@ -163,7 +164,7 @@ class Topic(ABC, Generic[T]):
         raise self._has_no_cursors()
 
     async def cursors(self) -> list[str]:
-        """Return the sorted names of a kept topic's cursors, including those that actors got without naming one."""
+        """Return the sorted names of a kept topic's cursors, including those created automatically for actors."""
         raise self._has_no_cursors()
 
     def _has_no_cursors(self) -> ValueError:
@@ -246,7 +247,7 @@ class TopicAccess(SharedAccess):
         expose: bool = False,
         **options: Unpack[SchemaOptions],
     ) -> Topic[Any]:
-        """Return the topic of this name. A topic begins with its first use.
+        """Return the topic with this name. It is created automatically on first use.
 
         Example::
 
@@ -258,9 +259,9 @@ class TopicAccess(SharedAccess):
         Args:
             name: The cluster-wide name.
             of: The type of the messages: a class or a union of classes.
-            keep: Seconds for which the store keeps each message. By default, messages are not stored. Either all
-                users of a name give it, or none.
-            expose: Whether clients may publish and subscribe, as far as their credentials allow.
+            keep: The retention time of each message, in seconds. By default, messages are not stored. Pass this either
+                everywhere that the topic is opened, or nowhere.
+            expose: Whether clients may publish and subscribe, if their credentials allow it.
             options: For a kept topic, `schema` and `migrate`; see `Node.dict`.
 
         Raises:

@@ -162,7 +162,7 @@ async def broadcast(
 
     Returns:
         The replies in the order of `refs`. A failed call's exception is returned in place of its reply, and is
-        true like any object: check each with `isinstance`.
+        truthy, so check each result with `isinstance`.
     """
     targets = [require_ref(ref, "broadcast") for ref in refs]
     classes = {target._actor_type for target in targets}

@@ -139,7 +139,7 @@ class Member:
         return f"{self.incarnation}@{self.address}"
 
     def follows(self, earlier: Member) -> bool:
-        """Return whether this record has the address of an earlier one, or names that run as its former one.
+        """Return whether this record has the same address as an earlier one, or names that run as its predecessor.
 
         A former address alone would prove nothing: another process with this id may have got it since.
         """

@@ -24,22 +24,29 @@ class Profile:
     slows detection in proportion; halving it doubles the idle traffic."""
 
     probe_timeout: float
-    """A direct ping waits `probe_timeout * health` before helpers and TCP are asked.
-    Seconds, below `probe_interval`. Raising it delays suspicion; too low a value sends
-    needless indirect probes."""
+    """A direct ping waits `probe_timeout * health` seconds before indirect probes and TCP are tried.
+
+    It must be less than `probe_interval`. A higher value delays suspicion; too low a value causes unnecessary indirect
+    probes.
+    """
 
     indirect_checks: int
     """How many helpers are asked to ping a silent member. Count. Each costs four
     datagrams per failed probe and makes a false suspicion less likely."""
 
     suspicion_multiplier: int
-    """`min = multiplier * max(1, log10 n) * probe_interval` is the shortest suspicion, and
-    `multiplier - 2` accusers beyond the first shrink it to that. Raising it gives a slow
-    member more time to refute and delays every true loss."""
+    """Sets the minimum suspicion timeout: `min = multiplier * max(1, log10 n) * probe_interval`.
+
+    The timeout falls to this minimum once `multiplier - 2` further members have confirmed the suspicion. A higher value
+    gives a slow member more time to refute it, but delays the detection of every real failure.
+    """
 
     suspicion_max_factor: int
-    """`max = factor * min` is the suspicion of a single accuser. Raising it protects
-    against one bad observer and delays losses that only one member noticed."""
+    """Sets the timeout of an unconfirmed suspicion: `max = factor * min`.
+
+    A higher value protects against one faulty observer, but delays the detection of failures that only one member
+    notices.
+    """
 
     health_limit: int = 8
     """The local health multiplier is at most this. Raising it lets a starved node wait
@@ -73,15 +80,16 @@ class Profile:
     """
 
     lease: float
-    """L: how long a renewed lease lets a node serve. Seconds. Raising it lengthens the
-    pause after a silent loss; lowering it makes short stalls fence healthy nodes."""
+    """L, the number of seconds for which a node may serve after its lease is renewed.
+
+    A higher value lengthens the pause after a silent failure. With a lower value, brief stalls fence healthy nodes.
+    """
 
     renewal: float
-    """Leases are renewed each interval. Seconds, a quarter of `lease`. Cost: one message
-    to each voter per interval."""
+    """Seconds between lease renewals, a quarter of `lease`. Each renewal sends one message to each voter."""
 
     clock_drift: float = 0.005
-    """rho: how far two clocks' rates may differ. Fraction; promises last `L(1 + 4 rho)`."""
+    """rho, the maximum relative difference between two clocks' rates. Promises last `L(1 + 4 rho)`."""
 
     settle: float
     """Seconds that a membership change must be stable before a view is proposed.
@@ -97,12 +105,13 @@ class Profile:
     Seconds. Lowering it repairs a lost message sooner, at the price of repetition."""
 
     discovery_window: float
-    """A starting node looks for others this long before it forms a cluster of its own.
-    Seconds. Raising it delays the first node of each cluster; too short a window makes
-    two clusters that have to merge."""
+    """Seconds that a starting node searches for others before it forms its own cluster.
+
+    A higher value delays the first node of each cluster; too low a value creates two clusters that must then merge.
+    """
 
     drain: float
-    """A running turn may take this long when its actor moves to a joiner. Seconds."""
+    """Seconds that a running turn has to finish when its actor moves to a joining node."""
 
     dead_remembered: float = 24 * 3600.0
     """Seconds for which dead members are remembered.
@@ -111,8 +120,10 @@ class Profile:
     """
 
     redial: float = 30.0
-    """Seeds and remembered members are dialled again each interval, for ever. Seconds.
-    Lowering it heals splits sooner, at the price of one connection attempt each."""
+    """Seconds between attempts to reconnect to seeds and remembered members, which continue indefinitely.
+
+    A lower value heals partitions sooner, at the cost of more connection attempts.
+    """
 
     def with_lease(self, lease: float) -> Profile:
         """Return this profile with another lease duration in seconds. 0 keeps the current duration."""

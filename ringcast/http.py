@@ -34,8 +34,8 @@ if not TYPE_CHECKING:
 def operations(node: Node, *, token_file: str | os.PathLike[str] | None = None) -> Starlette:
     """Return a node's ``/livez``, ``/readyz``, ``/metrics`` and dashboard as an ASGI app.
 
-    It answers for this process only, and not while the service's event loop is blocked. ``Node(http=…)`` has neither
-    limit.
+    The app reports only on this process, and cannot respond while the service's event loop is blocked. ``Node(http=…)``
+    has neither limitation.
 
     Example::
 

@@ -123,7 +123,7 @@ class ClusterNode(IndexAccess):
 
     @property
     def starts(self) -> int:
-        """How often the node was started, which tells its processes apart."""
+        """The number of times that the node has been started, which distinguishes its processes."""
         return self._sim.machine(self.name).processes
 
     @property
@@ -198,7 +198,7 @@ class ClusterNode(IndexAccess):
         await self.run(lambda node: node.stop(ref))
 
     async def erase(self, ref: object) -> bool:
-        """Remove all that is stored of an actor; see `Node.erase`."""
+        """Remove all of an actor's stored data; see `Node.erase`."""
         return await self.run(lambda node: node.erase(ref))
 
     async def locate(self, ref: object) -> Member:
@@ -223,7 +223,7 @@ class ClusterNode(IndexAccess):
     def approvals(
         self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None
     ) -> AsyncIterator[PendingApproval]:
-        """Iterate over the approvals that wait in a durable class; see `Node.approvals`."""
+        """Iterate over the pending approvals of a durable class; see `Node.approvals`."""
         listing = self.node._parts.durable.runs.approvals(cls, self.ref)  # its handles must call from the test's side
         return ForwardedStream(self._forwarder(), lambda: listing.after(after, limit))
 
@@ -237,7 +237,7 @@ class ClusterNode(IndexAccess):
         return self.node.stats()
 
     def provided(self, key: TypeForm[T]) -> T:
-        """Return the value that this node's provider has made; see `Node.provided`."""
+        """Return a dependency that this node provides; see `Node.provided`."""
         return self.node.provided(key)
 
     async def run(self, work: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
@@ -359,7 +359,7 @@ class Cluster(IndexAccess):
         return await self._any().send(session, method, *args, **kwargs)
 
     async def erase(self, ref: object) -> bool:
-        """Remove all that is stored of an actor, through the first running node; see `Node.erase`."""
+        """Remove all of an actor's stored data, through the first running node; see `Node.erase`."""
         return await self._any().erase(ref)
 
     def runs(
@@ -376,7 +376,7 @@ class Cluster(IndexAccess):
     def approvals(
         self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None
     ) -> AsyncIterator[PendingApproval]:
-        """Iterate over the approvals that wait in a class, through the first running node; see `Node.approvals`."""
+        """Iterate over the pending approvals of a class, through the first running node; see `Node.approvals`."""
         return self._any().approvals(cls, after=after, limit=limit)
 
     def owner(self, ref: object) -> ClusterNode:
@@ -443,8 +443,8 @@ class Cluster(IndexAccess):
     async def suspend(self, node: Party) -> None:
         """Put a node's or client's machine to sleep, until `resume`.
 
-        Its process is paused, and no packet passes. Its timers and `time.monotonic` stand still; the wall clock goes
-        on.
+        Its process is paused, and it sends and receives no packets. Its timers and `time.monotonic` stop, while the
+        wall clock keeps running.
         """
         self.sim.suspend(self._named(node))
 
@@ -459,11 +459,11 @@ class Cluster(IndexAccess):
     async def step_date(self, seconds: float, *nodes: Party) -> None:
         """Set the wall clock forwards, or back if `seconds` is negative, as an operator or a time service may.
 
-        Timers and `time.monotonic` go on as before. The step outlasts restarts, until the opposite one takes it back.
+        Timers and `time.monotonic` are not affected. The offset survives restarts, until you apply the opposite step.
 
         Args:
             seconds: What to add to the wall clock.
-            nodes: The nodes or clients whose machines it strikes; by default all, and the test itself.
+            nodes: The nodes or clients whose machines are affected; by default all of them, and the test itself.
 
         Raises:
             ValueError: If `seconds` is not finite.
@@ -473,10 +473,10 @@ class Cluster(IndexAccess):
         self.sim.step_date(seconds, dict.fromkeys(map(self._named, nodes)) or None)
 
     async def skip(self, duration: float | timedelta) -> None:
-        """Move the wall clock of all nodes and of the test on, and fire what falls due, in order, each at its own time.
+        """Advance the wall clock of all nodes and of the test, firing scheduled work in order at its due times.
 
-        Every tick of a repeating reminder fires, and so does every match of a `Cron` timer. Other timers, sleeps,
-        timeouts and ``idle_after`` go by `time.monotonic`, and see only the moments that the fired work takes.
+        Every tick of a repeating reminder fires, as does every match of a `Cron` timer. Other timers, sleeps, timeouts
+        and ``idle_after`` use `time.monotonic`, which advances only by the time that the fired work takes.
 
         Raises:
             ValueError: If the duration is negative, or more than a hundred years.
@@ -542,11 +542,11 @@ class Cluster(IndexAccess):
         self.sim.store.weather = Weather(delay, refuses, unanswered)
 
     async def cut_store(self, *nodes: ClusterNode | int) -> None:
-        """Let these nodes fail to reach the simulated store, until `heal_store`."""
+        """Make the simulated store unreachable from these nodes, until `heal_store`."""
         self.sim.store.cut_off |= {self._named(node) for node in nodes}
 
     async def heal_store(self) -> None:
-        """Make the store answer every node at once and reliably again."""
+        """Make the store fast, reliable and reachable from every node again."""
         self.sim.store.cut_off = set()
         self.sim.store.weather = HEALTHY
 
@@ -625,8 +625,8 @@ async def cluster(count: int, *, replay: bool = False, **options: Any) -> AsyncI
 
     Args:
         count: The number of nodes.
-        replay: Put each run of a resumable handler away after each step, and resume it as after a crash. A run that
-            then comes to other steps fails with `AssertionError`.
+        replay: Whether to check that workflows are deterministic. Each run is unloaded after every step and replayed,
+            as after a crash. A run that then calls different steps fails with `AssertionError`.
         options: Arguments for every `Node`, such as ``config=NodeConfig(ask_timeout=1)``.
 
     Raises:
@@ -665,12 +665,12 @@ async def wait_for_sent_work(node: Node | Cluster, /, *others: Node, within: flo
     Args:
         node: A running node of this process, or a simulated cluster.
         others: The other members of that node's cluster, if it has any.
-        within: The most seconds to wait.
+        within: The timeout in seconds.
 
     Raises:
         AssertionError: If the store has a failed or blocked run, a dead-lettered message, or a message for a class that
             no node hosts. The error lists them.
-        TimeoutError: If work is still under way after `within` seconds. The error says which.
+        TimeoutError: If work is still in progress after `within` seconds. The error lists it.
         NodeStopped: If a node is not running.
     """
     if not isinstance(node, Node | Cluster):

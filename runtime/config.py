@@ -67,8 +67,8 @@ class NodeConfig:
         pickle: Whether this node may send and receive classes and values that need pickle. Unpickling can run code, so
             both nodes must allow it, and pickles from a limited node are never accepted. None allows pickle if peers
             are authenticated, which excludes ``Node(tls=False)``.
-        max_message_bytes: Maximum size of a message sent or received. Two nodes use the lower of their limits.
-            Errors, and what ringcast sends for itself, may always take 64 KiB.
+        max_message_bytes: Maximum size of a message sent or received. Two nodes use the lower of their limits. Errors
+            and ringcast's internal messages are always allowed 64 KiB.
         in_flight_bytes: Maximum bytes from all peers that are queued in mailboxes or partly received. Above it, peers
             pause sending. The node may use this much memory under load.
         link_in_flight_bytes: Like `in_flight_bytes`, for each peer.
@@ -76,13 +76,14 @@ class NodeConfig:
             closed. A single reply may be larger.
         half_frame_timeout: How long a peer may be silent in the middle of a frame. Until then its connection and the
             partial frame are kept.
-        handshake_timeout: How long a new connection may take to state its purpose and authenticate. Time in which
-            this node's own event loop keeps another node waiting does not count, and a dial waits for a busy member.
+        handshake_timeout: How long a new connection may take to select its channel and authenticate. Time that another
+            node spends waiting for this node's event loop is not counted, and an outgoing connection waits for a busy
+            member.
         handshakes_pending: Maximum concurrent handshakes. When it is reached, an old one is dropped. Half are reserved
             for members' addresses.
         handshakes_per_address: Maximum concurrent handshakes from one address of another machine.
-        handshake_rate: New connections per second from one remote address, with bursts of twice as many. Further ones
-            are closed unread. A higher value lets unauthenticated peers use more processor time.
+        handshake_rate: New connections per second from one remote address, with bursts of twice as many. Further
+            connections are closed without being read. A higher value lets unauthenticated peers use more CPU time.
         local_handshake_rate: Like `handshake_rate`, for this machine's addresses, which all its nodes share.
         strangers_handshake_rate: Total new connections per second from addresses of neither this machine nor a member,
             with bursts of 200. A higher value lets a connection flood slow down members.
@@ -103,8 +104,8 @@ class NodeConfig:
             delays other work more often.
         client_max_depth: Maximum nesting depth of lists, dicts and other values from a client.
         client_max_hashed: Maximum entries in a client's dict or set whose keys are not all str or bytes.
-        client_in_flight_bytes: Like `link_in_flight_bytes`, for each client. Each MiB also lets one of its queries work
-            at a time, and at least two do.
+        client_in_flight_bytes: Like `link_in_flight_bytes`, for each client. A client can also run one concurrent query
+            per MiB, with a minimum of two.
         client_unsent_bytes: Like `unsent_bytes`, for each client.
         bulk_window_bytes: Maximum bytes of large messages in flight to one peer while there is no other traffic to it.
             The window doubles if the peer consumes it within 2 ms, and is 32 KiB alongside small messages. A higher
@@ -126,16 +127,16 @@ class NodeConfig:
             submits.
         task_memory: Bytes against which the ``memory`` of running tasks is counted. None divides the machine's memory.
         async_tasks: Maximum number of ``async def`` tasks that run on this node's event loop at once.
-        task_bytes: Size of a map's unread results from which it starts no new work.
+        task_bytes: Size of a map's unread results at which it stops starting new tasks.
         tracing: Whether calls and turns get OpenTelemetry spans. None reads ``RINGCAST_TRACING`` (default off).
         trace_keys: Whether spans include actors' keys, which often identify people.
         takeover_after: How long the cluster's row in the store must stay unchanged before other nodes take over. With
-            ``split_brain="store"``, nodes also go on for this long without the store, and with ``"continue"`` they wait
-            this long for a majority. None means 5, or 20 with the wan profile. It takes from two leases to 600.
-            Each node asks the store five times in this period.
-        ping_after: With ``split_brain="store"``, an ask to a node that has been quiet for this long first waits for a
-            sign of life, so that it reaches the next owner if that node has vanished. That costs one round trip. With 0
-            every ask waits, and with ``math.inf`` none does.
+            ``split_brain="store"``, this is also how long nodes keep serving without the store. With ``"continue"``, it
+            is how long they wait for a majority. None means 5, or 20 with the wan profile. Valid values range from two
+            lease periods to 600. Each node queries the store five times per period.
+        ping_after: With ``split_brain="store"``, a node that has been silent for this long is pinged before an ask is
+            sent to it, so that the ask can go to the next owner if the node has failed. The ping costs one round trip.
+            Use 0 to ping before every ask, or ``math.inf`` to disable pings.
     """
 
     ask_timeout: float = 30.0

@@ -27,7 +27,8 @@ class Announcement:
         address: The address that other nodes connect to.
         is_loopback: Whether the node listens on loopback only, and so must not be announced to other machines.
         listens_on: IP address of the listening interface; None for all interfaces.
-        is_detected: Whether the node listens on all interfaces and was given no address, so that any of theirs will do.
+        is_detected: Whether the node listens on all interfaces and has no configured address, so that the address of
+            any interface can be announced.
     """
 
     tags: tuple[str, ...]

@@ -44,7 +44,9 @@ def _checked_nodes(context: click.Context, option: click.Parameter, values: tupl
     metavar="N",
     help="List only actors with N or more queued messages.",
 )
-@click.option("--sort", type=click.Choice(list(SORTS)), help="Longest queue, longest turn or most restarts first.")
+@click.option(
+    "--sort", type=click.Choice(list(SORTS)), help="Sort by queue length, turn duration or restarts, highest first."
+)
 @click.option("--count", is_flag=True, help="Print the number of actors of each class.")
 @click.option(
     "--limit",

@@ -107,7 +107,7 @@ def locate(options: QueryOptions, wanted: str, key: str, kind: str | None) -> No
     """Show which node owns an actor.
 
     Looks up the actor with the given CLASS and KEY on the hash ring, and shows whether it is active on that node. KEY
-    is a string unless --int, --bytes, --uuid or --tuple is given. `ringcast why` tells more.
+    is a string unless --int, --bytes, --uuid or --tuple is given. Use `ringcast why` for more detail.
     """
     kind = checked_kind(kind, key)
     place = run(options.inquiry().locate(wanted, kind, key))

@@ -31,8 +31,8 @@ from .up import HTTP_TOKEN, on_stop
 def dashboard(options: QueryOptions, address: str, http_token: str | None, opens: bool) -> None:
     """Show the cluster in a browser.
 
-    Prints the page's address, and serves it until Ctrl-C. The nodes need no --http, and the browser need not reach
-    them. Needs `pip install 'ringcast[http]'`.
+    Prints the dashboard's URL, and serves it until you press Ctrl-C. The nodes do not need --http, and do not have to
+    be reachable from the browser. Requires `pip install 'ringcast[http]'`.
     """
     with raised_as(click.UsageError, ConfigError):
         run(_serve(options, address, http_token, opens))

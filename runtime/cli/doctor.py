@@ -44,9 +44,9 @@ _MARKS = {Level.OK: "ok      ", Level.WARNING: "warning ", Level.PROBLEM: "PROBL
 def doctor(options: QueryOptions, nodes: tuple[str, ...], seconds: float, only: tuple[str, ...]) -> None:
     """Diagnose why nodes cannot find or reach each other.
 
-    Tests multicast on the cluster's network interfaces, listens for announcements, and checks every discovered or named
-    node over TCP and UDP. Says who decides which nodes serve, and which losses the cluster would survive. Suggests a
-    fix for each problem. Exits with code 1 if there is a problem.
+    Tests multicast on the cluster's network interfaces, listens for announcements, and checks every discovered or
+    specified node over TCP and UDP. Reports the split-brain policy in effect and the failures that the cluster would
+    survive, and suggests a fix for each problem. Exits with code 1 if there is a problem.
     """
     trust = options.trust()
     in_use = only or addresses_in_use(variable("RINGCAST_LISTEN"), nodes, has_secret=trust.is_named)

@@ -69,7 +69,8 @@ def dissolve(options: QueryOptions, wanted: str, yes: bool) -> None:
     membership view, then forms or joins a new cluster with the same name. If the missing members are still running,
     both sides serve calls until they reconnect (split brain).
 
-    A cluster whose store decides (split_brain="store") does not need this: a node takes over by itself.
+    This is not needed when the store is the arbiter (split_brain="store"), because a node then takes over
+    automatically.
 
     NODE is a node id, a unique prefix of an id, or an address.
     """

@@ -53,14 +53,20 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
 @click.option(
     "--authenticate",
     metavar="MODULE:FUNCTION",
-    help="Function that returns a request's user, or `none` to serve everyone. Required beyond the loopback.",
+    help="Function that returns a request's user, or `none` to serve everyone. Required except on loopback.",
 )
 @click.option("--authorize", metavar="MODULE:FUNCTION", help="Function that allows or refuses a user's call.")
 @click.option("--key", "keys", metavar="CLASS=TYPE", multiple=True, help="Read this class's keys as int or uuid.")
 @click.option(
-    "--error", "errors", metavar="MODULE:CLASS=STATUS", multiple=True, help="Answer this exception with this status."
+    "--error", "errors", metavar="MODULE:CLASS=STATUS", multiple=True, help="Map an exception class to an HTTP status."
 )
-@click.option("--max-body", type=click.IntRange(min=1), default=MAX_BODY, show_default=True, help="Bytes per request.")
+@click.option(
+    "--max-body",
+    type=click.IntRange(min=1),
+    default=MAX_BODY,
+    show_default=True,
+    help="Maximum size of a request body, in bytes.",
+)
 @click.option("--root-path", metavar="/PREFIX", default="", help="The path under which a proxy serves the gateway.")
 @http_token_option("File with the bearer token for /metrics. Without one, only the loopback may read them.")
 @click.option("--credential", metavar="FILE", help="Connect as a client with this credential, instead of joining.")
@@ -73,7 +79,7 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
     callback=checked_address,
     help="Reach the cluster through this node. May be repeated.",
 )
-@click.option("--dns", metavar="NAME:PORT", callback=checked_address, help="Reach it through this DNS name.")
+@click.option("--dns", metavar="NAME:PORT", callback=checked_address, help="Reach the cluster through this DNS name.")
 @cluster_option("Name of the cluster.", default=None)
 @click.option("--listen", metavar="HOST:PORT", help="The member's own address, as for `ringcast up`.")
 @click.option("--advertise", metavar="HOST:PORT", help="Address at which other nodes reach this member.")

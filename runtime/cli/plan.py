@@ -25,7 +25,9 @@ REPORTS_MAX = 60
 
 @click.command()
 @query_options
-@click.option("--seconds", type=Number(1, 3600), default=10.0, show_default=True, help="How long to watch.")
+@click.option(
+    "--seconds", type=Number(1, 3600), default=10.0, show_default=True, help="Seconds to sample the load for."
+)
 @click.option("--add", type=click.IntRange(0, 100), default=0, metavar="N", help="Predict the effect of N more nodes.")
 @click.option(
     "--add-dir",
@@ -35,7 +37,9 @@ REPORTS_MAX = 60
 )
 @click.option("--remove", multiple=True, metavar="NODE", help="Predict the effect of removing a node. Repeatable.")
 @click.option("--rate", type=Number(1, 10**12), help="Count the nodes needed for this many messages per second.")
-@click.option("--busy", type=Number(0.01, 1), default=0.7, show_default=True, help="Target loop load for --rate.")
+@click.option(
+    "--busy", type=Number(0.01, 1), default=0.7, show_default=True, help="Target event loop utilization for --rate."
+)
 def plan(
     options: QueryOptions,
     seconds: float,
@@ -47,8 +51,8 @@ def plan(
 ) -> None:
     """Predict the effect of adding or removing nodes.
 
-    Watches the current load and does not change the cluster. Says what the prediction leaves out, such as tasks.
-    Exits with code 1 if a member gives no report, or if there were too few messages to plan by.
+    Samples the current load without changing the cluster, and lists what the prediction excludes, such as tasks. Exits
+    with code 1 if a member does not report, or if there were too few messages for a prediction.
     """
     inquiry = options.inquiry()
     removed = {run(inquiry.member(wanted))["id"] for wanted in remove}

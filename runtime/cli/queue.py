@@ -41,7 +41,7 @@ def _one_queue(command: F) -> F:
 
 
 def _some_items(command: F) -> F:
-    every = click.option("--all", "every", is_flag=True, help="Take all failed items of the queue.")
+    every = click.option("--all", "every", is_flag=True, help="Select all failed items in the queue.")
     return click.argument("ids", nargs=-1, metavar="[ID]...")(every(command))
 
 
@@ -73,7 +73,7 @@ class _Queue:
 def list_queues(options: QueryOptions) -> None:
     """List the queues that hold items or are in use.
 
-    Exits with code 1 if a node does not answer, because its queues are then missing.
+    Exits with code 1 if a node does not respond, because the list then omits its queues.
     """
     replies = run(options.inquiry().everywhere("queues"))
     rows = [row | {"node": member["id"]} for member, answer in answered(replies) for row in answer["queues"]]
@@ -96,9 +96,14 @@ def list_queues(options: QueryOptions) -> None:
 @queue.command()
 @query_options
 @_one_queue
-@click.option("--limit", type=click.IntRange(min=1), default=100, show_default=True, help="Most items to show.")
+@click.option(
+    "--limit", type=click.IntRange(min=1), default=100, show_default=True, help="Maximum number of items to show."
+)
 def failed(options: QueryOptions, name: str, memory: bool, limit: int) -> None:
-    """Show the items that were put aside after their last try, oldest first."""
+    """List dead-lettered items, oldest first.
+
+    These are the items that failed on their last attempt, which logs describe as "put aside".
+    """
     items: list[Answer] = []
     has_more = False
     for item in _Queue(options, name, in_memory=memory).failed():
@@ -121,9 +126,9 @@ def failed(options: QueryOptions, name: str, memory: bool, limit: int) -> None:
 @_one_queue
 @_some_items
 def retry(options: QueryOptions, name: str, memory: bool, ids: tuple[str, ...], every: bool) -> None:
-    """Queue failed items again, with all their tries.
+    """Requeue failed items, and reset their attempts.
 
-    Exits with code 1 if an ID is not that of a failed item.
+    Exits with code 1 if an ID does not match a failed item.
     """
     _check_choice(ids, every)
     target = _Queue(options, name, in_memory=memory)
@@ -138,7 +143,7 @@ def retry(options: QueryOptions, name: str, memory: bool, ids: tuple[str, ...], 
 def drop(options: QueryOptions, name: str, memory: bool, ids: tuple[str, ...], every: bool, yes: bool) -> None:
     """Delete failed items.
 
-    Exits with code 1 if an ID is not that of a failed item.
+    Exits with code 1 if an ID does not match a failed item.
     """
     _check_choice(ids, every)
     target = _Queue(options, name, in_memory=memory)
@@ -152,7 +157,10 @@ def drop(options: QueryOptions, name: str, memory: bool, ids: tuple[str, ...], e
 @_one_queue
 @_YES
 def clear(options: QueryOptions, name: str, memory: bool, yes: bool) -> None:
-    """Delete the waiting items, also delayed ones. Taken and failed items stay."""
+    """Delete all waiting items, including delayed ones.
+
+    Items that are in progress or have failed are kept.
+    """
     target = _Queue(options, name, in_memory=memory)
     if not yes:
         _confirm(f"Delete all waiting items of queue {name!r}?")

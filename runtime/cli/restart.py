@@ -19,15 +19,15 @@ from .tables import print_line
 @click.command()
 @query_options
 @click.argument("words", metavar="ACTOR", nargs=-1, required=True)
-@click.option("--force", is_flag=True, help="Cancel its running turns at once, instead of after drain_timeout.")
+@click.option("--force", is_flag=True, help="Cancel running turns immediately, instead of after drain_timeout.")
 @click.option("--wait", type=Number(min=0), default=60.0, show_default=True, help="Seconds to wait for the restart.")
 def restart(options: QueryOptions, words: tuple[str, ...], force: bool, wait: float) -> None:
     """Stop an actor and start it again.
 
-    ACTOR is named as for `ringcast why`: `Cart c-7`, or "Mailer(/office/mailer)". The actor loses what it has in
-    memory, and keeps its stored state and its waiting messages. One that waits after a failure starts at once.
+    Specify ACTOR as for `ringcast why`: `Cart c-7`, or "Mailer(/office/mailer)". The actor loses its in-memory state,
+    but keeps its stored state and its queued messages. An actor that is in backoff after a failure starts immediately.
 
-    Exits with code 1 if the actor does not exist, or is not up again in time. An inactive keyed actor is left alone.
+    Exits with code 1 if the actor does not exist, or does not restart in time. An inactive keyed actor is not affected.
     """
     name = " ".join(words)
     with raised_as(click.UsageError, ValueError):

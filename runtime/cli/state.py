@@ -30,14 +30,19 @@ _PYDANTIC = click.option(
 
 @click.group()
 def state() -> None:
-    """Show, find, export, delete or erase the stored state of durable actors, and their unsent messages."""
+    """Manage durable state and undelivered messages.
+
+    These commands show, query, export, delete and erase the stored data of durable actors.
+    """
 
 
 @state.command()
 @query_options
 @actor_arguments
 def show(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None:
-    """Print an actor's saved state, reminders, collections, unsent messages and runs, without activating it.
+    """Print an actor's stored data without activating it.
+
+    This includes its state, reminders, collections, undelivered messages and runs.
 
     Exits with code 1 if nothing is stored.
     """
@@ -66,7 +71,7 @@ def show(options: QueryOptions, wanted: str, key: str, kind: str | None) -> None
 def delete(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: bool) -> None:
     """Stop an actor, and delete its state, reminders and collections.
 
-    Its next message finds the initial state. Messages that it has sent are still delivered.
+    The actor handles its next message with the initial state. Messages that it has already sent are still delivered.
     Exits with code 1 if nothing was stored.
     """
     if not yes:
@@ -85,9 +90,10 @@ def delete(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: 
 @actor_arguments
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation on a terminal.")
 def erase(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: bool) -> None:
-    """Stop an actor, and remove all that is stored of it, with its key, replies and unsent messages.
+    """Stop an actor, and remove all of its stored data.
 
-    Exits with code 0 once nothing is left, also if nothing was stored.
+    This includes its key, stored replies and undelivered messages. Exits with code 0 once no data remains, even if none
+    was stored.
     """
     if not yes:
         _confirm(f"Erase {wanted} {key!r}?")
@@ -109,17 +115,16 @@ def erase(options: QueryOptions, wanted: str, key: str, kind: str | None, yes: b
 @click.argument("equal", metavar="[VALUE]", required=False)
 @click.option("--start", metavar="VALUE", help="The lowest value, inclusive.")
 @click.option("--stop", metavar="VALUE", help="The highest value, exclusive.")
-@click.option("--reverse", is_flag=True, help="Begin with the highest value.")
-@click.option("--after", metavar="CURSOR", help="Continue behind the result with this cursor.")
-@click.option("--limit", type=click.IntRange(1), help="Print at most this many. By default all.")
+@click.option("--reverse", is_flag=True, help="Sort in descending order.")
+@click.option("--after", metavar="CURSOR", help="Continue after the result with this cursor.")
+@click.option("--limit", type=click.IntRange(1), help="Maximum number of results. Unlimited by default.")
 @click.option("--count", is_flag=True, help="Print only the number of actors.")
 @_PYDANTIC
 def find(options: QueryOptions, /, wanted: str, limit: int | None, **query: Any) -> None:
-    """Print the actors in an index as JSON Lines, without activating them.
+    """Query an index, and print the results as JSON Lines.
 
-    A VALUE is JSON, such as 7 or '["acme", false]', or else a plain text. Enums, times, UUIDs and decimals
-    are taken as this command prints them.
-    Exits with code 1 if the index is not whole yet.
+    No actor is activated. A VALUE is parsed as JSON, such as 7 or '["acme", false]', or else used as a string. Write
+    enums, times, UUIDs and decimals as this command prints them. Exits with code 1 if the index is not fully built yet.
     """
 
     async def ask() -> None:
@@ -140,10 +145,10 @@ def find(options: QueryOptions, /, wanted: str, limit: int | None, **query: Any)
 @click.argument("wanted", metavar="CLASS")
 @_PYDANTIC
 def export(options: QueryOptions, wanted: str, pydantic: bool) -> None:
-    """Print the key and the saved state of each actor of a class as JSON Lines, without activating any.
+    """Print all keys and saved states of a class as JSON Lines.
 
-    Stored lists and dicts are not printed.
-    Exits with code 1 if a state does not load. The others are still printed.
+    No actor is activated, and stored lists and dicts are not included. If a state cannot be loaded, the command prints
+    the others and exits with code 1.
     """
 
     async def ask() -> int:
@@ -192,7 +197,10 @@ async def _asking_host(options: QueryOptions, what: str, wanted: str) -> Callabl
 @state.command()
 @query_options
 def unsent(options: QueryOptions) -> None:
-    """List sent messages and runs that are put aside, and messages that hold up others or whose sender is not active.
+    """List dead-lettered and stuck messages, and failed runs.
+
+    Shows sent messages and runs that are dead-lettered ("put aside"), messages that block others, and messages whose
+    sender is not active.
 
     Exits with code 1 if a node does not answer.
     """
@@ -216,7 +224,7 @@ def unsent(options: QueryOptions) -> None:
 
 
 def _chooses_messages(command: Callable[..., None]) -> Callable[..., None]:
-    every = click.option("--all", "every", is_flag=True, help="Choose all messages that are put aside.")
+    every = click.option("--all", "every", is_flag=True, help="Select all dead-lettered messages.")
     return click.argument("ids", nargs=-1)(every(command))
 
 
@@ -224,7 +232,9 @@ def _chooses_messages(command: Callable[..., None]) -> Callable[..., None]:
 @query_options
 @_chooses_messages
 def retry(options: QueryOptions, ids: tuple[str, ...], every: bool) -> None:
-    """Deliver messages again that are put aside, behind those that wait, or resume such runs.
+    """Retry dead-lettered messages or runs.
+
+    A message is queued after those that are already waiting. A run is resumed.
 
     Exits with code 1 if an id is not found, or a node does not answer.
     """
@@ -236,7 +246,9 @@ def retry(options: QueryOptions, ids: tuple[str, ...], every: bool) -> None:
 @_chooses_messages
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation. Without a terminal, --all needs this.")
 def drop(options: QueryOptions, ids: tuple[str, ...], every: bool, yes: bool) -> None:
-    """Remove sent messages or runs for good: those that are put aside, or by id also messages that wait.
+    """Permanently delete dead-lettered messages or runs.
+
+    You can also delete a message that is still waiting, by giving its id.
 
     Exits with code 1 if an id is not found, or a node does not answer.
     """

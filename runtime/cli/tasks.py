@@ -23,9 +23,9 @@ _NEWER_FIELDS: Answer = {"items_left": None, "waits_for": None}
 def tasks(options: QueryOptions) -> None:
     """List the waiting and running tasks.
 
-    Shows one row for each function, state and node, with the age of its oldest task and the items that its maps have
-    left. Says why no node can run a task, and which slots a Dask cluster holds. Exits with code 1 if a member does not
-    answer.
+    Shows one row per function, state and node, with the age of the oldest task and the number of items remaining in
+    maps. Also explains why a task cannot run on any node, and shows the slots used by a Dask cluster. Exits with code 1
+    if a member does not respond.
     """
     replies = run(options.inquiry().everywhere("tasks"))
     groups: list[Answer] = []

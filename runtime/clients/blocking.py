@@ -59,15 +59,15 @@ _inherited: list[_Session] = []
 
 
 class BlockingClient(TopicAccess, QueueWriterAccess):
-    """Calls a cluster's actors and waits for their replies, without asyncio. Get one from `connect`.
+    """A synchronous client, which calls a cluster's actors without asyncio. Get one from `connect`.
 
-    All threads may use it at once, and share one connection. A forked child makes its own at its first call. The
-    connection is closed when the program ends, or earlier by `close` or the end of a ``with`` block. A client
-    that is dropped while connected closes too, with a `ResourceWarning`.
+    The client is thread-safe, and all threads share one connection. A forked child opens its own connection on its
+    first call. The connection closes when the program exits, when you call `close`, or at the end of a ``with`` block.
+    A client that is garbage collected while connected is closed with a `ResourceWarning`.
     """
 
     def __init__(self, new_client: Callable[[], Client]) -> None:
-        """Connect nothing yet. `new_client` returns a new, unstarted `Client` each time."""
+        """Create the client without connecting. `new_client` must return a new, unstarted `Client` each time."""
         self._new_client = new_client
         self._model = new_client()
         self._model._router.stopped = (
@@ -93,13 +93,13 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
     def call(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Ask an actor and return its reply: ``total = shop.call(cart.add, "tea")``.
 
-        `method` may also be that of a `RunHandle`, or of a queue or topic of this client, such as ``mails.put``. Ctrl-C
-        cancels the call.
+        `method` can also be a method of a `RunHandle`, or of one of this client's queues or topics, such as
+        ``mails.put``. Ctrl-C cancels the call.
 
         Raises:
-            CallError: As an awaited call does. The handler's own exception is raised as it is.
+            CallError: In the same cases as for an async call. An exception from the handler is raised unchanged.
             HandshakeRefused: If every node refuses this client.
-            TypeError: If `method` is no method of a ref, or streams.
+            TypeError: If `method` is not a method of a ref, or is a streaming handler.
         """
         handle = getattr(method, "__self__", None)
         if handle is not None and not isinstance(handle, ActorRef) and (recipe := self._recipe_of(handle)):
@@ -141,7 +141,7 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
     ) -> Generator[R, None, None]:
         """Iterate over a streamed reply: ``for token in shop.stream(chat.reply, "hello")``.
 
-        The request is sent when the first item is wanted. Closing or dropping the iterator ends the stream.
+        The request is sent when you ask for the first item. Closing or discarding the iterator ends the stream.
         """
         bind = _binder(method, "stream", streams=True)
         return self._items(lambda client: bind(client)(*args, **kwargs), copy_context())
@@ -177,7 +177,7 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
         stop: object = None,
         stale_ok: bool = False,
     ) -> int:
-        """Return the number of actors that `find` would give."""
+        """Return the number of actors that `find` would yield."""
         return self._current().run(lambda client: client.count(index, equal, start=start, stop=stop, stale_ok=stale_ok))
 
     def read(self, ref: DurableActor[R], /) -> R | None:
@@ -453,7 +453,7 @@ def _with_parameters_of(_: Callable[P, object]) -> Callable[[Callable[..., R]], 
 
 @_with_parameters_of(Client)
 def connect(nodes: Any = None, **options: Any) -> BlockingClient:
-    """Return a client for code without asyncio. It connects at its first call, so it may be made at import.
+    """Return a synchronous client. It connects on its first call, so you can create it at import time.
 
     Example::
 

@@ -103,7 +103,7 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
             ask_timeout: Default timeout of an ask, in seconds.
             connect_timeout: Seconds that `start` may take to connect.
             max_message_bytes: Maximum message size. The node's limit applies if it is lower.
-            carry: Context variables whose values follow each call, to the nodes that carry one of the same name.
+            carry: Context variables to propagate with each call, to nodes that carry a variable with the same name.
 
         Raises:
             ConfigError: If an option is invalid, or the credential or secret cannot be used.
@@ -250,8 +250,8 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
     async def send(self, connection: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
         """Send a message to an actor in your own database transaction, and return its id; see `Node.send`.
 
-        It calls no node, so the client need not be connected. The database role decides whether it is allowed, and
-        neither the credential nor ``expose`` does.
+        No node is called, so the client need not be connected. Permission depends on the database role, not on the
+        credential or ``expose``.
 
         Raises:
             ConfigError: If the connection's database has no store.

@@ -46,7 +46,8 @@ _TRUSTED_WHOLE = "__ringcast_trusted_whole__"
 def trust_clients(*names: str, ignore: Iterable[str] | None = None) -> Callable[[C], C]:
     """Let clients set fields of a record that its constructor would set or change.
 
-    A client's record is built by its constructor again, and refused unless it comes out as it was sent::
+    A record from a client is rebuilt with its constructor, and is normally rejected if the result differs from what was
+    sent::
 
         @trust_clients("id")
         @dataclass
@@ -55,14 +56,15 @@ def trust_clients(*names: str, ignore: Iterable[str] | None = None) -> Callable[
             id: UUID = field(init=False, default_factory=uuid4)
 
     Args:
-        names: The fields and attributes that are taken as sent, after the constructor has run. They can hold any value.
-            With no arguments, the whole record is taken as sent, and no constructor or validator runs. Subclasses
-            inherit names, but not that.
-        ignore: The generated fields and attributes that keep what the node's constructor makes, whatever was sent.
+        names: The fields and attributes that are set to the client's values after the constructor has run. These values
+            are not validated. With no arguments, the whole record is accepted as sent, and no constructor or validator
+            runs. Subclasses inherit listed names, but not the form without arguments.
+        ignore: Generated fields and attributes that keep the value from the node's constructor, regardless of what the
+            client sent.
 
     Raises:
-        TypeError: If the class is not a dataclass, pydantic model, msgspec Struct or named tuple, or lacks a name,
-            or its constructor takes a field that is to be ignored.
+        TypeError: If the class is not a dataclass, pydantic model, msgspec Struct or named tuple, if it lacks one of
+            the names, or if an ignored field is a parameter of its constructor.
     """
     ignored = (ignore,) if isinstance(ignore, str) else tuple(ignore or ())
     is_whole, trusted, names = not names and ignore is None, names, (*names, *ignored)

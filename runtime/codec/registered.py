@@ -37,17 +37,17 @@ _by_name: dict[str, Registration] = {}
 
 
 def register(cls: type[T], *, name: str, dump: Callable[[T], Any], load: Callable[[Any], T]) -> None:
-    """Let instances of a class be arguments, results, state and items, without pickle.
+    """Register a custom type, so that it can be used in arguments, results, state and items without pickle.
 
-    Call it on import, in every process that sends, receives or stores them::
+    Call this at import time, in every process that sends, receives or stores the type::
 
         ringcast.register(Money, name="shop.Money", dump=str, load=Money)
 
     Args:
         cls: The class. A subclass needs its own registration.
         name: The name that is sent and stored. Keep it when the class is moved or renamed.
-        dump: Turns an instance into any value that can be sent already.
-        load: Turns that value back into an instance. Clients can give it any value, so it must check its input.
+        dump: Converts an instance to any value that is already serializable.
+        load: Converts that value back to an instance. Clients can pass any value, so it must validate its input.
 
     Raises:
         TypeError: If an argument is invalid, or if the class or the name is registered differently.

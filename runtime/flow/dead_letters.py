@@ -41,7 +41,7 @@ class DeadLetters:
         self._log = get_logger("ringcast").bind(node=node_id)
 
     def record(self, message: Message, key: Any, why: str | BaseException) -> None:
-        """Record that the actor with this key has not handled a message. The runtime makes all its letters here."""
+        """Record that the actor with this key did not handle a message. All dead letters are created here."""
         self.add(display(message.class_name, key), message.name, str(why))
 
     def add(self, actor: str, method: str, reason: str) -> None:

@@ -57,7 +57,7 @@ class ActorName:
 
     @property
     def run_verb(self) -> RunVerb | None:
-        """For `start` and the methods of a `RunHandle`, their name. The method is then the run's handler."""
+        """The name of the operation, for `start` and `RunHandle` methods. The hook's method is the run's handler."""
         return None
 
     def __str__(self) -> str:

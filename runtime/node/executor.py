@@ -57,8 +57,8 @@ class Executor(TaskExecutor):
         """Start the node, and return when it is a member.
 
         Args:
-            max_workers: How many tasks run at once in the whole cluster; by default one for each slot. If the cluster
-                has fewer slots, this node adds the rest, unless `NodeConfig.task_slots` is set.
+            max_workers: The maximum number of concurrent tasks across the cluster; by default one per slot. If the
+                cluster has fewer slots, this node adds the missing ones, unless `NodeConfig.task_slots` is set.
             mp_context: Accepted for programs written for `ProcessPoolExecutor`. Workers always start as new processes.
             initializer: Called in each worker before its first task. Such workers serve only this executor.
             initargs: The arguments of `initializer`.

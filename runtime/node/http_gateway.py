@@ -45,15 +45,15 @@ def gateway(
             or None to refuse. It may be async. If omitted, only requests on the loopback are served. An explicit None
             serves everyone.
         authorize: Called as ``authorize(who, actor, method)`` with the result of `authenticate`. It returns True to
-            allow the call, and False or a reason to refuse it. It may be async. It is asked again each second while
-            the request waits or its stream is open.
-        authorize_once: Ask `authorize` only once for each request, as a hook that counts or uses up something needs.
-            A call that has been allowed then goes on, even if the user loses the right to it.
+            allow the call, or False or a reason to deny it. It may be async. It is called again every second while the
+            request is waiting or its stream is open.
+        authorize_once: Whether to call `authorize` only once per request. Use this if the hook has side effects, such
+            as consuming a quota. An allowed call then continues even if the user loses access.
         keys: The key type of each class whose keys are not strings: ``{Cart: int}``.
-        errors: The status for each exception whose text callers may see: ``{OutOfStock: 409}``.
+        errors: Maps exception classes to HTTP statuses: ``{OutOfStock: 409}``. Callers see these exceptions' messages.
         max_body: Maximum bytes in a request's body.
-        security_scheme: What the OpenAPI document says about the credentials that `authenticate` reads, such as
-            ``{"type": "apiKey", "in": "header", "name": "X-Key"}``. A bearer token by default.
+        security_scheme: The OpenAPI security scheme of the credentials that `authenticate` reads, such as
+            ``{"type": "apiKey", "in": "header", "name": "X-Key"}``. The default is a bearer token.
 
     Raises:
         ConfigError: If an option is invalid, or pydantic cannot read a handler's type hints.

@@ -84,7 +84,7 @@ class Network:
         self._cut.update((one.ip, other.ip) for one in sources for other in targets if one is not other)
 
     def block_dials(self, source: Machine, target: Machine) -> None:
-        """Drop the packets with which `source` opens a TCP connection to `target`. Open connections go on."""
+        """Drop new TCP connections from `source` to `target`. Existing connections are not affected."""
         self._blocked_dials.add((source.ip, target.ip))
 
     def heal(self) -> None:

@@ -479,11 +479,14 @@ class Simulation:
         self.process(name).pause()
 
     def suspend(self, name: str) -> None:
-        """Put a machine to sleep: its process, timers and monotonic clock stop; boot time and wall clock go on."""
+        """Suspend a machine. Its process, timers and monotonic clock stop; boot time and wall clock keep running."""
         self.process(name).suspend()
 
     def step_date(self, seconds: float, names: Collection[str] | None = None) -> None:
-        """Add `seconds` to the wall clock of these machines; by default of the story and all, also later ones."""
+        """Add `seconds` to the wall clock of these machines.
+
+        By default, this affects the story and all machines, including those that are created later.
+        """
         if names is None:
             self._wall += seconds
         for machine in (self._story, *self.machines.values()) if names is None else map(self.machine, names):

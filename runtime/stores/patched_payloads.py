@@ -21,7 +21,7 @@ PATCH_FROM_BYTES = 1024
 
 
 class PatchedPayload(bytes):
-    """A whole payload that also says how to make it from the one that the row has at the write's version.
+    """A complete payload that also describes itself as a patch to the row's payload at the write's version.
 
     It equals ``prefix + stored[replaced:]``. A store may use either form. Only a store that has the attribute
     ``patches_payloads_from``, in the class that defines its ``write``, gets one.
@@ -44,15 +44,15 @@ class PatchedPayload(bytes):
 
     @property
     def is_unchanged(self) -> bool:
-        """Whether the row has this very payload."""
+        """Whether the row already has exactly this payload."""
         return not self.prefix and not self.replaced
 
     @property
     def stored_size(self) -> int:
         """The length of the payload to which the patch applies.
 
-        A store that has to join bytes, and finds another length, fences the write. Somebody has then changed the row
-        without raising its version, as by hand, and the patch would leave bytes that nobody can decode.
+        If a store needs to apply the patch and finds a different length, it must fence the write. The row was then
+        modified without increasing its version, for example manually, and the patch would corrupt it.
         """
         return len(self) - len(self.prefix) + self.replaced
 

@@ -83,8 +83,9 @@ class TaskMethods:
     def submit(self, fn: Any, /, *args: Any, **kwargs: Any) -> asyncio.Task[Any]:
         """Run ``fn(*args, **kwargs)`` on any node, and return an asyncio task for its result.
 
-        A plain function runs in a worker process, and an ``async def`` function on a node's event loop. If its worker
-        or node is lost, it runs again. The arguments are copied now. Cancelling the returned task cancels the function.
+        A plain function runs in a worker process, and an ``async def`` function on a node's event loop. It is retried
+        automatically if its worker or node is lost. The arguments are copied immediately. Cancelling the returned task
+        cancels the function.
 
         Raises:
             CodecError: If the function or an argument cannot be serialized.
@@ -150,12 +151,12 @@ class TaskMethods:
         return_exceptions: bool = False,
         progress: bool | str = False,
     ) -> Results[Any]:
-        """Run `fn` on each item, as many at a time as the cluster has slots.
+        """Run `fn` on each item in parallel, using up to all of the cluster's slots.
 
         Args:
-            fn: A function of one argument. It travels once to each node, with what it closes over.
-            items: Read as they are needed, so they may be endless.
-            ordered: Whether results come in the order of the items, and not as they finish.
+            fn: A function of one argument. It is sent to each node once, together with its closure.
+            items: The input, which is read lazily and can be infinite.
+            ordered: Whether to yield results in input order, rather than as they finish.
             return_exceptions: Whether an exception is returned as a result. Otherwise it is raised in its item's place,
                 and the rest is cancelled.
             progress: True or a label shows a bar on a terminal, and logs a line every 10 s elsewhere.
@@ -171,7 +172,7 @@ class TaskMethods:
         return Results(dispatcher, dispatcher.packing.job(fn, options), items, ordered, return_exceptions, progress)
 
     async def put(self, value: T) -> Kept[T]:
-        """Keep a copy of a value on this node. As an argument of tasks, it travels once to each other node."""
+        """Keep a copy of a value on this node. When passed to tasks, it is sent to each other node only once."""
         return self._on_loop().packing.put(value)
 
     def executor(
@@ -185,7 +186,8 @@ class TaskMethods:
         """Return a `concurrent.futures.Executor` for tasks. Shutting it down leaves the node running.
 
         Args:
-            max_workers: The most of its tasks that run at once in the whole cluster; by default one for each slot.
+            max_workers: The maximum number of its tasks that run concurrently across the cluster; by default one per
+                slot.
             initializer: Called in each worker before its first task. Such workers serve only this executor.
             initargs: The arguments of `initializer`.
             max_tasks_per_child: After this many tasks, a worker is replaced.
@@ -210,7 +212,7 @@ class TaskMethods:
             memory: The bytes that one task uses, counted against `NodeConfig.task_memory` but not enforced.
             on: `Ring()` for any node (the default), `Labels(...)`, or `Local()`.
             timeout: Seconds that one run may take, not counting the wait; then it fails with `CallTimeout`.
-            retries: How often a task runs again after a failure; default 3. With 0 it runs at most once.
+            retries: The maximum number of retries after a failure; default 3. With 0 it runs at most once.
             retry_on: Exceptions of the function that are retried, as the loss of a worker or node always is.
             keep: Whether a result stays on the node that computed it, and is returned as a `Kept`.
 

@@ -160,7 +160,7 @@ class TaskExecutor(concurrent.futures.Executor):
         return self._group is not None and self._group.failure is not None
 
     def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[R]:
-        """Submit a task. The arguments are packed now, so later changes to them do not arrive.
+        """Submit a task. The arguments are serialized immediately, so later changes to them have no effect.
 
         Raises:
             RuntimeError: After `shutdown`.
@@ -201,8 +201,8 @@ class TaskExecutor(concurrent.futures.Executor):
             fn: The function.
             iterables: One for each argument. Other than lists, tuples and ranges, they are read on the caller's thread.
             timeout: Seconds from this call after which waiting for a result raises `TimeoutError`.
-            chunksize: The least number of items to send to a worker together.
-            buffersize: The most items to read ahead of the results that have been taken.
+            chunksize: The minimum number of items to send to a worker in one batch.
+            buffersize: The maximum number of items to read ahead of the results that have been consumed.
         """
         if buffersize is not None and not isinstance(buffersize, int):
             raise TypeError("buffersize must be an integer or None")
@@ -215,7 +215,7 @@ class TaskExecutor(concurrent.futures.Executor):
         return BlockingMap(self._dispatcher, job, iterables, buffersize, self._maps).results(deadline)
 
     def put(self, value: R) -> Kept[R]:
-        """Keep a value on the node, so that it travels once to each other node; see `Node.put`."""
+        """Keep a value on the node, so that it is sent to each other node only once; see `Node.put`."""
         self._require_open()
         return self._dispatcher.packing.put(value)
 
