@@ -7,6 +7,7 @@ graph stands. A step that finds the graph further than it had expected was cut o
 
 from __future__ import annotations
 
+import asyncio
 import builtins
 import hashlib
 import random
@@ -20,6 +21,7 @@ from typing import Any, Literal, NamedTuple, TypeAlias, cast
 from . import DurableActor, Retry, current_run, handler, named, stored_dict
 from .agent_approvals import Approver, Question, require_approvals_option
 from .agent_events import check_events
+from .agent_imports import import_error
 from .agent_steps import MODEL_STEPS, between_steps, erase_actor, history, lost_tool, next_name, refs_of, take_step
 from .logger import get_logger
 from .types import CurrentRun, Refs, StepKeywords
@@ -30,7 +32,7 @@ try:
     from langgraph.checkpoint.serde.base import SerializerProtocol
     from langgraph.checkpoint.serde.types import ERROR, RESUME
     from langgraph.config import get_config
-    from langgraph.errors import GraphRecursionError, is_invalid_resume
+    from langgraph.errors import GraphRecursionError, NodeCancelledError, is_invalid_resume
     from langgraph.pregel import Pregel
     from langgraph.types import Command, Send, StateSnapshot
 
@@ -47,7 +49,7 @@ try:
     )
     from .langgraph_tools import LostToolError, node_namespace, separate_tool_calls
 except ImportError as error:
-    raise ImportError("ringcast.langgraph needs LangGraph: pip install 'ringcast[langgraph]'") from error
+    raise import_error("langgraph", "LangGraph", "langgraph", error) from error
 
 __all__ = ["RingcastSaver", "idempotency_key", "invoke"]
 
@@ -61,6 +63,11 @@ _Typed: TypeAlias = tuple[str, bytes]
 
 _Write: TypeAlias = tuple[str, str, int, str, _Typed]
 """A task's path and id, and the index, the channel and the value of one of its writes."""
+
+_CANCELLED = "\0cancelled"
+_FAILED = "\0failed"
+"""One of these ends the path in the `_Write` of an error, which LangGraph's serializer reduces to text. Earlier
+releases reject a further field, and use the path only for sorting."""
 
 _Superstep: TypeAlias = Callable[[object, "RunnableConfig"], Awaitable[None]]
 """Runs a graph with some input until its next checkpoint."""
@@ -258,7 +265,13 @@ class RingcastSaver(base.BaseCheckpointSaver[str]):
             # The step's next try brings the answer again, and a saved one would pass it on to the next question.
             writes = [write for write in writes if write[0] != RESUME]
         dumped: builtins.list[_Write] = [
-            (task_path, task_id, base.WRITES_IDX_MAP.get(channel, index), channel, self.serde.dumps_typed(value))
+            (
+                task_path + _error_kind(channel, value),
+                task_id,
+                base.WRITES_IDX_MAP.get(channel, index),
+                channel,
+                self.serde.dumps_typed(value),
+            )
             for index, (channel, value) in enumerate(writes)
         ]
         await _ask(self._thread(thread).put_writes, namespace or "", id or "", task_id, dumped)
@@ -308,6 +321,30 @@ class RingcastSaver(base.BaseCheckpointSaver[str]):
                 elif self.serde.loads_typed(saved.metadata).get("counters_since_delta_snapshot"):
                     needed[saved.namespace] = saved.parent
             await _ask(self._thread(thread).drop, keys)
+
+
+def _error_kind(channel: str, value: object) -> str:
+    """Return what a write adds to its task's path."""
+    if channel != ERROR or not isinstance(value, BaseException):
+        return ""
+    return _CANCELLED if isinstance(value, asyncio.CancelledError | NodeCancelledError) else _FAILED
+
+
+async def _cancelled_tasks(saver: object, state: StateSnapshot) -> set[str]:
+    """Return the ids of a state's tasks whose error is a cancellation, as after a Stop, and not a failure."""
+    errors: dict[str, object] = {task.id: task.error for task in state.tasks if task.error is not None}
+    is_cancelled: dict[str, bool] = {}
+    if errors and isinstance(saver, RingcastSaver):
+        thread, namespace, id = _place(state.config)
+        found = await _ask(saver._thread(thread).get, namespace or "", id)
+        for path, task, *_ in found[2] if found else ():
+            if path.endswith((_CANCELLED, _FAILED)):
+                is_cancelled[task] = path.endswith(_CANCELLED)
+    for task, error in errors.items():
+        # Other checkpointers, and release 0.5, keep only the error's `repr`. That begins with the name of its class.
+        class_name = error.partition("(")[0] if isinstance(error, str) else type(error).__name__
+        is_cancelled.setdefault(task, class_name in ("CancelledError", "NodeCancelledError"))
+    return {task for task in errors if is_cancelled[task]}
 
 
 def _place(config: RunnableConfig) -> tuple[Any, str | None, str | None]:
@@ -561,19 +598,19 @@ class _Invocation:
         if self._has_approvals:
             return False
         state = await self._graph.aget_state(self.newest)
-        if any(task.error is not None and "CancelledError" not in repr(task.error) for task in state.tasks):
+        cancelled = await _cancelled_tasks(self._graph.checkpointer, state)
+        if any(task.error is not None and task.id not in cancelled for task in state.tasks):
             # A node has failed, and any node before the model may make its calls again. Without such a node, a
             # provider would refuse the conversation.
             return not await begins_where_it_asked(self._graph, self.newest)
+        if cancelled:
+            return False  # A node that was resumed and then cancelled still shows its interrupt.
         # The application may bring the answer to a pause as new input, which the graph routes to the open calls.
         return await self._is_paused(state) and await routes_its_input(self._graph, self.newest)
 
     async def _is_paused(self, state: StateSnapshot) -> bool:
-        """Return whether an unfinished thread waits at an ``interrupt`` or a breakpoint, and was not stopped there."""
+        """Return whether an unfinished thread waits at an ``interrupt`` or a breakpoint."""
         graph = self._graph
-        # A node that was resumed and then cancelled still shows its interrupt.
-        if any("CancelledError" in repr(task.error) for task in state.tasks):
-            return False
         if state.interrupts or _any_in(state.next, graph.interrupt_before_nodes):
             return True
         if not graph.interrupt_after_nodes or state.parent_config is None:

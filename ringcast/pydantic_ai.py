@@ -22,6 +22,7 @@ from .agent_approvals import Approver, Question, denial_text, require_approvals_
 from .agent_cancellation import watched
 from .agent_errors import RETRY_AFTER_MAX, is_transient
 from .agent_events import Events, Output, ToolCall, check_events
+from .agent_imports import import_error
 from .agent_steps import (
     MODEL_STEPS,
     between_steps,
@@ -47,19 +48,19 @@ try:
         messages,
     )
     from pydantic_ai.agent import EventStreamHandler
-    from pydantic_ai.capabilities import WrapRunHandler
+    from pydantic_ai.capabilities import RetryOnModelErrors, WrapRunHandler
     from pydantic_ai.models import Model
     from pydantic_ai.tools import AgentDepsT
-    from pydantic_core import PydanticSerializationError
+    from pydantic_core import PydanticSerializationError, to_jsonable_python
 
     from .pydantic_ai_waits import Waiter, fail_external_event, resolve_external_event
     from .pydantic_ai_waits import _ExternalEvent as _ExternalEvent  # nodes look for the class in its `__module__`
 except ImportError as error:
-    raise ImportError("ringcast.pydantic_ai needs pydantic-ai: pip install 'ringcast[pydantic-ai]'") from error
+    raise import_error("pydantic_ai", "pydantic-ai", "pydantic-ai-slim", error) from error
 
 __all__ = ["RingcastDurability", "fail_external_event", "resolve_external_event"]
 
-_TOOL_RECORD = re.compile(r"[^ ]+: (?P<what>tool|approve) (?P<tool>[^ ]+)")
+_TOOL_RECORD = re.compile(r"(?P<call>[^ ]+): (?P<what>tool|approve) (?P<tool>[^ ]+)")
 """What follows the name of an agent run and a space, in the name of a tool's step or of its approval."""
 
 
@@ -78,6 +79,10 @@ class _AgentRun:
         model_step: The name of the step of its latest model call.
         marked_calls: The tool of each call of that answer that is no step, has begun in an earlier execution, and has
             not begun in this one yet, by the call's mark.
+        lost_tools: The tools of the recorded calls that the deployed agent has refused to make again.
+        lost_results: The recorded results of such calls, oldest first, by the call's id and tool.
+        attempts_max: How many attempts ``RetryOnModelErrors`` allows if responses are empty, or 1 without it.
+        attempts: The model calls since the last response that was accepted.
     """
 
     agent: str
@@ -88,6 +93,10 @@ class _AgentRun:
     has_approvals: bool = False
     model_step: str = ""
     marked_calls: dict[str, str] = field(default_factory=dict[str, str])
+    lost_tools: list[str] = field(default_factory=list[str])
+    lost_results: dict[tuple[str, str], list[object]] = field(default_factory=dict[tuple[str, str], list[object]])
+    attempts_max: int = 1
+    attempts: int = 0
 
     @property
     def is_inside_tool(self) -> bool:
@@ -113,13 +122,14 @@ class _AgentRun:
                 self.has_approvals |= match["what"] == "approve"
         self.recorded_calls.extend(sorted(found))
 
-    async def require_recorded_calls(self, before: float, sent: Any = ()) -> None:
+    async def require_recorded_calls(self, before: float, sent: Any = (), *, is_replayed: bool = False) -> None:
         """Block the run unless the agent has come to all tool calls that the history has before a place.
 
         pydantic-ai looks a tool up and checks its arguments between steps. If a deployment makes that fail, the call
         never reaches its record. The model would be told that it has failed, and would make it again.
 
         A call is not lost if the messages that are `sent` to the model have a result of it, such as from a cache.
+        And if the model's answer `is_replayed`, it is told nothing, so only a later real call blocks the run.
         """
         succeeded: set[str] = set()
         for part in sent[-1].parts if sent else ():
@@ -127,13 +137,64 @@ class _AgentRun:
                 succeeded.add(f"{self.prefix} {part.tool_call_id}: tool {part.tool_name}")
                 self.marked_calls.pop(self.mark_of(part.tool_call_id, part.tool_name), None)
         if not self.is_inside_tool:
-            for tool in self.marked_calls.values():
-                await history().block(lost_tool(self.agent, tool))
+            self.lost_tools += self.marked_calls.values()
         while self.recorded_calls and self.recorded_calls[0][0] < before:
             _, name, tool = self.recorded_calls.popleft()
             unnumbered = re.sub(r" #\d+$", "", name)
             if not history().is_reached(name) and unnumbered not in succeeded:
+                self.lost_tools.append(tool)
+                if is_replayed:
+                    await self._replay_lost_call(name)
+        if not is_replayed:
+            for tool in self.lost_tools or _unrestored_in(sent):
                 await history().block(lost_tool(self.agent, tool))
+
+    async def _replay_lost_call(self, name: str) -> None:
+        """Take the recorded result of a tool call that pydantic-ai has refused, if it has one."""
+        record = history().record(name)
+        match = _TOOL_RECORD.match(name, len(self.prefix) + 1)
+        if record is not None and record.has_result and match is not None and match["what"] == "tool":
+            payload = await _run().step(name, lambda: None)  # It has an outcome, so nothing is called.
+            self.lost_results.setdefault((match["call"], match["tool"]), []).extend(_tool_result(payload))
+
+    def restore_results(self, conversation: list[messages.ModelMessage]) -> None:
+        """Put the results of lost calls into the messages of the finished agent, which show them as failed."""
+        for message in conversation:
+            if isinstance(message, messages.ModelRequest):
+                message.parts = [self._restored(part) for part in message.parts]
+
+    def _restored(self, part: messages.ModelRequestPart) -> messages.ModelRequestPart:
+        call = _failed_call(part)
+        if call is None or call[1] not in self.lost_tools:
+            return part
+        call_id, tool = call
+        results = self.lost_results.get(call)
+        if results:
+            return messages.ToolReturnPart(tool, results.pop(0), tool_call_id=call_id)
+        history().memory.setdefault(_UNRESTORED, set()).add(call)
+        return part
+
+
+_UNRESTORED = "pydantic-ai: lost calls without a result"
+"""The key, in an execution's memory, of the calls that a finished agent's messages wrongly show as failed."""
+
+
+def _failed_call(part: object) -> tuple[str, str] | None:
+    """If a part of a request tells the model that a tool call has failed, return the call's id and tool."""
+    if isinstance(part, messages.RetryPromptPart) and part.tool_name is not None:
+        return part.tool_call_id, part.tool_name
+    if isinstance(part, messages.ToolReturnPart) and part.outcome != "success":
+        return part.tool_call_id, part.tool_name
+    return None
+
+
+def _unrestored_in(sent: Any) -> list[str]:
+    """Return the tools whose calls the messages of an earlier agent run would wrongly show a model as failed."""
+    unrestored = history().memory.get(_UNRESTORED)
+    if not unrestored:
+        return []
+    calls = (_failed_call(part) for message in sent for part in message.parts)
+    return [call[1] for call in calls if call is not None and call in unrestored]
 
 
 _agent_run: ContextVar[_AgentRun | None] = ContextVar("ringcast_agent_run", default=None)
@@ -233,13 +294,16 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
             return await handler()
         outer = _prefix.get()
         prefix = run.numbered(self.name if outer is None else f"{outer}/{self.name}")
-        agent_run = _AgentRun(self.name, prefix, _judges_responses(ctx))
+        agent_run = _AgentRun(self.name, prefix, _judges_responses(ctx), attempts_max=_attempts_if_empty(ctx))
         agent_run.load_recorded_calls()
         prefix_token = _prefix.set(prefix)
         run_token = _agent_run.set(agent_run)
         try:
             with run.self_contained(), durable_exec.replay_scope():
-                return await super().wrap_run(ctx, handler=handler)
+                result = await super().wrap_run(ctx, handler=handler)
+            if agent_run.lost_tools:
+                agent_run.restore_results(result.new_messages())
+            return result
         except exceptions.UnexpectedModelBehavior:
             # That is how an unknown tool or wrong arguments end an agent which has no retries left.
             await agent_run.require_recorded_calls(before=math.inf)
@@ -309,7 +373,7 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         results = DeferredToolResults()
         questions: list[Question] = []
         for part in requests.approvals:
-            question = _question(ctx, part)
+            question = _with_metadata(_question(ctx, part), requests.metadata.get(part.tool_call_id))
             has_run = is_recorded(f"{_prefix.get()} {part.tool_call_id}: tool {part.tool_name}")
             if agent_run is not None:
                 has_run |= agent_run.mark_of(part.tool_call_id, part.tool_name) in agent_run.marked_calls
@@ -383,6 +447,21 @@ def _question(ctx: RunContext[Any], call: messages.ToolCallPart) -> Question:
     return tool_question(name, call.tool_name, call.args_as_dict(), call.tool_call_id)
 
 
+def _with_metadata(question: Question, metadata: dict[str, Any] | None) -> Question:
+    """Add what a tool tells its approver through ``ApprovalRequired(metadata=…)`` to a question."""
+    if not metadata:
+        return question
+    # Metadata that cannot be stored or shown must neither fail the run nor have the call denied.
+    try:
+        shown = to_jsonable_python(metadata, fallback=str, bytes_mode="base64")
+    except ValueError:
+        shown = str(metadata)
+    request = {**cast("dict[str, object]", question.request), "metadata": shown}
+    if history().is_too_large_to_approve(request):
+        request["metadata"] = "(too large to be shown)"
+    return question._replace(request=request)
+
+
 # ---- steps ---------------------------------------------------------------------------------------
 
 
@@ -435,11 +514,19 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
                     step = f"{prefix}: model"
                     await check_cancellation(run)
                     numbered_step = next_name(step)
-                    await agent_run.require_recorded_calls(before=history().order_of(numbered_step), sent=cache_key[1])
+                    record = history().record(numbered_step)
+                    is_replayed = record is not None and not record.is_open
+                    await agent_run.require_recorded_calls(
+                        history().order_of(numbered_step), cache_key[1], is_replayed=is_replayed
+                    )
+                    agent_run.attempts += 1
                     unreported = _unreported_results(agent_run, cache_key[1]) if self._events == "ag-ui" else []
                     answer = await take_step(run, step, partial(self._ask_model, agent_run, call, unreported), **config)
                     if not agent_run.is_inside_tool:
                         agent_run.note_answer(numbered_step, _tool_calls_in(answer))
+                        if operation_id.streaming and agent_run.attempts < agent_run.attempts_max:
+                            _raise_if_empty(answer)
+                    agent_run.attempts = 0
                     # The record may be that of a stream: from release 0.4, or from before a change of `stream`.
                     return answer if operation_id.streaming else _response_in(answer)
                 case durable_exec.ToolsetCallToolId():
@@ -495,6 +582,19 @@ def _parts_in(payload: Any) -> list[dict[str, Any]]:
     """Return the parts of the response in the record of a model call."""
     parts: list[dict[str, Any]] = _response_in(payload).get("parts", [])
     return parts
+
+
+def _raise_if_empty(payload: Any) -> None:
+    """Raise for a response that has ended with an error and no output, which the library retries only unstreamed.
+
+    This comes after the step, so that the history is the same with and without streaming.
+    """
+    response = _response_in(payload)
+    parts = [part for part in _parts_in(payload) if part["part_kind"] != "thinking"]
+    has_output = any(part["part_kind"] != "text" or part["content"] for part in parts)
+    if response.get("finish_reason") == "error" and not has_output:
+        model = response.get("model_name") or "unknown"
+        raise exceptions.ModelEmptyResponseError(model, "the response has ended with an error, and is empty")
 
 
 def _tool_calls_in(payload: Any) -> list[ToolCall]:
@@ -562,7 +662,9 @@ def _judges_responses(ctx: RunContext[Any]) -> bool:
         candidate = candidates.pop()
         # `FallbackModel`, `ModelFallback` and `RetryOnModelErrors` all keep their conditions here.
         conditions = getattr(candidate, "_predicates", None)
-        judges = ("response_handlers", "content_filter", "output_token_limit", "empty_error_response")
+        judges = ["response_handlers", "content_filter", "output_token_limit"]
+        if not isinstance(candidate, RetryOnModelErrors):  # There it is a default, which `_raise_if_empty` serves.
+            judges.append("empty_error_response")
         if any(getattr(conditions, judge, None) for judge in judges):
             return True
         inner: list[object] = [getattr(candidate, "wrapped", None)]
@@ -571,6 +673,19 @@ def _judges_responses(ctx: RunContext[Any]) -> bool:
             inner += cast("list[object]", models)
         candidates += [model for model in inner if isinstance(model, Model)]
     return False
+
+
+def _attempts_if_empty(ctx: RunContext[Any]) -> int:
+    """Return how many attempts the agent's ``RetryOnModelErrors`` allows while the responses are empty."""
+    capabilities: list[object] = []
+    if ctx.root_capability is not None:
+        ctx.root_capability.apply(capabilities.append)
+    attempts = [
+        one.max_attempts
+        for one in capabilities
+        if isinstance(one, RetryOnModelErrors) and one._predicates.empty_error_response
+    ]
+    return max(attempts, default=1)
 
 
 async def _emit_tokens(
