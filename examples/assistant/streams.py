@@ -4,14 +4,18 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
-from ringcast import NodeStopped, RunHandle, ag_ui
+from ringcast import NodeStopped, RunHandle, UnknownRun, ag_ui
 
 
 async def as_ag_ui(run: RunHandle[str]) -> AsyncIterator[str]:
     """Send the whole answer, with its tool calls and approvals. Any client of the protocol can read this."""
     with suppress(NodeStopped):  # the browser comes back, to another worker
-        async for event in ag_ui.follow(run):
-            yield f"data: {json.dumps(event)}\n\n"
+        try:
+            async for event in ag_ui.follow(run):
+                yield f"data: {json.dumps(event)}\n\n"
+        except UnknownRun:  # without a last event, the page would reconnect for ever
+            expired = {"type": "RUN_ERROR", "message": "This answer is no longer kept."}
+            yield f"data: {json.dumps(expired)}\n\n"
 
 
 async def as_text(run: RunHandle[str], after: str | None) -> AsyncIterator[str]:

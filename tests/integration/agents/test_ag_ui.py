@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Awaitable, Callable
@@ -21,13 +23,13 @@ from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.types import interrupt
 from pydantic import TypeAdapter
 
-from ringcast import Node, ag_ui
+from ringcast import Node, ag_ui, start, using
 from ringcast.langgraph import RingcastSaver, invoke
 from ringcast.openai_agents import durable
 from ringcast.pydantic_ai import RingcastDurability
 from tests.integration.agents.chats import LIBRARIES
 from tests.integration.agents.provider import Provider
-from tests.integration.agents.test_libraries import begin, client, model_of, node
+from tests.integration.agents.test_libraries import STORIES, Teller, begin, client, model_of, node
 from tests.integration.agents.test_same_as_outside import look
 
 pytestmark = pytest.mark.slow
@@ -149,3 +151,61 @@ async def test_the_javascript_client_reads_a_run(
     ]
     tools = [("assistant", "look"), ("tool", "saw-text0"), ("assistant", "pay"), ("tool", "paid")]
     assert (messages, read["outcomes"]) == ([*tools, ("assistant", ANSWER)], ["interrupt", "success"])
+
+
+async def chat(node: Node, story: Callable[[], Awaitable[Any]], folder: Path, *actions: str) -> Any:
+    """Serve a story as the guide does, to the client in `chat_requests.mjs`. Return what that prints."""
+    STORIES["chat"] = story
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        [length] = re.findall(rb"(?i)content-length: (\d+)", await reader.readuntil(b"\r\n\r\n"))
+        request = json.loads(await reader.readexactly(int(length)))
+        question = [message for message in request["messages"] if message["role"] == "user"][-1]
+        run = await start(using(node.ref(Teller, "chat"), idempotency_key=question["id"]).tell)
+        for answer in request.get("resume", ()):
+            await (run.approve(answer["interruptId"]) if answer["status"] == "resolved" else run.cancel())
+        with contextlib.closing(writer):
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nConnection: close\r\n\r\n")
+            async for event in ag_ui.follow(run, messages=request["messages"], end_at_interrupt=True):
+                TypeAdapter[Any](Event).validate_python(event)
+                writer.write(f"data: {json.dumps(event)}\n\n".encode())
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        script = str(Path(__file__).with_name("chat_requests.mjs"))
+        page = await asyncio.create_subprocess_exec("node", script, url, *actions, cwd=folder, stdout=subprocess.PIPE)
+        return json.loads((await page.communicate())[0])
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+async def test_a_request_ends_at_an_interrupt_and_the_next_ones_repeat_nothing(
+    node: Node, client: Any, library: str, javascript_client: Path
+) -> None:
+    read = await chat(node, story_of(library, client, True), javascript_client, "say", "resolved", "again", "cut")
+    assert (read["outcomes"], read["streamed"]) == (["interrupt", "success", "success", "success"], ANSWER)
+    shown = [one.get("content") or [call["function"]["name"] for call in one["toolCalls"]] for one in read["messages"]]
+    assert shown == ["Pay.", ["look"], "saw-text0", ["pay"], "paid", ANSWER]
+
+
+async def test_the_client_chats_on_after_a_stop_at_an_interrupt(
+    node: Node, client: Any, javascript_client: Path
+) -> None:
+    story = story_of("pydantic_ai", client, True)
+    read = await chat(node, story, javascript_client, "say", "cancelled", "say", "resolved")
+    assert (read["outcomes"], read["streamed"]) == (["interrupt", "cancelled", "interrupt", "success"], ANSWER)
+
+
+async def test_a_stop_closes_the_interrupt_of_a_long_stream(
+    node: Node, client: Any, provider: Provider, javascript_client: Path
+) -> None:
+    run = await begin(node, story_of("pydantic_ai", client, True))
+    provider.replayed = []
+    async for event in ag_ui.follow(run):
+        provider.replayed.append(event)
+        if "outcome" in event:
+            await run.cancel()
+    script = str(Path(__file__).with_name("chat_requests.mjs"))
+    page = await asyncio.create_subprocess_exec(
+        "node", script, f"{provider.url}/replay", "say", "say", cwd=javascript_client, stdout=subprocess.PIPE
+    )
+    assert json.loads((await page.communicate())[0])["outcomes"] == ["interrupt", "cancelled"] * 2
