@@ -154,7 +154,7 @@ class _AgentRun:
         record = history().record(name)
         match = _TOOL_RECORD.match(name, len(self.prefix) + 1)
         if record is not None and record.has_result and match is not None and match["what"] == "tool":
-            payload = await _run().step(name, lambda: None)  # It has an outcome, so nothing is called.
+            payload = await _run().step(name, object)  # It has an outcome, so nothing is called.
             self.lost_results.setdefault((match["call"], match["tool"]), []).extend(_tool_result(payload))
 
     def restore_results(self, conversation: list[messages.ModelMessage]) -> None:
