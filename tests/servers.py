@@ -164,6 +164,7 @@ def postgresql_server(*, install: bool = True) -> Iterator[Server]:
         return
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name))
     programs = found[-1] if found else Path("/usr/lib/postgresql/15/bin")
+    programs = Path(os.environ.get("TESTS_POSTGRESQL_BIN", programs))
     postgres = program("postgres", "postgresql", folder=programs, install=install)
     user = _server_user() if os.getuid() == 0 else None
     with server_folder(user) as folder:

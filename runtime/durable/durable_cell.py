@@ -37,9 +37,11 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.placement.hosted_classes import HostedClass
     from .access.node_store import NodeStore
+    from .backpressure.intake import Intakes
     from .collections.stored_collections import Collections
     from .outbox.relay import OutboxRelay
     from .reminders.alarms import Alarms
+    from .transactions.pools import ApplicationPools
     from .turn.participant import DurableFeature
     from .workflows.node_workflows import NodeWorkflows
 
@@ -53,6 +55,8 @@ class CellServices(NamedTuple):
     relay: OutboxRelay
     runs: NodeWorkflows
     collections: Collections
+    intakes: Intakes
+    pools: ApplicationPools
 
 
 class DurableCell(TransactionalCell):
@@ -80,6 +84,10 @@ class DurableCell(TransactionalCell):
     async def prepare_start(self) -> bool:
         self.reminders.forget_ticks()
         self.services.runs.forget(self.kind, self.key)
+        is_for_sent_message = self.queue and isinstance(next(iter(self.queue)).sink, DeliveryAttempt)
+        if self.is_dormant or is_for_sent_message:  # Stored work is waiting for the store, which counts as load.
+            with self.services.intakes.of(self.kind):
+                return await super().prepare_start()
         return await super().prepare_start()
 
     async def load(self, claimed: Claimed) -> Claimed | None:

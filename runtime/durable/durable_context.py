@@ -15,6 +15,7 @@ from ..activation.context.activation_context import ActivationContext
 from .reminders.reminders import KEEP_RUNNING
 from .rows.reminder_table import Reminder
 from .rows.row_items import AT_ONCE
+from .stored_turns import stored_turn
 
 if TYPE_CHECKING:
     from .durable_cell import DurableCell
@@ -66,7 +67,8 @@ class DurableContext(ActivationContext):
         """Return the application's session, whose rows commit with the turn's save."""
         from .transactions.application_transaction import session_for_turn  # most nodes never need it
 
-        return await session_for_turn(self._durable, source)
+        cell = self._durable
+        return await session_for_turn(cell, source, cell.services.pools, stored_turn(cell))
 
     async def delete_state(self) -> None:
         """Delete the state with the turn's save."""

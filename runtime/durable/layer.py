@@ -6,16 +6,19 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from ..transport import rpc
+from .backpressure.intake import Intakes
 from .collections.stored_collections import Collections
 from .durable_cell import CellServices, DurableCell
 from .enqueue.feature import Enqueuing
 from .indexes.indexing import Indexing
+from .inspection.backlogs import Backlogs
 from .inspection.orphans import Orphans
 from .inspection.unsent import Unsent
 from .outbox.relay import OutboxRelay
 from .poll import Poll
 from .reminders.alarms import Alarms
 from .retention.retention import Retention
+from .transactions.pools import ApplicationPools
 from .workflows.node_workflows import NodeWorkflows
 
 if TYPE_CHECKING:
@@ -31,15 +34,17 @@ class DurableLayer:
 
     def __init__(self, host: Host, store: NodeStore, system: NodeRpc, locate: LocateActor, *, is_limited: bool) -> None:
         self._host, self.store = host, store
-        self.alarms = Alarms(host, store)
-        self.relay = OutboxRelay(host, store)
+        intakes = Intakes(host)
+        self.alarms = Alarms(host, store, intakes)
+        self.relay = OutboxRelay(host, store, intakes)
         self.runs = NodeWorkflows(host, store, self.alarms, self.relay)
         self.indexing = Indexing(host, store, system.timeout)
         self.retention = Retention(host, store, self.runs, self.indexing)
         self.enqueuing = Enqueuing(host, store, self.relay, system)
         self.unsent = Unsent(host, store, self.relay, self.runs, self.enqueuing)
+        self.backlogs = Backlogs(host, intakes, self.alarms, self.relay, self.enqueuing)
         self._orphans = Orphans(host, store)
-        self._poll = Poll(host, store, self.runs, self.retention, self._orphans, self.enqueuing.poll_if_used)
+        self._poll = Poll(host, store, self.runs, self.retention, self._orphans, self._on_poll)
         # A row is loaded in this order. Indexes come first, because they may need the row claimed again.
         self._features: list[DurableFeature] = [
             self.indexing,
@@ -48,7 +53,9 @@ class DurableLayer:
             self.runs,
             self.retention,
         ]
-        services = CellServices(store, self._features, self.alarms, self.relay, self.runs, Collections(store))
+        services = CellServices(
+            store, self._features, self.alarms, self.relay, self.runs, Collections(store), intakes, ApplicationPools()
+        )
         host.durable_cell = partial(DurableCell, services)
         store.call, store.on_open = system.call, self._begin
         self.relay.connect(system, locate, is_limited=is_limited)
@@ -65,6 +72,10 @@ class DurableLayer:
         self._host.background(self._poll.run(store))
         self._follow()
 
+    def _on_poll(self) -> None:
+        self.enqueuing.poll_if_used()
+        self.backlogs.log_changes()
+
     def _follow(self) -> None:
         for feature in self._features:
             feature.follow()
@@ -77,6 +88,7 @@ class DurableLayer:
     def view_changed(self) -> None:
         """Check the store against the new view, and take up the work of newly owned actors."""
         self._poll.view_changed()
+        self.alarms.view_changed()
         self.store.check()
         for feature in self._features:
             feature.view_changed()

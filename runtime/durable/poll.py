@@ -2,6 +2,9 @@
 
 Every `POLL_INTERVAL` seconds the node queries the rows that are due soon, and expects those that it owns. If two nodes
 both consider themselves the owner, the claim decides. An active actor fires its own reminders.
+
+A backlog stays due in the store for a long time, and its keys are in memory already. So while there is a large one,
+most polls skip the rows that were overdue at the previous poll.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import contextlib
 import functools
 import random
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
@@ -24,7 +27,7 @@ from .access import scan
 from .reminders.alarms import LOOKAHEAD
 from .reminders.clock_mark import ClockMark
 from .retention.time_to_live import TimeToLive
-from .rows.row_items import AFTER_PARKED, PARKED
+from .rows.row_items import AFTER_PARKED, AT_ONCE, PARKED
 from .rows.row_names import actor_of_row
 
 if TYPE_CHECKING:
@@ -41,6 +44,10 @@ PAGE = 500
 
 POLL_INTERVAL = 5.0
 """Seconds between polls for reminders that are due soon."""
+
+LARGE_BACKLOG = 2000
+SKIPPING_POLLS = 11
+"""With so many held actors, so many polls in a row skip the overdue rows."""
 
 PRUNE_INTERVAL = 3600.0
 """Seconds between deletions of expired replies."""
@@ -68,6 +75,9 @@ class Poll:
         self._suspect_until = 0.0
         """Until the next poll has ended: the due time up to which rows may have been planned by a wrong clock."""
         self._clock_mark = ClockMark(host.wall_clock, host.node_id)
+        self._polled_at = 0.0
+        """The Unix time at which the last successful poll began."""
+        self._skips_left = 0
         self._look_again = asyncio.Event()
         host.wall_clock.listen(self._on_clock_jump)
 
@@ -91,6 +101,8 @@ class Poll:
         """Poll for due reminders and delete expired replies, until cancelled."""
         prune_at = monotonic() + random.Random(self._host.node_id).uniform(*FIRST_PRUNE)
         while True:
+            if self._look_again.is_set():  # The view or the clock has changed.
+                self._skips_left = 0
             self._look_again.clear()
             self._on_poll()
             await self._store.look_for_return()
@@ -122,7 +134,7 @@ class Poll:
         class_of = functools.cache(self._store.class_of)
         last, is_first = None if self._runs.parents.must_poll() else AFTER_PARKED, True
         before = max(time.time() + LOOKAHEAD, self._suspect_until)
-        async for page in scan.due_rows(store, before, last, PAGE):
+        async for page in self._due_pages(store, before, last):
             if is_first and (len(page) < PAGE or page[-1][0] != PARKED):
                 is_first = False
                 self._suspect(self._clock_mark.read(page))
@@ -132,6 +144,23 @@ class Poll:
                 self._expect_if_idle(due, name, await self._store.key_of(store, name, written), class_of)
         if self._suspect_until <= before:
             self._suspect_until = 0.0
+
+    async def _due_pages(
+        self, store: Store, before: float, after: tuple[float, str] | None
+    ) -> AsyncIterator[list[tuple[float, str]]]:
+        """Yield the due times and names of the rows that are due before a time, except those of a known backlog."""
+        began = time.time()
+        held = sum(count for _, count, _ in self._runs.alarms.describe_held())
+        may_skip = held >= LARGE_BACKLOG and self._skips_left > 0
+        async for page in scan.due_rows(store, before, after, PAGE):
+            yield page
+            # Parked rows and the clock's marks come first, and are never skipped.
+            if may_skip and page and AT_ONCE <= page[-1][0] < self._polled_at:
+                async for later_page in scan.due_rows(store, before, (self._polled_at, ""), PAGE):
+                    yield later_page
+                break
+        self._skips_left = self._skips_left - 1 if may_skip else SKIPPING_POLLS
+        self._polled_at = began
 
     def _expect_each(
         self, page: list[tuple[float, str]], class_of: _ClassOf, doubtful: list[tuple[float, str, Any]]

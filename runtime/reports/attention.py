@@ -39,7 +39,7 @@ OWN_RULES = (
         "put_aside",
         "undelivered",
     ),
-    *("failing", "no_node", "queue", "slow_turn", "overdue", "throttled"),
+    *("failing", "no_node", "queue", "slow_turn", "overdue", "throttled", "backlog"),
 )
 """The rules that a node can apply to itself."""
 
@@ -150,6 +150,16 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
         last = letters[0]
         detail = f"Told messages were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
         yield finding("dead_letters", f"Node {node} had dead letters in the last minute", detail, node, last["actor"])
+    for backlog in report.get("backlogs", ()):
+        what = (
+            f"{backlog['actor_class']} has a backlog of {backlog['size']:,} on node {node}; "
+            f"the oldest has waited {duration(backlog['seconds'])}"
+        )
+        detail = (
+            f"Its sent messages, reminders and runs wait for {backlog['waits_for']}. Nothing is lost. "
+            f"If the backlog keeps growing, add capacity there, or nodes if the CPU is busy."
+        )
+        yield finding("backlog", what, detail, node)
     if "outbox" in report:
         yield from _of_outbox(node, report["outbox"])
     for queue in report["usage"].get("queues", ()):

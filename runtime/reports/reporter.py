@@ -111,6 +111,10 @@ class Reporter:
             "dead_total": self._host.dead.total,
             "store": store,
             "outbox": self._outbox(stats),
+            "backlogs": [
+                {"actor_class": clipped(name), "size": size, "seconds": seconds, "waits_for": waits_for}
+                for name, size, seconds, waits_for in self._parts.durable.backlogs.current()[:LETTERS_LISTED]
+            ],
             "classes": classes,
             "actors": actors,
             "busiest": self.meter.take_busiest(),

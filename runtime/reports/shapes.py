@@ -204,6 +204,15 @@ class OutboxReport(TypedDict):
     undelivered: list[UndeliveredRow]
 
 
+class BacklogRow(TypedDict):
+    """The stored work of one class that backpressure delays on a node; see `ClassBacklog`."""
+
+    actor_class: str
+    size: int
+    seconds: float
+    waits_for: str
+
+
 class NodeReport(TypedDict):
     """Everything that one node says about itself."""
 
@@ -257,6 +266,8 @@ class NodeReport(TypedDict):
     """The oldest of this submitter's tasks that no member can run."""
     overload: NotRequired[OverloadReport | None]
     """None unless the node had more calls than it could serve in the last minute."""
+    backlogs: NotRequired[list[BacklogRow]]
+    """The largest backlogs of stored work."""
     cpu_limit: NotRequired[float]
     """The cores that the process's cgroup allows; 0 if there is no limit."""
     cpu_throttled: NotRequired[float]

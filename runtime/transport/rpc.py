@@ -79,6 +79,9 @@ TASKS = "tasks"
 TRACED_SENDS = "traced sends"
 """The feature of a node that takes trace fields with the messages of `Context.send`."""
 
+HOLDS = "holds"
+"""The feature of a node that can tell the senders of messages to pause."""
+
 Key: TypeAlias = Any
 """An actor's key. It follows the name of its class."""
 
@@ -185,6 +188,10 @@ DELIVER_FROM: RpcMethod[[str, Key, bytes | None, str, list[Parts], int, dict[str
     RpcMethod("deliver", feature=ENDS)
 )
 """`DELIVER_TRACED` with the sender's row, and the prefix of the messages' items in it."""
+DELIVER_OR_HOLD: RpcMethod[
+    [str, Key, bytes | None, str, list[Parts], int, dict[str, str], tuple[str, str], bool], Parts
+] = RpcMethod("deliver", feature=HOLDS)
+"""`DELIVER_FROM` with True, which says that the sender understands the outcome ``HELD``."""
 SENDERS: RpcMethod[[list[str]], list[str]] = RpcMethod("senders")
 EXPECT_ENQUEUED: RpcMethod[[], None] = RpcMethod("expect_enqueued", feature=groups.ENQUEUE)
 """Tells the owner of the enqueued messages that a transaction has sent one, and will probably commit soon."""

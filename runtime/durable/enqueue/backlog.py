@@ -56,6 +56,7 @@ class BacklogSurvey:
     Attributes:
         waiting, put_aside: The numbers of messages.
         waiting_ids: The ids of some that wait.
+        by_class: For each hosted class, how many wait, and the monotonic time when the oldest of a sample was sent.
         troubles: Descriptions of some that are put aside or cannot be delivered, as `Outbox.describe_stuck` gives them.
     """
 
@@ -63,6 +64,13 @@ class BacklogSurvey:
     put_aside: int = 0
     waiting_ids: list[str] = field(default_factory=list[str])
     troubles: list[dict[str, Any]] = field(default_factory=list[dict[str, Any]])
+    by_class: dict[str, tuple[int, float]] = field(default_factory=dict[str, tuple[int, float]])
+
+
+def _age_of_oldest(ids: list[str]) -> float:
+    """Return the seconds since the oldest of some messages was sent, or 0 for none."""
+    now = time.time()
+    return max([0.0, *(now - (sent_at(id) or now) for id in ids)])
 
 
 class EnqueuedBacklog:
@@ -97,8 +105,7 @@ class EnqueuedBacklog:
         """Return the age of the oldest message that is known to wait, in the outbox or in the store."""
         outbox = self._row.outbox
         ids = [*self.survey.waiting_ids, *(() if outbox is None else outbox.first_ids())]
-        now = time.time()
-        return max([0.0, *(now - (sent_at(id) or now) for id in ids)])
+        return _age_of_oldest(ids)
 
     # ---- looking ---------------------------------------------------------------------------------
 
@@ -153,7 +160,10 @@ class EnqueuedBacklog:
             after = after_class(key)
             prefix = after.removesuffix(AFTER_ALL)
             if self._row.is_hosted(first):
-                survey.waiting_ids += map(id_in, (await self._row.page(prefix, prefix, PAGE, 0)).keys)
+                ids = [id_in(key) for key in (await self._row.page(prefix, prefix, PAGE, 0)).keys]
+                survey.waiting_ids += ids
+                count = len(ids) if len(ids) < PAGE else await self._count(prefix)
+                survey.by_class[first.target[0]] = count, monotonic() - _age_of_oldest(ids)
                 continue
             count = await self._count(prefix)
             for message in await self._first_messages(prefix, sample):

@@ -2,7 +2,8 @@
 
 A *channel* holds the messages for one target. Channels that are stuck do not count towards the window, and a message
 that is put aside leaves the outbox for an item of its own. So neither can keep other messages out. Channels whose
-handlers merely take long count only towards a limit of their own class.
+handlers merely take long count towards a separate, higher limit. Those that backpressure holds stay in the window, so
+no more is read for their class. Each class has a window of its own.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from ..turn.row_claim import ItemChanges
 
 CHANNELS_MAX = 1000
-"""The most targets to which messages are on their way at once."""
+"""The most targets of one class to which messages are on their way at once."""
 
 SLOW_CHANNELS_MAX = 10_000
 """The targets of one class whose handlers take long, at which that class gets no more messages."""
@@ -33,7 +34,7 @@ CHANNEL_MAX, CHANNEL_BYTES = 256, 1 << 20
 """The messages, and their bytes, at which the channel to one target is full."""
 
 MESSAGES_MAX, BYTES_MAX = 10_000, 64 << 20
-"""The messages, and their bytes, at which the channels that move are full together."""
+"""The messages at which all moving channels are full together, and the bytes at which those of one class are."""
 
 
 @dataclass
@@ -44,26 +45,27 @@ class OutboxWindow:
         size_of_channel: Returns the number and the bytes of the messages that the outbox has for a target.
         channels: Those two for the targets that were considered, with the messages that were admitted.
         slow_channels: For each class, the number of targets whose handlers take long.
-        moving_channels, moving_messages, moving_bytes: The totals of the channels that are not stuck.
+        moving_channels, moving_bytes: For each class, the totals of the channels that are neither stuck nor slow.
+        moving_messages: The messages in those channels, for all classes together.
         refused: The targets of which a message was refused. The later ones must not overtake it.
     """
 
     size_of_channel: Callable[[TargetName], tuple[int, int]] = lambda target: (0, 0)
     slow_channels: Counter[str] = field(default_factory=Counter[str])
     channels: dict[TargetName, tuple[int, int]] = field(default_factory=dict[TargetName, tuple[int, int]])
-    moving_channels: int = 0
+    moving_channels: Counter[str] = field(default_factory=Counter[str])
     moving_messages: int = 0
-    moving_bytes: int = 0
+    moving_bytes: Counter[str] = field(default_factory=Counter[str])
     refused: set[TargetName] = field(default_factory=set[TargetName])
 
-    @property
-    def is_full(self) -> bool:
-        """Whether no target may get another message."""
-        return self.moving_channels >= CHANNELS_MAX or self.moving_bytes >= BYTES_MAX
-
-    def has_room_for_class(self, message: OutboxMessage) -> bool:
-        """Return whether a message's class keeps up. Otherwise all of its backlog would end up in memory."""
-        return self.slow_channels[message.target[0]] < SLOW_CHANNELS_MAX
+    def has_room_for_class(self, message: OutboxMessage, share: float = 1.0) -> bool:
+        """Return whether a message's class keeps up, and uses less than `share` of its window."""
+        class_name, _ = message.target_name
+        return (
+            self.slow_channels[class_name] < SLOW_CHANNELS_MAX
+            and self.moving_channels[class_name] < share * CHANNELS_MAX
+            and self.moving_bytes[class_name] < share * BYTES_MAX
+        )
 
     def admit(self, message: OutboxMessage) -> bool:
         """Count a message in if its channel has room, and return whether it has."""
@@ -77,9 +79,9 @@ class OutboxWindow:
             self.refused.add(target)
             return False
         self.channels[target] = count + 1, size + len(message.packed)
-        self.moving_channels += count == 0
+        self.moving_channels[target[0]] += count == 0
         self.moving_messages += 1
-        self.moving_bytes += len(message.packed)
+        self.moving_bytes[target[0]] += len(message.packed)
         return True
 
 
@@ -113,9 +115,9 @@ class EnqueuedOutbox(Outbox):
                 window.slow_channels[target[0]] += 1
             else:
                 count, size = self._size_of_channel(target)
-                window.moving_channels += 1
+                window.moving_channels[target[0]] += 1
                 window.moving_messages += count
-                window.moving_bytes += size
+                window.moving_bytes[target[0]] += size
         return window
 
     def _size_of_channel(self, target: TargetName) -> tuple[int, int]:

@@ -7,6 +7,9 @@ starts at 2 ms and doubles.
 Transactions commit out of order, so no position among the messages is ever final. A *sweep* visits the targets in the
 order of their keys, and the next sweep starts over. Each page begins at the first message of a target and is one
 snapshot. That is why a message cannot overtake one for the same target that committed no later.
+
+A sweep skips the rest of a class whose window is full, and leaves a *bookmark*. A later sweep continues that class from
+there, so that every target gets its turn.
 """
 
 from __future__ import annotations
@@ -33,6 +36,9 @@ FIRST_PAUSE = 0.002
 PAGE, PROBE = 256, 16
 """The items in a page, and in one that follows a page that one skipped class or target has filled."""
 
+REFILL_BELOW = 0.75
+"""The share to which a full window must drain before it is refilled, so that each write takes many messages."""
+
 
 class Poller:
     """One node's polling. It makes no request while another node owns the actor."""
@@ -45,7 +51,9 @@ class Poller:
         self._pause = FIRST_PAUSE
         self._next_poll = 0.0
         self._cursor = WAITING
-        """Where the sweep goes on. It stops early while the outbox is full, so that every target gets its turn."""
+        """Where the sweep goes on."""
+        self._bookmarks: dict[str, str] = {}
+        """The cursor at which each class with a full window was left, by the key that follows that class."""
         self._page_size = PAGE
         self._last_error = ""
 
@@ -87,7 +95,7 @@ class Poller:
         return self._pause
 
     async def _sweep(self) -> None:
-        """Go through the waiting messages from the cursor on, until their end or until the outbox is full."""
+        """Go through the waiting messages from the cursor on, until their end."""
         while self._row.is_mine:
             async with self._row.changing:
                 has_more = await self._take_page()
@@ -99,12 +107,10 @@ class Poller:
         """Move the messages of one page that have room into the outbox. Return whether the sweep goes on."""
         row = self._row
         outbox = row.outbox
-        if outbox is not None and outbox.window().is_full:
-            self._backlog.note_leftovers()
-            return False
         page = await row.page(WAITING, self._cursor, self._page_size)
         if self._cursor == WAITING and not page.keys:
             self._backlog.note_nothing_waits()
+            self._bookmarks.clear()
         messages = row.messages_in(page)
         is_last_page = len(messages) == len(page.keys) < self._page_size
 
@@ -112,15 +118,21 @@ class Poller:
         taken: dict[str, OutboxMessage] = {}
         cursor = self._cursor
         for key, message in messages:
-            if window.is_full:
+            class_end = after_class(key)
+            if not row.is_hosted(message):
+                cursor = class_end if message.error is None else key
+            elif not window.has_room_for_class(message, REFILL_BELOW if class_end in self._bookmarks else 1.0):
+                self._bookmarks.setdefault(class_end, cursor)
+                cursor = class_end
+            elif (bookmark := self._bookmarks.pop(class_end, WAITING)) > key:
+                cursor = bookmark
                 is_last_page = False
+                self._pause = FIRST_PAUSE  # The next sweep has the skipped messages to take.
                 break
-            if row.is_hosted(message) and window.has_room_for_class(message):
+            else:
                 cursor = after_target(key)
                 if window.admit(message):
                     taken[key] = message
-            else:
-                cursor = after_class(key) if message.error is None else key
 
         if taken:
             if outbox is None:

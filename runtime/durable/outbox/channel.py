@@ -50,6 +50,8 @@ class OutboxChannel(OrderedDict[int, OutboxMessage]):
     """The number of the last message that was loaded from the store, and so may have crashed an earlier activation."""
     unbatched = 0
     """How many more messages are sent one at a time, so that the one which crashes a node is found."""
+    paused_since: float | None = None
+    """The monotonic time at which backpressure first paused it, unless a message has taken effect since."""
     wakeup: asyncio.Future[None] | None = None
     """Ends the pause between two tries early."""
 

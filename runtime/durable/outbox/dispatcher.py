@@ -4,6 +4,7 @@ A task sends the messages of its channel in order, in batches, until the channel
 *head*, blocks those behind it until it has taken effect or is dead-lettered:
 
 * If its target is unavailable, it is sent again after a backoff, for as long as that takes.
+* If its target's class has too much work, the task ends, and the channel waits among the `PausedChannels`.
 * If its handler raises, it is sent again after the backoff of the sender's class, up to `TRIES` times.
 * If a node dies while it runs, it is sent again up to `CRASHES_MAX` times. To survive the death of this very node, a
   suspect try is saved as a crash beforehand, and the count is taken back when the call is answered.
@@ -38,12 +39,15 @@ _LONGEST_PAUSE = 5.0
 _JITTER_AFTER_CRASH = 0.25
 """The most seconds by which a try is delayed at random after a crash. It doubles with each crash."""
 
+_STARTED_AT_ONCE = 256
+"""The channels of one outbox beyond which new ones begin paused. One write may add 100,000."""
+
 
 class OutboxDispatcher:
     """The delivery tasks of one activation's outbox.
 
     Attributes:
-        channels: The messages that wait, by their target. Each channel has a task, which removes it when it ends.
+        channels: The messages that wait, by their target. Each is paused, or has a task that removes it at the end.
     """
 
     def __init__(self, outbox: Outbox, cell: TransactionalCell, relay: OutboxRelay) -> None:
@@ -63,7 +67,10 @@ class OutboxDispatcher:
         channel = self.channels.get(target)
         if channel is None:
             channel = self.channels[target] = OutboxChannel()
-            self._host.background(self._deliver(target, channel))
+            if len(self.channels) > _STARTED_AT_ONCE or self._relay.paused.has_queue_for(target):
+                self._pause_channel(target, channel, was_held=False)
+            else:
+                self._host.background(self._deliver(target, channel))
         channel[message.number] = message
         if is_loaded:
             channel.last_loaded = message.number
@@ -93,6 +100,21 @@ class OutboxDispatcher:
                 true_counts[channel[channel.head].id] = channel.crashes
                 if len(true_counts) > REMEMBERED_IDS_MAX:
                     true_counts.popitem(last=False)
+
+    # ---- backpressure ------------------------------------------------------------------------------
+
+    def _pause_channel(self, target: TargetName, channel: OutboxChannel, *, was_held: bool) -> None:
+        """Leave a channel without a task until its target's node is likely to take more work."""
+        if channel.paused_since is None:
+            channel.paused_since = monotonic()
+        self._relay.paused.add(target, self._resume_channel, channel.paused_since, was_held=was_held)
+
+    def _resume_channel(self, target: TargetName) -> None:
+        # The next activation of a keyed sender delivers its messages. A spawned one may never have another.
+        if self._outbox.is_closed and self._cell.spawn_state is None:
+            del self.channels[target]
+        else:
+            self._host.background(self._deliver(target, self.channels[target]))
 
     # ---- the task of a channel ---------------------------------------------------------------------
 
@@ -133,7 +155,13 @@ class OutboxDispatcher:
             sent_at = monotonic()
             origin = (row, outbox.key_prefix)
             report = await self._relay.send(origin, channel_id, batch, attempt, is_retry=channel.error is not None)
+            if report.outcome is BatchOutcome.HELD:
+                channel.running_since = None
+                self._take_back_crash_count(channel)
+                self._pause_channel(target, channel, was_held=True)
+                return
             if report.delivered:
+                channel.paused_since = None
                 self._record_delivered(channel, batch[: report.delivered])
                 backoff = self._new_backoff()
                 unavailable_calls = 0
@@ -235,8 +263,11 @@ class OutboxDispatcher:
             fields = self._outbox.log_fields(message, channel.error)
             log("a sent message has not taken effect, and is delivered again", **fields)
 
-        # The call has ended and this process lives, so a crash that was counted in advance is taken back.
-        needs_write = self._outbox.set_crash_count(message.number, channel.crashes)
+        self._take_back_crash_count(channel)
+
+    def _take_back_crash_count(self, channel: OutboxChannel) -> None:
+        """Undo a crash that was counted in advance, because the call has ended and this process lives."""
+        needs_write = self._outbox.set_crash_count(channel.head, channel.crashes)
         if needs_write:
             self._cell.maintenance.check_soon()
 

@@ -46,18 +46,20 @@ async def run_sent_message(
         return
     items = cell.open_items()
     channel_id = delivery.sender
+    intake = relay.intakes.of(cell.kind)  # Waits for the store count as load, but the handler's time does not.
 
     # Is the message new? A shared commit has read ahead for all its messages already.
-    if cell.shared is None and not items.has_looked_for(channel_id):
-        await _prefetch_with_waiting(relay, cell, delivery)
-    # The number is 0 if there is no receipt. It leaves the cache, because this turn may replace it.
-    receipt = await items.take_receipt(channel_id)
-    last_number, _ = receipt
-    # A read ahead may have found this very message in its sender's row already.
-    was_seen_in_outbox = items.take_waiting(channel_id) == delivery.number
-    is_new = last_number < delivery.number
-    if is_new and not last_number:  # There is no receipt, which may have been removed.
-        is_new = was_seen_in_outbox or await relay.is_in_outbox(delivery)
+    with intake:
+        if cell.shared is None and not items.has_looked_for(channel_id):
+            await _prefetch_with_waiting(relay, cell, delivery)
+        # The number is 0 if there is no receipt. It leaves the cache, because this turn may replace it.
+        receipt = await items.take_receipt(channel_id)
+        last_number, _ = receipt
+        # A read ahead may have found this very message in its sender's row already.
+        was_seen_in_outbox = items.take_waiting(channel_id) == delivery.number
+        is_new = last_number < delivery.number
+        if is_new and not last_number:  # There is no receipt, which may have been removed.
+            is_new = was_seen_in_outbox or await relay.is_in_outbox(delivery)
 
     if is_new:
         receipt = (delivery.number, delivery.is_giving_up)
@@ -69,7 +71,9 @@ async def run_sent_message(
             if not delivery.is_giving_up:
                 await cell.invoke(envelope)
 
-        await transact(cell, handle(), envelope)
+        # For a workflow, this turn only saves the run.
+        with intake if envelope.message.options.resumable else contextlib.nullcontext():
+            await transact(cell, handle(), envelope)
         relay.record_origin(delivery)
         collector = cell.store.collector
         if collector is not None:  # It removes the receipt once the sender no longer needs it.

@@ -1,9 +1,9 @@
 """`OutboxRelay`: the part of the outbox that exists once on a node. It carries batches to the nodes of their targets.
 
-A batch is one call between nodes, which the `BatchReceiver` of the target's node answers. That call has three versions:
-``DELIVER``, ``DELIVER_TRACED``, which adds the spans of the senders, and ``DELIVER_FROM``, which also says where the
-messages are stored. The relay uses the newest that the other node offers. A node from before `Context.send` refuses all
-three, so the messages wait.
+A batch is one call between nodes, which the `BatchReceiver` of the target's node answers. That call has four versions:
+``DELIVER``, ``DELIVER_TRACED``, which adds the spans of the senders, ``DELIVER_FROM``, which also says where the
+messages are stored, and ``DELIVER_OR_HOLD``, which accepts backpressure. The relay uses the newest that the other node
+offers. A node from before `Context.send` refuses them all, so the messages wait.
 
 A *receipt* is a durable target's record of the last message from one sender, by which it drops repetitions. A message's
 *origin* is its sender's row, with the prefix of the outbox's keys.
@@ -25,6 +25,7 @@ from ..turn.participant import DurableFeature
 from .batches import Attempt, BatchOutcome, BatchReport, Origin
 from .message import OutboxMessage
 from .outbox import Outbox
+from .paused_channels import PausedChannels
 from .receiver import BatchReceiver, OutboxDelivery, describe_error, local_cell
 from .target_classes import TargetClasses
 
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from ...activation.placement.hosted_classes import HostedClass
     from ...stores import Claimed
     from ..access.node_store import NodeStore
+    from ..backpressure.intake import Intakes
     from ..turn.cell import TransactionalCell
     from .sender_rows import SenderRows
 
@@ -72,6 +74,8 @@ class OutboxRelay(DurableFeature):
             active on some node.
         receiver: Runs the batches whose targets are on this node.
         target_classes: Names the classes of targets.
+        paused: The channels that backpressure has paused.
+        intakes: Admit the messages whose targets are on this node.
         sender_rows: Reads the outboxes in the store. It is set only if receipts are ever removed from that store.
         delivered: The number of messages that this node's senders have delivered.
         true_crash_counts: A crash is stored before a suspect try of a message or a workflow, in case the process dies.
@@ -79,10 +83,12 @@ class OutboxRelay(DurableFeature):
         is_limited: Whether this node has a limited credential instead of the cluster's secret.
     """
 
-    def __init__(self, host: Host, store: NodeStore) -> None:
+    def __init__(self, host: Host, store: NodeStore, intakes: Intakes) -> None:
         self.outboxes: dict[Outbox, None] = {}
-        self.receiver = BatchReceiver(host, store)
+        self.receiver = BatchReceiver(host, store, intakes)
         self.target_classes = TargetClasses(host)
+        self.paused = PausedChannels(host, self.target_classes)
+        self.intakes = intakes
         self.sender_rows: SenderRows | None = None
         self.delivered = 0
         self.true_crash_counts: OrderedDict[str, int] = OrderedDict()
@@ -98,6 +104,7 @@ class OutboxRelay(DurableFeature):
         node_rpc.serve(rpc.DELIVER, self.receiver.run_batch)
         node_rpc.serve(rpc.DELIVER_TRACED, self.receiver.run_batch)
         node_rpc.serve(rpc.DELIVER_FROM, self.receiver.run_batch)
+        node_rpc.serve(rpc.DELIVER_OR_HOLD, self.receiver.run_batch)
 
     def cell_of(self, kind: HostedClass, key: Any) -> Cell:
         """Return an actor's cell, which is activated if necessary. Raise `CallError` unless it belongs here."""
@@ -153,7 +160,10 @@ class OutboxRelay(DurableFeature):
             if traces and not rpc.DELIVER_TRACED.is_offered_by(member):
                 traces = {}
             if rpc.DELIVER_FROM.is_offered_by(member):
-                request = rpc.DELIVER_FROM(*args, traces, origin)
+                if rpc.DELIVER_OR_HOLD.is_offered_by(member):
+                    request = rpc.DELIVER_OR_HOLD(*args, traces, origin, True)
+                else:
+                    request = rpc.DELIVER_FROM(*args, traces, origin)
             elif not await self._is_stored(origin, channel_id, batch[0].number):
                 # A node of an earlier release runs any message that has no receipt. This one has left the sender's
                 # row, so another activation has delivered it, and its receipt may have been removed since.

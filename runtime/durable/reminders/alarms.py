@@ -2,6 +2,8 @@
 
 Each loop iteration serves a few active actors and activates a few idle ones. The pace drops while the store is behind,
 because a store answers in groups and a large group would resume in one iteration.
+
+A due actor whose class has too much stored work is *held*: only its key is kept, until the class's intake admits it.
 """
 
 from __future__ import annotations
@@ -9,18 +11,24 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections import deque
-from collections.abc import Callable
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator
 from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast.clock import monotonic
+
 from ....actors.ref import is_spawned
+from ...flow.slices import UPDATE, Job
 from ..rows.agenda import Agenda
+from ..rows.class_names import stored_name
 
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
     from ..access.node_store import NodeStore
+    from ..backpressure.intake import Intakes
     from ..turn.cell import TransactionalCell
 
 LOOKAHEAD = 12.0
@@ -28,6 +36,9 @@ LOOKAHEAD = 12.0
 
 BATCH = 8
 """The active actors, and the idle actors, that are served in one loop iteration."""
+
+HELD_PER_ACTIVATION = 32
+"""So many actors are held in the time of one activation, so that those of other classes are reached soon."""
 
 STORE_REQUESTS_MAX = 32
 """From this many paced requests to the store on, only one actor of each kind is served per `MIN_DELAY`."""
@@ -46,10 +57,13 @@ class Alarms:
         set_back: The seconds by which the clock has been set back so far; see `WallClock`.
     """
 
-    def __init__(self, host: Host, store: NodeStore) -> None:
+    def __init__(self, host: Host, store: NodeStore, intakes: Intakes) -> None:
         self._host, self._store = host, store
         self._callbacks: Agenda[Callable[[], None]] = Agenda()
         self._idle: Agenda[tuple[HostedClass, Any]] = Agenda()
+        self._intakes = intakes
+        self._held: dict[HostedClass, OrderedDict[Any, float]] = {}
+        """The keys of the held actors of each class, with the monotonic time since when each is held."""
         self._timer: asyncio.Handle | None = None
         self._armed_for = math.inf
         self.set_back = 0.0
@@ -63,7 +77,7 @@ class Alarms:
     @property
     def earliest(self) -> float:
         """The Unix time of the first work, or infinity."""
-        return 0.0 if self.is_diverted() else self._first
+        return 0.0 if self._held or self.is_diverted() else self._first
 
     @property
     def _first(self) -> float:
@@ -102,17 +116,20 @@ class Alarms:
 
         Times more than `LOOKAHEAD` seconds away are left to a later poll.
         """
-        if due - time.time() <= LOOKAHEAD and not is_spawned(key):
+        if due - time.time() <= LOOKAHEAD and not is_spawned(key) and key not in self._held.get(kind, ()):
             self._idle.put((kind, key), due)
             self._arm(due)
 
     def forget(self, kind: HostedClass, key: Any) -> None:
         """Undo `expect`."""
         self._idle.discard((kind, key))
+        if kind in self._held:
+            self._held[kind].pop(key, None)
 
     def stop(self) -> None:
         """Drop everything, and never set the timer again."""
         self._callbacks, self._idle, self._armed_for = Agenda(), Agenda(), -math.inf
+        self._held.clear()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -134,18 +151,40 @@ class Alarms:
             for _ in range(BATCH if self._store.paced < STORE_REQUESTS_MAX else 1):
                 if (callback := self._callbacks.take(now)) is not None:
                     callback()
-                if (actor := self._idle.take(now)) is not None and self._owns(*actor) and not self.diverts(*actor):
-                    self.wake(*actor)
+                self._wake_next(now)
         finally:
             self._timer, self._armed_for = None, math.inf
             self._arm(self._first)
+
+    def _wake_next(self, now: float) -> None:
+        """Wake the next idle actor that is due, or several if they are only held."""
+        for _ in range(HELD_PER_ACTIVATION):
+            actor = self._idle.take(now)
+            if actor is None:
+                return
+            kind, key = actor
+            if self._owns(kind, key) and not self.diverts(kind, key):
+                self.wake(kind, key)
+            if kind not in self._held:
+                return
 
     def _owns(self, kind: HostedClass, key: Any) -> bool:
         host = self._host
         return kind.is_here and host.router.stopped is None and host.kinds.owner_or_none(kind, key) == host.node_id
 
     def wake(self, kind: HostedClass, key: Any) -> None:
-        """Activate a keyed actor now, if this node owns it."""
+        """Activate a keyed actor, if this node owns it, as soon as its class takes more stored work."""
+        if key in kind.cells:
+            self._activate(kind, key)
+        elif kind in self._held:
+            self._held[kind].setdefault(key, monotonic())
+        elif self._intakes.of(kind).try_admit():
+            self._activate(kind, key)
+        else:
+            self._held[kind] = OrderedDict({key: monotonic()})
+            self._request_admission(kind, BATCH)
+
+    def _activate(self, kind: HostedClass, key: Any) -> None:
         if not self._owns(kind, key):
             return
         cell = kind.cells.get(key) or self._host.activate(kind, key)
@@ -154,3 +193,41 @@ class Alarms:
             cell.start()
         else:
             self._store.claims.insist(cell)
+
+    # ---- held actors -----------------------------------------------------------------------------
+
+    def _request_admission(self, kind: HostedClass, left_in_batch: int) -> None:
+        self._intakes.of(kind).hold("due actors", partial(self._activate_held, kind, left_in_batch))
+
+    def _activate_held(self, kind: HostedClass, left_in_batch: int) -> None:
+        """Activate the oldest held actor of a class, and ask for the admission of the next."""
+        held = self._held.get(kind)
+        if held:
+            key, _ = held.popitem(last=False)
+            self._activate(kind, key)
+        if not held:
+            self._held.pop(kind, None)
+        elif left_in_batch > 1:
+            self._request_admission(kind, left_in_batch - 1)
+        else:
+            # The next batch queues behind the due reminders of active actors, or activations would outrun their ticks.
+            self.call_at(self._host.wall_clock.now(), partial(self._request_admission, kind, BATCH))
+
+    def describe_held(self) -> Iterator[tuple[str, int, float]]:
+        """Yield each class that has held actors, their number, and the monotonic time when the first was held."""
+        for kind, held in self._held.items():
+            if held:
+                yield stored_name(kind.actor), len(held), next(iter(held.values()))
+
+    def view_changed(self) -> None:
+        """Forget the held actors that now belong to another node."""
+
+        def forget_moved() -> Job:
+            for kind, held in list(self._held.items()):
+                for key in list(held):
+                    if not self._owns(kind, key):
+                        held.pop(key, None)
+                    yield UPDATE
+
+        if self._held:
+            self._host.run_in_slices(forget_moved())

@@ -1,6 +1,6 @@
 """`ApplicationTransaction`: a transaction on the application's own connection, which lasts for the rest of one turn.
 
-1. `session_for_turn` takes a connection from the application's pool, and begins.
+1. `session_for_turn` takes a connection from the application's pool, and begins. Stored work queues first.
 2. The handler writes its rows. When it has ended, the session is flushed.
 3. The turn's write runs last, on the same connection, even if only the application's tables have changed. Its check of
    the row's version is the fence: an activation that has lost its row commits no rows either.
@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Generator, Sequence
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
@@ -38,21 +39,25 @@ from ringcast.errors import (
 
 from ..turn.write_carrier import NotCommitted, WriteCarrier, mark_interruption
 from . import sources
-from .rules import Fate, Phase, Symptoms, Verdict, fate_of, judge
+from .rules import FIRST_WITH_TIME_LIMIT, Fate, Phase, Symptoms, Verdict, fate_of, judge, parse_time_limit
 from .silence_watch import SilenceWatch
 
 if TYPE_CHECKING:
     from ...stores import Write, Written
     from ...stores.transactions import RowVersion
+    from ..backpressure.pool_queue import StoredTurn
     from ..turn.cell import TransactionalCell
     from ..turn.transaction import Transaction
+    from .pools import ApplicationPools
 
 _FIRST_PAUSE = 0.02
 _LONGEST_PAUSE = 0.5
 """Seconds between the attempts to learn the fate of a ``COMMIT``."""
 
 
-async def session_for_turn(cell: TransactionalCell, source: object) -> Any:
+async def session_for_turn(
+    cell: TransactionalCell, source: object, pools: ApplicationPools, stored: StoredTurn | None
+) -> Any:
     """Return the running turn's session. The first call begins its transaction; see `Context.transaction`."""
     while True:
         cell.require_change("context.transaction()")
@@ -74,7 +79,7 @@ async def session_for_turn(cell: TransactionalCell, source: object) -> Any:
             f"{cell.name}.{turn.method} has called context.transaction(), but it may share its commit with other "
             f"turns. Mark it @handler(shares_commit=False)"
         )
-    return await ApplicationTransaction(cell, turn, source).open()
+    return await ApplicationTransaction(cell, turn, source, pools).open(stored)
 
 
 class ApplicationTransaction(WriteCarrier):
@@ -87,16 +92,23 @@ class ApplicationTransaction(WriteCarrier):
         idle_seconds: The node's ``store_timeout``.
     """
 
-    def __init__(self, cell: TransactionalCell, turn: Transaction, source: object) -> None:
+    def __init__(self, cell: TransactionalCell, turn: Transaction, source: object, pools: ApplicationPools) -> None:
         """Check the store and the source, without connecting. Raise `ConfigError` if they do not fit."""
         self._cell = cell
         self._turn = turn
+        self._pools = pools
         self._store = cell.store.transaction_store()
         self._driver = sources.driver_for(source, needs_sql=self._store.writes_by_sql)
         self._ask_timeout = cell.host.router.ask_timeout
         self._watch = SilenceWatch(self._store, self._driver, self._ask_timeout)
         self._begun_at: float | None = None
         self._handler_ended_at: float | None = None
+        self._time_limit = math.inf
+        """The server's ``transaction_timeout``, in seconds."""
+        self._connected_at = math.inf
+        self._returned_at = math.inf
+        """The monotonic times at which the node got the connection, and at which it returned it."""
+        self._has_cut = False
         self._closing: asyncio.Task[None] | None = None
         self._was_disconnected = False
         """Whether the connection had ended before it was given back."""
@@ -112,7 +124,7 @@ class ApplicationTransaction(WriteCarrier):
 
     # ---- 1. begin --------------------------------------------------------------------------------
 
-    async def open(self) -> Any:
+    async def open(self, stored: StoredTurn | None) -> Any:
         """Join the turn, begin the transaction, and return its session. After a failure the turn may go on without."""
         cell = self._cell
         cell.join(self)
@@ -120,10 +132,13 @@ class ApplicationTransaction(WriteCarrier):
         try:
             with cell.store.failures:
                 await self._store.prepare_transactions()
-            async with asyncio.timeout(self._ask_timeout):  # a pool of asyncpg would wait forever
+            # The timeout begins with the slot. Without it, a pool of asyncpg would wait forever.
+            async with self._pools.queues.slot(self._driver.pool, stored), asyncio.timeout(self._ask_timeout):
                 await self._driver.connect()
+            self._connected_at = monotonic()
             with self._disconnecting_after(self.idle_seconds):
                 await self._driver.begin(self._ask_timeout)
+                await self._learn_time_limit()
             if cell.row.writer is not self:
                 raise self._not_awaited()
         except BaseException as error:
@@ -141,6 +156,22 @@ class ApplicationTransaction(WriteCarrier):
         if self._store.writes_by_sql:
             self._watch.start(cell.host.loop, interval=self.idle_seconds / 2)
         return self.session
+
+    @property
+    def _handler_name(self) -> tuple[str, str]:
+        return self._cell.kind.name, self._turn.method
+
+    async def _learn_time_limit(self) -> None:
+        """Find the server's ``transaction_timeout``. Drivers do not always say that it has ended a connection."""
+        link = self._driver.link
+        if link is None or link.server_version < FIRST_WITH_TIME_LIMIT:
+            return
+        limit = self._pools.time_limits.get(self._handler_name)
+        if limit is None:
+            # SHOW is no query, so SET TRANSACTION ISOLATION LEVEL may still follow it.
+            limit = parse_time_limit(await self._driver.fetch_value("SHOW transaction_timeout", ()))
+            self._pools.time_limits[self._handler_name] = limit
+        self._time_limit = limit
 
     def _not_awaited(self) -> RuntimeError:
         return RuntimeError(
@@ -292,9 +323,17 @@ class ApplicationTransaction(WriteCarrier):
                 f"it has held its transaction for over {self._ask_timeout:g} s, the node's ask_timeout, and the server "
                 f"has ended it ({_describe(cause)}). Make asks and slow calls before context.transaction()"
             )
+        elif verdict is Verdict.TIMED_OUT:
+            explained = self._undone(
+                f"its transaction has exceeded PostgreSQL's transaction_timeout ({_describe(cause)}). Do less in one "
+                f"turn, or raise that setting"
+            )
         else:
             advice = self._turn.retry_advice.capitalize()
-            explained = mark_interruption(self._undone(f"its transaction was cut short ({_describe(cause)}). {advice}"))
+            why = _describe(cause)
+            if self._connected_at == math.inf and (isinstance(cause, TimeoutError) or sources.is_pool_timeout(cause)):
+                why = f"the application's pool gave it no connection in time: {why}"
+            explained = mark_interruption(self._undone(f"its transaction was cut short ({why}). {advice}"))
         explained.__cause__ = error
         return explained
 
@@ -310,12 +349,14 @@ class ApplicationTransaction(WriteCarrier):
         else:
             is_lost = is_disconnected or isinstance(error, ConnectionError | TimeoutError)
         held = 0.0 if self._begun_at is None else (self._handler_ended_at or monotonic()) - self._begun_at
+        age = min(monotonic(), self._returned_at) - self._connected_at
         return Symptoms(
             sqlstate=sources.sqlstate_of(error) if is_from_library else "",
             # ringcast's own errors have their explanation, and a cancellation needs none.
             is_connection_lost=is_lost and isinstance(error, Exception) and not isinstance(error, RingcastError),
             is_pool_timeout=sources.is_pool_timeout(error),
             is_past_idle_limit=held >= self._ask_timeout and not self._watch.has_cut,
+            is_past_time_limit=age >= self._time_limit and not (self._has_cut or self._watch.has_cut),
         )
 
     def _undone(self, why: str) -> StoreError:
@@ -350,6 +391,9 @@ class ApplicationTransaction(WriteCarrier):
         """Give the connection back. A cancellation waits for that, or the pool would lose the connection for good."""
         if self._closing is None:
             self._was_disconnected = self._driver.is_disconnected
+            self._returned_at = monotonic()
+            if self._was_disconnected:  # The reason may be a limit that has changed.
+                self._pools.time_limits.pop(self._handler_name, None)
             # The task must not count as one that the handler has started.
             self._closing = self._cell.host.loop.create_task(self._close_driver(), context=Context())
         await finish_despite_cancellation(self._closing)
@@ -364,10 +408,14 @@ class ApplicationTransaction(WriteCarrier):
             what = "the session of a turn's transaction did not close cleanly"
             self._cell.host.log.warning(what, actor=self._cell.name, error=_describe(error))
 
+    def _cut(self) -> None:
+        self._has_cut = True
+        self._driver.disconnect()
+
     @contextlib.contextmanager
     def _disconnecting_after(self, seconds: float) -> Generator[None]:
         """Cut the connection if a block takes too long. Cancelling it would make a driver wait for the server again."""
-        timer = self._cell.host.loop.call_later(seconds, self._driver.disconnect, context=Context())
+        timer = self._cell.host.loop.call_later(seconds, self._cut, context=Context())
         try:
             yield
         finally:

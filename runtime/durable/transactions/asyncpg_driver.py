@@ -35,6 +35,10 @@ class AsyncpgLink:
     def may_be_waiting(self) -> bool:
         return not self.is_closed and not self.has_left_transaction  # asyncpg also listens between statements
 
+    @property
+    def server_version(self) -> int:
+        return int(self._connection.get_server_version().major)
+
     def disconnect(self) -> None:
         with contextlib.suppress(_Released):
             self._connection.terminate()
@@ -44,12 +48,12 @@ class AsyncpgDriver(TransactionDriver):
     """A transaction on a connection of an ``asyncpg.Pool``, which has no ``commit`` that could be called early."""
 
     def __init__(self, pool: Any) -> None:
-        self._pool = pool
+        self.pool = pool
         self._transaction: Any = None
         """None unless a rollback is still owed."""
 
     async def connect(self) -> None:
-        self.session = await self._pool.acquire()
+        self.session = await self.pool.acquire()
         self.link = AsyncpgLink(self.session)
 
     async def begin(self, idle_seconds: float) -> None:
@@ -77,4 +81,4 @@ class AsyncpgDriver(TransactionDriver):
             self.disconnect()
             raise
         finally:
-            await self._pool.release(self.session)
+            await self.pool.release(self.session)

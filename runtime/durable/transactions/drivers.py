@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import inspect
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from ringcast.errors import ConfigError
@@ -40,12 +41,19 @@ class RawConnection(Protocol):
     @property
     def may_be_waiting(self) -> bool: ...
 
+    @property
+    def server_version(self) -> int:
+        """The major version of PostgreSQL."""
+        ...
+
     def disconnect(self) -> None: ...
 
 
 class TransactionDriver(abc.ABC):
     """One transaction, on one connection of the application's pool."""
 
+    pool: Any = None
+    """What the connection comes from. Several sources may share it."""
     session: Any = None
     """What the handler gets, once `begin` has returned."""
     link: RawConnection | None = None
@@ -109,6 +117,9 @@ class CallableDriver(TransactionDriver):
     """The driver of any session with async ``commit`` and ``close``. Only the memory store can use it."""
 
     def __init__(self, make_session: Callable[[], Any]) -> None:
+        # Each use of a bound method or a partial makes a new object.
+        self.pool = make_session.func if isinstance(make_session, partial) else make_session
+        self.pool = getattr(self.pool, "__self__", self.pool)
         self._make_session = make_session
         self._real_commit: Any = None
         self._may_commit = False

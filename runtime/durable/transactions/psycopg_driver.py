@@ -48,6 +48,10 @@ class PsycopgLink:
     def may_be_waiting(self) -> bool:
         return not self.is_closed and self._connection.pgconn.transaction_status == TransactionStatus.ACTIVE
 
+    @property
+    def server_version(self) -> int:
+        return int(self._connection.pgconn.server_version) // 10_000
+
     def disconnect(self) -> None:
         if self.is_closed:
             return
@@ -90,13 +94,13 @@ class PsycopgDriver(TransactionDriver):
     """
 
     def __init__(self, pool: Any) -> None:
-        self._pool = pool
+        self.pool = pool
         self._pooled: Any = None
         self._real_commit: Any = None
         self._real_rollback: Any = None
 
     async def connect(self) -> None:
-        self._pooled = await self._pool.getconn()
+        self._pooled = await self.pool.getconn()
         self.session = _second_handle(self._pooled)
         self.link = PsycopgLink(self.session)
         self._real_commit = self.session.commit
@@ -152,4 +156,4 @@ class PsycopgDriver(TransactionDriver):
             attributes: dict[str, Any] = handle.__dict__
             for name in ("close", "commit", "rollback"):
                 attributes.pop(name, None)
-            await self._pool.putconn(self._pooled)
+            await self.pool.putconn(self._pooled)

@@ -7,7 +7,20 @@ References:
 from __future__ import annotations
 
 import enum
+import math
+import string
 from dataclasses import dataclass
+
+FIRST_WITH_TIME_LIMIT = 17
+"""The first major version of PostgreSQL that has ``transaction_timeout``."""
+
+_SECONDS_PER_UNIT = {"": 0.001, "ms": 0.001, "s": 1.0, "min": 60.0, "h": 3600.0, "d": 86400.0}
+
+
+def parse_time_limit(shown: str) -> float:
+    """Return the seconds of a setting as ``SHOW`` prints it, such as ``1500ms``. Zero means no limit."""
+    unit = shown.lstrip(string.digits)
+    return int(shown.removesuffix(unit)) * _SECONDS_PER_UNIT[unit] or math.inf
 
 
 class Phase(enum.Enum):
@@ -32,6 +45,8 @@ class Verdict(enum.Enum):
     """The same turn may well succeed next time. It costs no try."""
     HELD_TOO_LONG = enum.auto()
     """The handler has outwaited the idle limit, and the server has hung up. It costs a try, or it would never end."""
+    TIMED_OUT = enum.auto()
+    """The transaction has exceeded the server's ``transaction_timeout``. It costs a try for the same reason."""
     MISCONFIGURED = enum.auto()
     """The connection does not reach the store's tables."""
 
@@ -45,14 +60,17 @@ class Symptoms:
         is_connection_lost: Whether the error reports that the transaction's connection has ended, or cannot be made.
         is_pool_timeout: Whether a pool had no connection in time.
         is_past_idle_limit: Whether the handler has held the transaction for longer than the server lets it be idle.
+        is_past_time_limit: Whether the transaction is older than the server's ``transaction_timeout``.
     """
 
     sqlstate: str = ""
     is_connection_lost: bool = False
     is_pool_timeout: bool = False
     is_past_idle_limit: bool = False
+    is_past_time_limit: bool = False
 
 
+_TRANSACTION_TIMEOUT = "25P04"
 _CONFLICTS = frozenset(
     {
         "40001",  # serialization_failure
@@ -91,12 +109,15 @@ def judge(phase: Phase, symptoms: Symptoms) -> Verdict:
     """Return what a failure means, given that the transaction has not committed."""
     if symptoms.sqlstate in _CONFLICTS or symptoms.is_pool_timeout:
         return Verdict.INTERRUPTED
+    # A transaction that times out before its handler has got it was only delayed by this node.
+    if symptoms.sqlstate == _TRANSACTION_TIMEOUT:
+        return Verdict.INTERRUPTED if phase is Phase.OPENING else Verdict.TIMED_OUT
     if symptoms.is_connection_lost or symptoms.sqlstate in _DISCONNECTIONS:
         # asyncpg and poolers hide why the server has hung up, so the time decides. A transaction that got as far as
         # COMMIT was alive after the handler, however long that took.
         if symptoms.is_past_idle_limit and phase is not Phase.COMMITTING:
             return Verdict.HELD_TOO_LONG
-        return Verdict.INTERRUPTED
+        return Verdict.TIMED_OUT if symptoms.is_past_time_limit else Verdict.INTERRUPTED
     # The same codes mean something else for the application's own statements.
     if phase is Phase.WRITING and symptoms.sqlstate in _OUT_OF_REACH:
         return Verdict.MISCONFIGURED

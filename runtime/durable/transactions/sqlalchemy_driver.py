@@ -53,6 +53,7 @@ class SQLAlchemyDriver(TransactionDriver):
     """
 
     def __init__(self, sessions: async_sessionmaker[Any], engine: AsyncEngine) -> None:
+        self.pool = engine.pool
         self._sessions = sessions
         self._engine = engine
         self._connection: AsyncConnection | None = None

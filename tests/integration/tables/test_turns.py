@@ -516,3 +516,40 @@ async def test_sources_and_stores_that_cannot_commit_together_are_refused(
                 with pytest.raises(ConfigError, match=words):
                     await node.ref(Ledger, "ann").book(1)
     assert await database.numbers("ann") == []
+
+
+@each_library
+@pytest.mark.parametrize("where", ["in a statement", "between statements"])
+@pytest.mark.parametrize("set_by", ["database", "handler"])
+async def test_exceeding_the_transaction_timeout_uses_a_try(
+    library: str, where: str, set_by: str, database: Database
+) -> None:
+    if database.connection.get_server_version().major < 17:
+        pytest.skip("transaction_timeout needs PostgreSQL 17: put the folder of its programs into TESTS_POSTGRESQL_BIN")
+    if set_by == "handler" and library.endswith("asyncpg"):
+        pytest.skip("asyncpg does not say why the server has hung up, which the manual lists as a limit")
+    attempts: list[None] = []
+
+    async def dawdle(ledger: Ledger, session: Any) -> None:
+        attempts.append(None)
+        if set_by == "handler":
+            await run_sql(session, "SET LOCAL transaction_timeout = '1s'")
+        if where == "in a statement":
+            await run_sql(session, "SELECT pg_sleep(20)")
+        await run_sql(session, "INSERT INTO names VALUES ('a')")
+        await database.connection.execute("BEGIN; INSERT INTO names VALUES ('a'); ROLLBACK")  # waits for the server
+
+    if set_by == "database":
+        name = database.address.rpartition("/")[2]
+        await database.connection.execute(f"ALTER DATABASE {name} SET transaction_timeout = '1s'")
+    async with shop(library, database) as node:
+        ledger = using(node.ref(Ledger, "ann"), timeout=30)
+        scripts[:] = [dawdle]
+        with pytest.raises(StoreError, match="transaction_timeout") as raised:
+            await ledger.book_in_a_step(1)
+        assert (len(attempts), raised.value.is_transient) == (1, False)
+
+        # A connection that is lost within the limit still costs no try.
+        scripts[:] = [doing("SELECT pg_terminate_backend(pg_backend_pid())"), NOTHING]
+        await ledger.book_in_a_step(2)
+        assert await database.numbers("ann") == [2]

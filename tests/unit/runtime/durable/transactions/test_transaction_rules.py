@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringcast.runtime.durable.transactions.rules import Fate, Phase, Symptoms, Verdict, fate_of, judge
+from ringcast.runtime.durable.transactions.rules import Fate, Phase, Symptoms, Verdict, fate_of, judge, parse_time_limit
 
 
 @pytest.mark.parametrize("phase", Phase)
@@ -56,3 +56,15 @@ def test_a_slow_handler_is_blamed_for_a_lost_connection_unless_its_write_has_run
 )
 def test_the_row_tells_the_fate_of_a_commit(row: tuple[int, bytes | None] | None, fate: Fate) -> None:
     assert fate_of(7, b"mine", row) is fate
+
+
+@pytest.mark.parametrize("phase", [Phase.HANDLING, Phase.WRITING, Phase.COMMITTING])
+def test_exceeding_the_transaction_timeout_costs_a_try_even_if_the_driver_hides_it(phase: Phase) -> None:
+    assert judge(phase, Symptoms("25P04", is_connection_lost=True)) is Verdict.TIMED_OUT
+    assert judge(phase, Symptoms(is_connection_lost=True, is_past_time_limit=True)) is Verdict.TIMED_OUT
+    assert judge(Phase.OPENING, Symptoms("25P04")) is Verdict.INTERRUPTED
+
+
+def test_a_time_limit_is_read_in_every_unit() -> None:
+    shown = ["0", "1500ms", "2s", "3min", "1h", "1d"]
+    assert [parse_time_limit(text) for text in shown] == [float("inf"), 1.5, 2, 180, 3600, 86400]

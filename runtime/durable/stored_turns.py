@@ -1,0 +1,103 @@
+"""Tells the turns of stored work from those of callers, when they ask for a connection; see `backpressure`.
+
+Stored work often has another actor write its rows. That actor's turn then also counts towards the load of the class
+that has asked it, because only that class can be held back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import chain, islice
+from typing import TYPE_CHECKING, cast
+
+from ...actors.turn import STEP_ASK, running_turn
+from ..activation.messages.delivery import DeliveryAttempt, WorkflowSink
+from ..activation.messages.idempotency import is_step_ask
+from .backpressure.pool_queue import StoredTurn
+from .rows.row_names import actor_of_row
+from .turn.step_receipts import StepAsk
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.messages.envelope import Envelope
+    from .backpressure.intake import ClassIntake
+    from .durable_cell import DurableCell
+
+MESSAGES_SEARCHED = 100
+RUNS_SEARCHED = 8
+"""How many of an actor's oldest messages and runs are searched for a caller. It may have thousands of each."""
+
+
+def stored_turn(cell: DurableCell) -> StoredTurn | None:
+    """Describe the running turn of an actor if it is stored work. Otherwise return None."""
+    turn = running_turn()
+    if turn is None or cell.current is None:
+        return None
+    intakes = cell.services.intakes
+    asker: ClassIntake | None = None
+    if isinstance(turn.envelope.sink, WorkflowSink):
+        ask = next(_asks_of_runs(cell), None)
+        if ask is not None and not is_step_ask(ask):
+            # A caller awaits the workflow. As load, many such calls would keep all stored work of the class out.
+            return StoredTurn((), is_urgent=lambda: True)
+        if ask is not None:
+            asker = _intake_of_asking_step(cell, ask)
+    elif is_step_ask(cell.current):
+        asker = _intake_of_asking_step(cell, cell.current)
+    elif not _is_stored(cell, cell.current):
+        asker = _intake_of_stored_asker(cell, cell.current)
+        if asker is None:
+            return None
+    own = intakes.of(cell.kind)
+    return StoredTurn((own,) if asker is None or asker is own else (own, asker), partial(_has_caller, cell))
+
+
+def _is_stored(cell: Cell, envelope: Envelope) -> bool:
+    """Return whether a message is a sent one, a workflow's step or a reminder's tick."""
+    if isinstance(envelope.sink, DeliveryAttempt | WorkflowSink):
+        return True
+    return cell.kind.is_durable and cast("DurableCell", cell).reminders.name_of(envelope) is not None
+
+
+def _intake_of_asking_step(cell: DurableCell, ask: Envelope) -> ClassIntake | None:
+    """Return the intake of the class whose workflow has made an ask, if that class has stored work on this node."""
+    step = StepAsk.of(ask)
+    actor = None if step is None else actor_of_row(step.row)
+    return None if actor is None else cell.services.intakes.by_name.get(actor[0])
+
+
+def _intake_of_stored_asker(cell: DurableCell, ask: Envelope) -> ClassIntake | None:
+    """Return the intake of the actor that began a chain of asks, if it is on this node and runs stored work."""
+    if not ask.chain or ask.chain[0][0] == STEP_ASK:
+        return None
+    class_name, key, _, turn_number = ask.chain[0]
+    kind = cell.host.kinds.by_name.get(class_name)
+    asker = None if kind is None else kind.cells.get(key)
+    if asker is None or not asker.is_running(turn_number):
+        return None
+    if asker.kind.is_durable and cast("DurableCell", asker).row.writer is not cell.store:
+        return None  # It holds a connection, which it must not keep while this turn waits behind a backlog.
+    # A step is registered as a side turn, even while it runs a method of its actor.
+    running = [side_turn.envelope for side_turn in islice(asker.side_turns, RUNS_SEARCHED)]
+    if asker.current is not None and asker.turn == turn_number and not asker.requests:
+        running = [asker.current]
+    if running and all(_is_stored(asker, envelope) for envelope in running):
+        return cell.services.intakes.of(asker.kind)
+    return None
+
+
+def _asks_of_runs(cell: DurableCell) -> Iterator[Envelope]:
+    runs = cell.runs
+    if runs is not None:
+        yield from chain.from_iterable(run.callers for run in islice(runs.table, RUNS_SEARCHED))
+
+
+def _has_caller(cell: DurableCell) -> bool:
+    """Return whether an ask that is not stored work waits in an actor's mailbox."""
+    if not cell.queue:
+        return False
+    return any(
+        envelope.sink is not None and not isinstance(envelope.sink, DeliveryAttempt) and not is_step_ask(envelope)
+        for envelope in islice(cell.queue, MESSAGES_SEARCHED)
+    )
