@@ -16,6 +16,9 @@ KEYS = range(16)
 BLOCKED = 4.0
 """Seconds for which a loop is blocked at most: longer than a handshake may take."""
 
+AWAKE = 0.05
+"""Seconds between two blocks. Without them, two would add up to more than the 5 s that a leaving node waits."""
+
 FAR = 0.4
 """Seconds by which the packets to a node are delayed otherwise, so that it also gets its views late."""
 
@@ -70,13 +73,15 @@ async def failures_in_a_release(seed: int, split_brain: str) -> list[str]:
             one, seconds = rng.choice(c.running), rng.uniform(0, BLOCKED)
             if rng.random() < 0.5:
                 await c.block(one, seconds)
+                await asyncio.sleep(AWAKE)
             else:
                 for other in c.running:
                     await c.degrade(other, one, Quality(delay=FAR))
             await asyncio.sleep(seconds)
             await c.heal()
 
-    async with cluster(2 * workers, split_brain=split_brain) as c:
+    # Classes that other tests have imported would change the size of each view, and with it the timing of a seed.
+    async with cluster(2 * workers, split_brain=split_brain, hosts=[__name__]) as c:
         old = list(c.running)
         callers.update({one: asyncio.ensure_future(serve(one)) for one in old})
         straining = asyncio.ensure_future(strain())
@@ -164,3 +169,26 @@ async def test_the_reply_to_a_forwarded_call_waits_for_a_connection_to_its_calle
         await c.leave(0)
         assert await waiting == [1] * len(desks)
         await working
+
+
+@simulated
+async def test_that_reply_is_sent_again_if_its_caller_never_used_the_connection() -> None:
+    async with cluster(3) as c:
+        desks = [c.node(1).ref(Desk, key) for key in range(40) if c.owner(c.ref(Desk, key)) is c.node(0)]
+        other = desk_at(c, 2, 1)
+        working = asyncio.gather(*(desk.take(0, 3) for desk in desks))
+        forwarded = asyncio.gather(*(using(desk, timeout=20).take(1, 0) for desk in desks))
+        await asyncio.sleep(0.1)
+        leaving = asyncio.ensure_future(c.leave(0))
+        await asyncio.sleep(1.9)
+        await c.reset(1, 2)
+        await asyncio.sleep(0.1)
+
+        # Node 2 accepts a connection and replies on it. It breaks before node 1 has got the answer to its hello.
+        await c.degrade(2, 1, Quality(delay=0.7, jitter=0))
+        dialling = asyncio.ensure_future(other.take(0, 0))
+        await asyncio.sleep(1.3)
+        await c.reset(1, 2)
+        await c.heal()
+        assert await forwarded == [1] * len(desks)
+        await asyncio.gather(working, leaving, dialling)
