@@ -74,6 +74,11 @@ def test_a_stream_goes_on_whose_items_outrun_the_news_of_its_move() -> None:
     assert main(["--first", "13", "--count", "1", "--on", "arbiter,takeover", "--off", ",".join(LASTING)]) == 0
 
 
+@pytest.mark.slow
+def test_the_retry_of_a_reminder_follows_the_clock_after_a_restart_in_an_outage() -> None:
+    assert main(["--first", "681001611", "--count", "1"]) == 0
+
+
 def test_every_switch_is_drawn_on_and_off() -> None:
     runs = [drawn(seed) for seed in range(36)]
     assert [name for name in SWITCHES if len({name in on for on in runs}) != 2] == []

@@ -121,7 +121,9 @@ class Reminders(TurnParticipant):
 
     async def load_pages(self, payload: bytes | None) -> bytes | None:
         """Load the pages that a row's payload refers to, if any. Return the payload without that reference."""
-        self.pages = self._set_back = None
+        self.pages = None
+        if not self._pauses:  # pauses outlast a restart of the actor, and must still follow a clock that is set back
+            self._set_back = None
         if (paged := pages_of(payload)) is None:
             return payload
         state, prefix, count = paged

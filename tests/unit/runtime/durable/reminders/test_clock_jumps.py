@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, At, Cron, DurableActor, Every, Node, props, using
+from ringcast import Actor, At, Cron, DurableActor, Every, Fatal, Node, props, using
 from ringcast.errors import CallError
 from ringcast.runtime.durable.reminders import clock_mark
 from ringcast.runtime.simulation.simulation import SECRET
@@ -44,6 +44,19 @@ class Bell(DurableActor[int], expose=True):
 
 
 class SleepyBell(Bell, idle_after=0.2): ...
+
+
+class CrackedBell(Bell):
+    async def ring(self) -> int:
+        count = await super().ring()
+        if len(ticks) == 1:
+            raise ConnectionError("the first attempt fails")
+        return count
+
+    async def crash(self) -> None:
+        raise Fatal("restart")
+
+    async def look(self) -> None: ...
 
 
 class Chime(Actor, idle_after=None):
@@ -105,6 +118,24 @@ async def test_repeating_reminders_go_on_and_fixed_ones_are_logged() -> None:
         assert len(logged(c, "planned while the date was ahead")) == 4
         [fixed] = logged(c, "set while the date was ahead")
         assert (fixed["actor"][-9:], fixed["by_seconds"]) == ("['fixed']", DAY)
+
+
+@simulated
+async def test_the_pause_of_a_failed_reminder_follows_a_clock_that_is_corrected_during_a_restart() -> None:
+    async with cluster(1) as c:
+        await c.ref(CrackedBell, "a").after(60)
+        await c.step_date(DAY)
+        await c.until(lambda: bool(ticks), 5, "a first attempt")
+        await c.cut_store()
+        with pytest.raises(Fatal):
+            await c.ref(CrackedBell, "a").crash()
+        waiting = asyncio.ensure_future(c.ref(CrackedBell, "a").look())
+        await c.step_date(-DAY)
+        await asyncio.sleep(1)
+        await c.heal_store()
+        await asyncio.gather(waiting, return_exceptions=True)
+        await asyncio.sleep(70)
+        assert len(ticks) == 2
 
 
 @simulated
@@ -297,24 +328,18 @@ async def test_a_step_after_a_takeover_does_not_change_who_survived_it(
 ) -> None:
     found_a_generation(monkeypatch)
 
-    async def spawn(node: Node) -> None:
-        await node.spawn(props(Spawned), "one")
-
-    async def stop(node: Node) -> None:
-        await node.stop(await node.spawn(props(Spawned), "one"))
-
     async def generation(node: Node) -> str | None:
         return node.view.lineage
 
     async with cluster(2, split_brain="store") as c:
-        await c.node(1).run(spawn)
+        unnamed = await c.node(1).spawn(props(Spawned))  # the stop of a named actor would be remembered
         before = await c.node(0).run(generation)
         await c.cut_store(1)
         await c.partition([0], [1])
         while await c.node(0).run(generation) in (before, None):  # noqa: ASYNC110
             await asyncio.sleep(0.2)
         await asyncio.sleep(0.5)
-        await c.node(0).run(stop)  # only a survivor brings it back
+        await c.node(0).stop(unnamed)  # only a survivor brings it back
         await c.step_date(step)
         await asyncio.sleep(seconds)
         ticks.clear()
