@@ -132,7 +132,14 @@ class Unreachable(CallError):
 
 
 class CallTimeout(CallError, TimeoutError):
-    """The call timed out. Also a `TimeoutError`."""
+    """The call timed out. Also a `TimeoutError`.
+
+    Attributes:
+        was_running: True if the actor's node has reported that the handler or the workflow had begun. False if it had
+            not, or if that is unknown.
+    """
+
+    was_running: bool = False
 
 
 class MailboxFull(CallError):

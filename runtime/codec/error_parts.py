@@ -11,7 +11,7 @@ import copyreg
 import operator
 from typing import Any, cast
 
-from ringcast.errors import MAYBE_EXECUTED, CallError, Certainty, CodecError, RingcastError, StoreError
+from ringcast.errors import MAYBE_EXECUTED, CallError, CallTimeout, Certainty, CodecError, RingcastError, StoreError
 
 from .extensions import Code, NeedsPickle, TakeApart
 from .record_kind import slot_names, slot_values
@@ -100,6 +100,8 @@ def put_together_error(cls: type, content: Any) -> BaseException:
     elif issubclass(cls, StoreError):
         attributes.setdefault("certainty", MAYBE_EXECUTED)
     check_fields(cls, attributes)
+    if cls is CallTimeout and (attributes["place"] or "").startswith("running"):
+        attributes.setdefault("was_running", True)  # releases up to 0.5 send this fact only in the words of `place`
     if issubclass(cls, RingcastError):
         return cls.rebuilt(str(args[0]), attributes)
     if maker == [_FROM_DATA]:

@@ -10,7 +10,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
-from ringcast.errors import MAYBE_EXECUTED, ActorStopped, CallError, CallTimeout, Certainty, MailboxFull, WrongArguments
+from ringcast.errors import (
+    MAYBE_EXECUTED,
+    NOT_SENT,
+    ActorStopped,
+    CallError,
+    CallTimeout,
+    Certainty,
+    MailboxFull,
+    WrongArguments,
+)
 
 from ....actors.messages import Message
 from ....actors.methods import is_binding_error
@@ -72,7 +81,10 @@ def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) ->
         return lease_watch.timed_out(cell.name, message.name, certainty)
     advice = "give it more with using(ref, timeout=…), or look at what the actor does"
     what = f"{cell.name}.{message.name} did not answer within its time limit; {advice}"
-    return cell.error(CallTimeout, message, what, certainty, place)
+    error = cell.error(CallTimeout, message, what, certainty, place)
+    assert isinstance(error, CallTimeout)
+    error.was_running = certainty is not NOT_SENT  # the actor's own node knows whether the call has begun
+    return error
 
 
 # ---- overload ------------------------------------------------------------------------------------

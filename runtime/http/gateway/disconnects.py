@@ -92,7 +92,7 @@ async def _withdraw(call: OutstandingCall) -> bool:
         is_own = (error.actor, error.method) == (call.route.name, call.message.name)
         if is_own and error.certainty is NOT_SENT:
             return True
-        is_running = is_own and isinstance(error, CallTimeout) and (error.place or "").startswith("running")
+        is_running = is_own and isinstance(error, CallTimeout) and error.was_running
         if not is_running:
             raise
     return False

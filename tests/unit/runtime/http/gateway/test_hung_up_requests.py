@@ -12,6 +12,8 @@ from starlette.responses import PlainTextResponse
 
 from ringcast import ConfigError, DurableActor, Node, handler, tell
 from ringcast.http import gateway
+from ringcast.runtime.activation.messages.call_errors import timed_out
+from ringcast.runtime.durable.workflows.lifecycle import waiting_callers
 from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret
@@ -88,6 +90,26 @@ async def test_so_does_one_at_the_gateway_of_a_client() -> None:
         assert await c.read(c.ref(Order, "b")) == ["begun"]
         assert c.running[0].stats()["messages_put_aside"] == 2
         assert "dead letter" not in [entry.event for entry in c.sim.log]
+
+
+@pytest.mark.parametrize("owner", ["rewords the place", "is of release 0.5"])
+@simulated(tls=True)
+async def test_the_gateway_of_a_client_knows_that_a_run_has_begun(owner: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def report(*args: Any) -> Exception:
+        error = timed_out(*args)
+        if owner == "rewords the place":
+            error.place = "under way"
+        else:
+            del vars(error)["was_running"]
+        return error
+
+    monkeypatch.setattr(waiting_callers, "timed_out", report)
+    async with cluster(1) as c:
+        client = await c.client()
+        await client.run(lambda own: post(gateway(own, [Order]), "/Order/a/fail_late", hangs_up=True))
+        await asyncio.sleep(5)
+        assert await c.read(c.ref(Order, "a")) == ["begun"]
+        assert not list(client.dead_letters)
 
 
 @simulated(tls=True)
