@@ -16,6 +16,7 @@ from structlog.typing import EventDict
 
 from ringcast import ConfigError, Dns, Node, Seeds
 from ringcast.discovery.address import split_address
+from ringcast.discovery.reachability import unreached_ids
 from tests.integration.memberships import LIMIT, free_addresses
 from tests.servers import free_port
 
@@ -130,7 +131,7 @@ async def test_a_member_that_only_dials_out_is_admitted_and_named(make: Make, lo
     async with running(make(listen=seed, discovery=[])), running(node):
         entry = await warned(logs, "cannot be reached at the address that it advertises")
         assert (entry["address"], node.id in entry["event"]) == (wrong, True)
-        assert [member.id for member in node.members if not (member.hosts or member.hosts_by_value)] == [node.id]
+        assert unreached_ids(node.view) == {node.id}, "it hosts only the classes that no other member has"
 
 
 @pytest.mark.slow

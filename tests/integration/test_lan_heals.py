@@ -112,7 +112,8 @@ def test_machines_that_start_before_their_switch_meet_and_then_send_few_packets(
     net.one_cluster("10.77.0.1", "10.77.0.2", "10.77.0.3")
     time.sleep(BROWSER_IS_DONE)
     listener = net.hosts[3].command(sys.executable, "-c", COUNT_PACKETS, "10.77.0.4", "60")
-    assert 4 <= int(subprocess.run(listener, check=True, capture_output=True).stdout) <= 8
+    # One node announces itself every 6 s, as the manual says. A second one would double the count.
+    assert 8 <= int(subprocess.run(listener, check=True, capture_output=True).stdout) <= 13
 
 
 def test_machines_that_knew_each_other_meet_after_a_long_cut(net: Lan) -> None:

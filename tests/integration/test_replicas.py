@@ -88,7 +88,8 @@ async def test_a_released_cluster_lets_the_store_decide_and_goes_back_node_by_no
         for one in running[:2]:
             await asyncio.to_thread(network.silent, one.host)
         await made.settled(running[2:])
-        assert sum(one.takeovers for one in running[2:]) >= 1
+        # A node's counters are up to a quarter of a second older than its view.
+        await made.until(lambda: any(one.takeovers for one in running[2:]), "no takeover was counted")
         for one in running[:2]:
             await asyncio.to_thread(network.heal, one.host)
         await made.settled(running)

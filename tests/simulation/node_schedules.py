@@ -9,9 +9,11 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest import mock
 
 from ringcast import using
 from ringcast.actors.ref import require_ref
+from ringcast.discovery.agreement.entry_check import EntryCheck
 from ringcast.runtime.node.node import Node
 from ringcast.runtime.simulation import Simulation
 
@@ -101,8 +103,11 @@ async def stale_forward(sim: Simulation) -> None:
 async def unlocked_partition(sim: Simulation) -> None:
     """An actor activates while its partition moves away, and its thread is preempted at that moment."""
     async with _harness(sim, 3) as harness:
+        # A node applies only when all members have answered its entry check, so n0 must not stall earlier.
+        with mock.patch.object(EntryCheck, "_pass", autospec=True, side_effect=EntryCheck._pass) as passing:
+            harness.start_soon("n3")
+            await sim.until(lambda: passing.called, 2.5, "the entry check", every=0.0002)
         sim.stall("n0", 3.0, thread="membership")
-        harness.start_soon("n3")
         # The others have decided; their message waits for the membership thread.
         await sim.until(lambda: len(sim.node("n1").members) == 4, 2.5, "a view of four")
         before, after = sim.node("n0"), sim.node("n1")

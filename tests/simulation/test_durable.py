@@ -46,5 +46,5 @@ def test_a_bug_is_found(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
             Simulation(seed).run(durable)
 
     PLANTED[mistake](monkeypatch)
-    with pytest.raises(AssertionError, match=r"Rows|Safes|Acknowledged"):
+    with pytest.raises(AssertionError, match=r"RowChecker|Safes|Acknowledged"):
         tell_stories()

@@ -174,14 +174,14 @@ def test_a_planted_violation_is_caught(
 
 
 def no_task_waits_for_its_siblings(patch: Patch) -> None:
-    patch.setattr(Unwinding, "_is_any_compensating", Mock(return_value=False))
+    patch.setattr(Unwinding, "_is_compensating", Mock(return_value=False))
 
 
 def no_step_is_spared(patch: Patch) -> None:
     real = Unwinding.step_reached
 
-    def step_reached(unwinding: Unwinding, task: Any, *, is_wait: bool) -> bool:
-        real(unwinding, task, is_wait=is_wait)
+    def step_reached(unwinding: Unwinding, task: Any, kind: str) -> bool:
+        real(unwinding, task, kind)
         return False
 
     patch.setattr(Unwinding, "step_reached", step_reached)

@@ -27,8 +27,12 @@ class Tally(Actor):
         return self.count
 
 
-async def add(sim: Simulation, name: str) -> int:
-    return await sim.ask(name, lambda node: node.ref(Tally, "one").add())
+async def add(sim: Simulation, name: str, key: str = "one") -> int:
+    return await sim.ask(name, lambda node: node.ref(Tally, key).add())
+
+
+async def owner(sim: Simulation, name: str, key: str) -> str:
+    return (await sim.ask(name, lambda node: node.locate(node.ref(Tally, key)))).id
 
 
 async def start(sim: Simulation, gateways: int, hosts: int) -> None:
@@ -109,7 +113,7 @@ def test_gateways_that_are_cut_off_found_nothing_and_help_no_expected_host_to() 
             sim = c.sim
             await start(sim, 0, 3)
             await sim.start("gateway", **GATEWAY, expect=3)
-            assert await add(sim, "gateway") == 1
+            assert [await add(sim, "gateway", key) for key in "abcdefgh"] == [1] * 8
             generation = sim.lineage_of("gateway")
             sim.machine("late")
             sim.partition(["gateway", "late"], ["host-0", "host-1", "host-2"])
@@ -121,7 +125,9 @@ def test_gateways_that_are_cut_off_found_nothing_and_help_no_expected_host_to() 
             await late
             await sim.until(lambda: sim.agree(5) and not sim.serves(), 60, "one cluster")
             assert sim.lineage_of("late") == generation
-            assert await add(sim, "gateway") == 2
+            # Only the actors that have moved to the new host have lost their count.
+            stayed = [key for key in "abcdefgh" if await owner(sim, "gateway", key) != sim.node("late").id]
+            assert {await add(sim, "gateway", key) for key in stayed} == {2}
 
     run(main, 0)
 

@@ -70,7 +70,7 @@ def test_owners_match_the_golden_values() -> None:
 def test_another_process_computes_the_same() -> None:
     code = (
         "from ringcast.discovery.partitions.ring import *;"
-        "print(key_hash('shop:Cart', ('ann', 7)), ''.join(Ring(['a', 'b', 'c']).owners))"
+        "print(key_hash('shop:Cart', ('ann', 7)), ''.join(HashRing(['a', 'b', 'c']).owners))"
     )
     out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert out.split() == [str(key_hash("shop:Cart", ("ann", 7))), "".join(HashRing(["c", "b", "a"]).owners)]

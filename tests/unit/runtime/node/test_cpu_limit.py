@@ -162,7 +162,7 @@ def test_a_real_limit_is_diagnosed(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
     status, doctor = answers
     native, threads = (tmp_path / "log").read_text().split("\nthreads\n")
-    assert "it was stopped" not in native + threads
+    assert "this process did not run" not in native + threads
     [blocked] = [json.loads(line) for line in native.splitlines() if "holds_the_gil" in line]
     assert "a handler blocks it" in blocked["event"]
     assert blocked["cpu_limit"] == 0.25
