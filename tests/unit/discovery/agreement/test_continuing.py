@@ -1,11 +1,12 @@
-"""How soon a node that goes on without its majority founds a generation."""
+"""When a node goes on without its majority, and how soon it then founds a generation."""
 
 import random
 
 import pytest
 
+from ringcast.discovery.agreement.continuing import CONTINUES, all_continue
 from ringcast.discovery.agreement.joining import Founding, Joiner
-from ringcast.discovery.member import Member
+from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Charter, Meet
 from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.profile import LAN
@@ -18,3 +19,9 @@ def test_only_a_node_with_peers_waits_for_them_and_none_for_the_old_generation(i
     joiner.on_meet(Meet("old", 3, 4, False, True, ("b:1",)), MemberClaim("b", "b:1", 1), 100.0)
     assert joiner.is_due(100.0) == is_alone
     assert joiner.is_due(100.0 + LAN.discovery_window)
+
+
+def test_one_member_without_the_setting_turns_it_off() -> None:
+    willing = tuple(Member(name, f"{name}:1", features={CONTINUES: "3"}) for name in "ab")
+    assert all_continue(View("generation", 1, willing))
+    assert not all_continue(View("generation", 2, (*willing, Member("c", "c:1"))))

@@ -10,6 +10,7 @@ import pytest
 from ringcast import MAYBE_EXECUTED, Actor, CallError, Unreachable, handler, tell, using
 from ringcast.runtime.clients.notices import KEPT_MAX, Notices
 from ringcast.runtime.flow.dead_letters import DeadLetters
+from ringcast.runtime.links.receipts import TellReceipts
 from ringcast.testing import Quality, cluster, simulated
 
 ran: list[int] = []
@@ -59,6 +60,15 @@ async def test_tells_in_a_broken_connection_are_dead_letters_and_confirmed_ones_
         assert not ran
         assert (letter.actor.endswith(f"Far[{key!r}]"), letter.method) == (True, "note")
         assert "may have been lost" in letter.reason
+
+
+async def test_a_receipt_confirms_the_tells_of_the_oldest_request() -> None:
+    receipts = TellReceipts(asyncio.get_running_loop(), lambda: None)
+    for frame in (b"first", b"second", b"third"):
+        receipts.add(frame)
+        receipts.request()
+    receipts.confirmed()
+    assert list(receipts.close(is_read=False)) == [b"second", b"third"]
 
 
 @simulated

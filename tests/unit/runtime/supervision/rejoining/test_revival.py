@@ -6,11 +6,14 @@ import asyncio
 from collections import Counter
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from ringcast import TEMPORARY, TRANSIENT, Actor, ChildSpec, ConfigError, Local, Node, NodeConfig, Supervisor, props
+from ringcast.errors import CallError
 from ringcast.runtime.node.assembly import Parts
+from ringcast.runtime.registry.registry import Registry
 from ringcast.runtime.supervision.rejoining import stop_log
 from ringcast.runtime.transport.rpc import STOPS
 from ringcast.testing import Cluster, cluster, simulated
@@ -198,6 +201,21 @@ async def test_a_loose_cable_ends_nothing_and_the_log_claims_no_end() -> None:
         await asyncio.sleep(20)
         assert running(c) == before
         assert not [entry for entry in c.sim.log if "for good" in entry.event or "does not start" in entry.event]
+
+
+@simulated
+async def test_an_actor_that_is_not_back_yet_survives_a_second_fence(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(3, **CONTINUE) as c:
+        await c.node(2).spawn(props(Device), name="device")
+        await c.leave(2)  # the spawner would remember the actor in another way
+        with monkeypatch.context() as patch:
+            patch.setattr(Registry, "claim", AsyncMock(side_effect=CallError("the registry does not answer")))
+            await split(c)
+            await heal(c)
+            await split(c)
+            assert not running(c)
+        await heal(c)
+        assert running(c) == Counter(["/device"])
 
 
 @pytest.mark.parametrize("hindrance", ["none", "too many stops", "older release"])

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import CodecError, DurableActor, RunCancelled, start, using
+from ringcast import CodecError, DurableActor, RunCancelled, handler, start, using
 from ringcast.actors.actor import actor_type
 from ringcast.runtime.durable.workflows.history import event_log
 from ringcast.runtime.durable.workflows.replay import execution
@@ -21,6 +21,20 @@ class Till(DurableActor[int], name="continuing.Till"):
     async def add(self) -> int:
         self.state += 1
         return self.state
+
+
+class Countdown(DurableActor[int], name="continuing.Countdown"):
+    @handler(resumable=True)
+    async def count(self, left: int, *, seen: str = "") -> str:
+        if left:
+            await self.context.continue_as_new(left - 1, seen=f"{seen}{left}")
+        return seen
+
+
+@simulated()
+async def test_the_next_round_gets_the_keyword_arguments() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        assert await c.ref(Countdown, 1).count(3) == "321"
 
 
 async def stored_keys(c: Cluster, cls: type[Any] = Trip) -> list[str]:

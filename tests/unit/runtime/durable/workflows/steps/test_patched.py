@@ -60,6 +60,21 @@ async def test_a_new_run_takes_the_new_code_in_each_replay() -> None:
 
 
 @simulated()
+async def test_no_step_of_the_new_code_starts_before_the_answer_is_saved() -> None:
+    async def script(trip: Trip) -> float:
+        now = asyncio.get_running_loop().time
+        asked_at = now()
+        assert await trip.context.patched("change")
+        return await trip.context.step("new", now) - asked_at
+
+    use(script)
+    async with cluster(1, hosts=[MODULE]) as c:
+        await c.ref(Trip, 1).note("loaded")
+        await c.degrade_store(delay=1)
+        assert await c.ref(Trip, 1).lenient() > 0.1, "the step has waited for a write"
+
+
+@simulated()
 async def test_a_name_is_used_once_and_the_answer_must_be_awaited() -> None:
     async def twice(trip: Trip) -> None:
         await trip.context.patched("a")
