@@ -439,6 +439,8 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         if not callable(call):
             if isinstance(call, Coroutine):
                 call.close()
+            if callable(name):
+                raise TypeError('step takes a name first, and then the function: step("charge", charge, cents)')
             raise TypeError(f"step takes a function and its arguments, uncalled: step({name!r}, charge, cents)")
         policy = checked_policy(name, tries, once, timeout, backoff, retry_if)
         return self._steps("step()").step(name, functools.partial(call, *args), policy)

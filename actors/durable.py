@@ -46,7 +46,8 @@ class DurableActor(Actor, Generic[S]):
     subclass has other rows, and so does not inherit it.
 
     Attributes:
-        state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value.
+        state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value. Its first value belongs in
+            `initial_state`: an assignment in ``__init__`` overwrites what was stored.
         schema: The schema version of the state. Increase it when `migrate` must convert stored state.
     """
 

@@ -161,7 +161,9 @@ class GuardedState:
 def _check(actor: object) -> None:
     if type(turn := running_turn()) is BetweenSteps and turn.cell.actor is actor:
         raise turn.refusal(
-            "self.state", 'use it in a method, and call that as a step: await step("name", self._method)'
+            "self.state",
+            'use it in a method, and call that as a step: await step("name", self._method). To wait for the state, '
+            "pass a function: until(lambda: self.state, …)",
         )
 
 

@@ -3,6 +3,7 @@ WORKDIR /app
 COPY requirements.txt .
 RUN pip install --no-cache-dir --requirement requirements.txt && useradd --uid 10001 --create-home shop
 COPY shop.py .
+ENV PYTHONUNBUFFERED=1
 USER 10001
 EXPOSE 8000/tcp 7400-7419/tcp 7400-7419/udp
 # The exec form, so that uvicorn gets SIGTERM, and the node can hand its actors over.

@@ -38,7 +38,17 @@ from .private import create_private, path_of, read_private, read_verbatim, user_
 from .text_files import normalised, unquoted
 from .variables import variable
 
-__all__ = ["Key", "Secret", "Where", "find_secret", "new_key", "take_secret", "usual_secret"]
+__all__ = [
+    "REMOVED_BY_PARENT",
+    "Key",
+    "Secret",
+    "Where",
+    "find_secret",
+    "new_key",
+    "take_secret",
+    "usual_secret",
+    "was_removed_by_parent",
+]
 
 MATERIAL_BYTES = 32
 KEYS_MAX = 8
@@ -52,6 +62,15 @@ _HEADER = """\
 
 Where = str | bytes | os.PathLike[str]
 """A secret, given as a file path or as bytes."""
+
+REMOVED_BY_PARENT = (
+    "its parent process removed RINGCAST_SECRET from the environment, as every process does that creates a node or a "
+    "client. Put the secret into a file, and name that in RINGCAST_SECRET_FILE, which workers inherit"
+)
+"""Explains why a process has no secret, if `was_removed_by_parent`."""
+
+_REMOVED_MARK = "RINGCAST_REMOVED_SECRET"
+"""The variable with the id of the process that has removed ``RINGCAST_SECRET``."""
 
 _taken: dict[str, bytes] = {}
 """Secrets removed from the environment, kept for nodes that this process starts later."""
@@ -250,11 +269,18 @@ def take_secret(environment: MutableMapping[str, str] = os.environ) -> bytes | N
         text = environment.pop("RINGCAST_SECRET")
         if is_set:
             _taken["RINGCAST_SECRET"] = text.encode("utf-8", "surrogateescape")
+            if environment is os.environ:  # which is what child processes inherit
+                environment[_REMOVED_MARK] = str(os.getpid())
             get_logger("ringcast").warning(
                 "RINGCAST_SECRET was taken from the environment and removed there; other processes may have seen it: "
                 "prefer a private file and RINGCAST_SECRET_FILE"
             )
     return _taken.get("RINGCAST_SECRET")
+
+
+def was_removed_by_parent() -> bool:
+    """Return whether a process that has started this one took ``RINGCAST_SECRET`` out of the environment."""
+    return variable(_REMOVED_MARK) not in (None, str(os.getpid()))
 
 
 def usual_secret(found: Path | None) -> Path | None:
@@ -301,6 +327,8 @@ def find_secret(
         try:
             create_private(path, Secret((new_key(unix_time()),)).render())
         except ConfigError as error:
+            if was_removed_by_parent():
+                raise ConfigError(f"this process has no secret: {REMOVED_BY_PARENT}") from error
             raise ConfigError(
                 f"{error}. A node without a secret makes one there for this user: give it one with Node(secret=…) or "
                 f"RINGCAST_SECRET_FILE, or set XDG_DATA_HOME to a folder that can be written"

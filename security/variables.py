@@ -11,7 +11,43 @@ from collections.abc import Mapping
 
 from .text_files import unquoted
 
-__all__ = ["variable"]
+__all__ = ["KNOWN", "variable"]
+
+KNOWN = frozenset(
+    f"RINGCAST_{name}"
+    for name in (
+        "ADVERTISE",
+        "AUDIT_LOG",
+        "BOOTSTRAP",
+        "CLUSTER",
+        "CONFIG",
+        "DATA_DIR",
+        "DISCOVERY",
+        "EXPECT",
+        "GROUP",
+        "HOSTS",
+        "HTTP",
+        "HTTP_TOKEN_FILE",
+        "LABELS",
+        "LISTEN",
+        "LOG",
+        "LOG_FORMAT",
+        "REMOVED_SECRET",
+        "SECRET",
+        "SECRET_FILE",
+        "SEED",
+        "SPLIT_BRAIN",
+        "STORE",
+        "STORE_SHARED",
+        "TASK_HASH_SEED",
+        "TEST_DATA",
+        "TLS_CA",
+        "TLS_CERT",
+        "TLS_KEY",
+        "TRACING",
+    )
+)
+"""The variables that ringcast reads. A starting node and `ringcast doctor` warn of any other with this prefix."""
 
 
 def variable(name: str, environment: Mapping[str, str] = os.environ) -> str | None:

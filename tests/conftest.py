@@ -169,6 +169,7 @@ def _quick_tests_cover_one_process(pytestconfig: pytest.Config) -> None:  # pyri
 def _no_secret_of_another_test(monkeypatch: pytest.MonkeyPatch) -> None:  # pyright: ignore[reportUnusedFunction]
     """Forget the secret that a process remembers once it has taken it out of its environment."""
     monkeypatch.setattr(secret, "_taken", {})
+    os.environ.pop("RINGCAST_REMOVED_SECRET", None)
 
 
 @pytest.fixture(scope="session", autouse=True)

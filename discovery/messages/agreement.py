@@ -86,6 +86,13 @@ class Charter:
         )
 
 
+OWN_CLUSTER = (
+    "But if the other nodes belong to a different application, give this one a cluster of its own: set "
+    "RINGCAST_CLUSTER or Node(cluster=…) to another name"
+)
+"""Advice for a node that does not fit its cluster. By default, all programs of one user share a cluster's name."""
+
+
 def other_store(its: str, theirs: str) -> str:
     """Return the message that refuses an applicant because its store differs from the cluster's."""
     return (

@@ -12,6 +12,7 @@ from ringcast.repeated_lines import repeated_lines
 from ...security.audit import audit_refusal
 from ...security.private import usual_data
 from ...security.trust import Trust
+from ..messages.agreement import OWN_CLUSTER
 from ..messages.codec import PROTOCOL
 from ..messages.membership import WrongCluster
 from .link import Ending, MembershipLink
@@ -89,7 +90,8 @@ class StrangerLog:
 
     def excluded(self, why: str, member: str, address: str) -> None:
         """Report that a member of this node's own cluster does not let this node join."""
-        what = f"member {member} at {address} does not let this node {self._trust.node_id} join: {why}"
+        # The advice is added here, because `why` has a limited length, and may come from an earlier release.
+        what = f"member {member} at {address} does not let this node {self._trust.node_id} join: {why}. {OWN_CLUSTER}"
         self._log_once(f"excluded by {address}", what)
         self._on_refusal(ConfigError(what))
 

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from itertools import pairwise
 from types import CodeType, FunctionType
+from typing import Literal
 
 from .code_objects import nested_code
 
@@ -51,6 +52,23 @@ def attributes_assigned_by(function: object) -> Iterator[str]:
     # A frozen class must assign indirectly. Then each of the function's strings may be such a name.
     if not {"__setattr__", "setattr", "__dict__", "vars"}.isdisjoint(code.co_names):
         yield from (constant for constant in code.co_consts if isinstance(constant, str))
+
+
+def first_use_of_attribute(function: object, attribute: str) -> Literal["read", "write"] | None:
+    """Return whether a method first assigns an attribute of ``self``, or may first read it. None if it does neither."""
+    if not isinstance(function, FunctionType) or function.__code__.co_argcount == 0:
+        return None
+    parameter = function.__code__.co_varnames[0]
+    for previous, instruction in pairwise(dis.get_instructions(function)):
+        if instruction.argval != attribute:
+            continue
+        if instruction.opname in ("LOAD_ATTR", "LOAD_CONST"):  # a constant may be the argument of `getattr`
+            return "read"
+        # From Python 3.13 on, one instruction may name two variables.
+        owner = previous.argval[-1] if previous.argval.__class__ is tuple and previous.argval else previous.argval
+        if instruction.opname == "STORE_ATTR" and owner == parameter:
+            return "write"
+    return None
 
 
 def imports_in(code: CodeType) -> Iterator[str]:

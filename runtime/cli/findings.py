@@ -20,7 +20,7 @@ from ringcast.errors import ConfigError
 from ...discovery.address import is_loopback, is_wildcard, split_address
 from ...security.redaction import shown, shown_address
 from ...security.trust import Trust
-from ...security.variables import variable
+from ...security.variables import KNOWN, variable
 from ..clients.announcements import Announced, announcements
 from ..reports.decider import decider_of
 from ..reports.throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
@@ -33,39 +33,6 @@ from .survival import statements
 SKEW_WARNS = 1.0
 SKEW_FAILS = 3600.0
 """Maximum clock skew in seconds: certificates are backdated by one hour."""
-
-KNOWN = frozenset(
-    f"RINGCAST_{name}"
-    for name in (
-        "ADVERTISE",
-        "AUDIT_LOG",
-        "BOOTSTRAP",
-        "CLUSTER",
-        "CONFIG",
-        "DATA_DIR",
-        "DISCOVERY",
-        "EXPECT",
-        "GROUP",
-        "HOSTS",
-        "HTTP",
-        "HTTP_TOKEN_FILE",
-        "LABELS",
-        "LISTEN",
-        "LOG",
-        "LOG_FORMAT",
-        "SECRET",
-        "SECRET_FILE",
-        "SPLIT_BRAIN",
-        "STORE",
-        "STORE_SHARED",
-        "TASK_HASH_SEED",
-        "TEST_DATA",
-        "TLS_CA",
-        "TLS_CERT",
-        "TLS_KEY",
-        "TRACING",
-    )
-)
 
 _PATHS = frozenset(
     {"RINGCAST_SECRET_FILE", "RINGCAST_STORE", "RINGCAST_TLS_CA", "RINGCAST_TLS_CERT", "RINGCAST_TLS_KEY"}

@@ -43,7 +43,8 @@ def set_up_logs(*, whole_process: bool = False) -> None:
     if level is None:
         raise ConfigError(f"RINGCAST_LOG={name!r}: it takes debug, info, warning or error")
     is_terminal = _is_terminal()
-    form = variable("RINGCAST_LOG_FORMAT") or ("text" if is_terminal else "json")
+    is_notebook = type(sys.stderr).__module__.startswith("ipykernel.")
+    form = variable("RINGCAST_LOG_FORMAT") or ("text" if is_terminal or is_notebook else "json")
     if form.lower() not in ("text", "json"):
         raise ConfigError(f"RINGCAST_LOG_FORMAT={form!r}: it takes text or json")
     config = partial(_config, level, form.lower() == "text", is_terminal)

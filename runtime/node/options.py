@@ -37,7 +37,7 @@ from ...discovery.storage.disk import Folder
 from ...security.material import Certificates
 from ...security.private import user_data
 from ...security.redaction import shown, shown_address
-from ...security.secret import Where, take_secret
+from ...security.secret import REMOVED_BY_PARENT, Where, take_secret, was_removed_by_parent
 from ...security.trust import Trust
 from ...security.variables import variable
 from ..activation.middleware import Middleware, checked_middleware
@@ -276,6 +276,11 @@ def _require_protection(listen: str, trust: Trust) -> None:
         raise ConfigError(
             f"listen={listen!r} is open to other machines, and tls=False would let each of them in: it is for the "
             f"loopback only; omit tls=…, or listen on 127.0.0.1"
+        )
+    if not trust.is_named and was_removed_by_parent():
+        raise ConfigError(
+            f"listen={listen!r} is open to other machines, and this node lacks the cluster's secret: "
+            f"{REMOVED_BY_PARENT}"
         )
     if not trust.is_named:
         raise ConfigError(

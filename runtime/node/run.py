@@ -47,6 +47,7 @@ from .pending_work import reporting_pending_work
 from .providers import Providers
 from .row_use import open_row
 from .signal_trap import catching_stop_signal
+from .start_warnings import start_warnings
 from .stop_signals import on_stop_signal
 from .watchdog import Watchdog
 
@@ -167,11 +168,8 @@ class NodeInstance:
         self._loop_changes.enter_context(real_time(self.loop))
         self._loop_changes.enter_context(accepting_in_turns())
         self.parts.bind(self.loop)
-        if self.options.lacks_listen:
-            self.log.warning(
-                "this node has a secret but no listen, so it meets only nodes of this machine: for several machines "
-                "give listen='0.0.0.0:7400' (RINGCAST_LISTEN), and for one, listen='127.0.0.1:0' ends this warning"
-            )
+        for warning in start_warnings(self.options):
+            self.log.warning(warning)
         self._first_view = self.loop.create_future()
         classes = self._hosted()
         self.membership.update(hosts=classes, describe=hosting_features)

@@ -10,14 +10,13 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ringcast import DurableActor, handler, start
+from ringcast import start
 from ringcast.testing import cluster, simulated
 from tests.servers import NoServer, free_port, postgresql_server, program
 from tests.test_docs import DOCS, LIMIT, ROOT, Block, Session, blocks, fits
@@ -167,11 +166,10 @@ def test_the_front_page_loses_nothing_when_a_worker_is_killed(tmp_path: Path) ->
 async def test_the_workflow_of_the_front_page_goes_on_after_a_kill() -> None:
     done: list[object] = []
 
-    async def act(argument: object) -> None:
+    async def act(_: str, argument: object) -> None:
         done.append(argument)
 
-    names: dict[str, Any] = {"__name__": __name__, "timedelta": timedelta, "charge": act, "ship": act}
-    names |= {"DurableActor": DurableActor, "handler": handler}
+    names: dict[str, Any] = {"__name__": __name__, "print": act}
     exec(blocks(ROOT / "README.md")[3].text, names)
     globals()["Order"] = names["Order"]  # where the nodes look for the class
     async with cluster(3, hosts=[__name__]) as c:
@@ -181,6 +179,13 @@ async def test_the_workflow_of_the_front_page_goes_on_after_a_kill() -> None:
         await c.settled()
         await order.approve()
         assert (await placed.result(), done) == ("shipped", [950, "book"])
+
+
+def test_the_workflow_of_the_front_page_runs_as_printed(tmp_path: Path) -> None:
+    with Terminal(tmp_path, "orders") as terminal:
+        terminal.follow(blocks(ROOT / "README.md")[3])
+        printed = terminal.paste("python orders.py 2>log")
+    assert printed.startswith("charging 950\nshipping book\nshipped\n")
 
 
 def test_one_machine_from_the_first_route_to_the_killed_worker_and_the_mailer(tmp_path: Path) -> None:

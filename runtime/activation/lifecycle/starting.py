@@ -25,6 +25,7 @@ from ....actors.turn import Turn, set_turn
 from ..messages.envelope import Envelope
 from ..placement.ownership import NOT_ADMITTED
 from ..tasks.runner import TurnRunner, raising
+from .first_state import check_first_state
 from .lifespan import lifespan_of
 
 if TYPE_CHECKING:
@@ -146,11 +147,16 @@ def _instantiate(cell: Cell, now: float) -> None:
     actor = cls.__new__(cls)
     actor.context = Context(cell)
     cell.load_state(actor)
+    needs_check = cell.kind.needs_state_check
+    loaded_state = vars(actor).get("state") if needs_check else None
     if cell.spawn_state is None:
         actor.__init__()  # type: ignore[misc]
     else:
         actor.__init__(*cell.spawn_state.args, **cell.spawn_state.kwargs)  # type: ignore[misc]
     cell.actor = actor
+    if needs_check:
+        cell.kind.needs_state_check = False
+        check_first_state(cell, actor, loaded_state)
 
 
 def _begin_start_turn(cell: Cell, now: float) -> None:

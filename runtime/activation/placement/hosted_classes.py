@@ -104,6 +104,7 @@ class HostedClass:
         "is_durable",
         "is_here",
         "name",
+        "needs_state_check",
         "next_search",
         "owners",
         "pages",
@@ -156,6 +157,8 @@ class HostedClass:
         """Whether its actors declare children."""
         self.is_durable = actor is not None and actor.cls.__is_durable__
         """Whether its actors' state is stored."""
+        self.needs_state_check = self.is_durable
+        """Whether `check_first_state` has yet to see one of its actors."""
         self.traits = traits_of(name, is_durable=self.is_durable)
         self.can_start_inline = (
             actor is not None and actor.cls.on_start is Actor.on_start and not self.supervises and not self.is_durable

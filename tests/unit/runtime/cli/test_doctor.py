@@ -10,13 +10,14 @@ import pytest
 
 import ringcast
 from ringcast.runtime.cli import findings as doctor
-from ringcast.runtime.cli.findings import KNOWN, Finding, Level
+from ringcast.runtime.cli.findings import Finding, Level
 from ringcast.runtime.cli.network_interfaces import Interface
 from ringcast.runtime.cli.probes import DatagramResult, Examined, ProbeFailure
 from ringcast.runtime.clients.announcements import Announced
 from ringcast.security.material import FromSecret
 from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust
+from ringcast.security.variables import KNOWN
 
 KEYS = new_key(1000.0), new_key(2000.0)
 LO = Interface("lo", "127.0.0.1")

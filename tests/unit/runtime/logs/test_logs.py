@@ -59,6 +59,14 @@ def test_the_name_of_an_exceptions_class_cannot_forge_a_line(base: type[Exceptio
         assert line.endswith("all is well\\x1b[2J: refused")
 
 
+def test_a_notebook_gets_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    printed = type("OutStream", (io.StringIO,), {"__module__": "ipykernel.iostream"})()
+    monkeypatch.setattr(sys, "stderr", printed)
+    set_up_logs()
+    get_logger("ringcast").error("actor failed", count=3)
+    assert "count=3" in printed.getvalue()
+
+
 def test_failures_in_a_terminal_do_not_hold_up_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stderr", Terminal())
     set_up_logs()

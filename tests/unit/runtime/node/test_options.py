@@ -13,12 +13,12 @@ from click.testing import CliRunner
 
 from ringcast import Client, ConfigError, Node, Seeds
 from ringcast.runtime.cli.commands import cli
-from ringcast.runtime.cli.findings import KNOWN, about_environment
+from ringcast.runtime.cli.findings import about_environment
 from ringcast.runtime.node.options import Options, options, store_option
 from ringcast.security import secret as secrets_of
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret, new_key
-from ringcast.security.variables import variable
+from ringcast.security.variables import KNOWN, variable
 
 
 def read(**environment: str) -> Options:
