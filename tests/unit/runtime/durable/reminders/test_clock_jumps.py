@@ -126,14 +126,14 @@ async def test_the_pause_of_a_failed_reminder_follows_a_clock_that_is_corrected_
         await c.ref(CrackedBell, "a").after(60)
         await c.step_date(DAY)
         await c.until(lambda: bool(ticks), 5, "a first attempt")
-        await c.cut_store()
-        with pytest.raises(Fatal):
-            await c.ref(CrackedBell, "a").crash()
-        waiting = asyncio.ensure_future(c.ref(CrackedBell, "a").look())
+        await c.degrade_store(delay=3)
+        bell = c.ref(CrackedBell, "a")
+        restarting = asyncio.gather(bell.crash(), bell.look(), return_exceptions=True)
+        await asyncio.sleep(0.01)
         await c.step_date(-DAY)
-        await asyncio.sleep(1)
+        await restarting
         await c.heal_store()
-        await asyncio.gather(waiting, return_exceptions=True)
+        assert len(ticks) == 1
         await asyncio.sleep(70)
         assert len(ticks) == 2
 

@@ -208,14 +208,15 @@ async def test_an_actor_that_is_not_back_yet_survives_a_second_fence(monkeypatch
     async with cluster(3, **CONTINUE) as c:
         await c.node(2).spawn(props(Device), name="device")
         await c.leave(2)  # the spawner would remember the actor in another way
+        await c.ref(Device, "kept").keep()  # so that each fence has something new to save
         with monkeypatch.context() as patch:
             patch.setattr(Registry, "claim", AsyncMock(side_effect=CallError("the registry does not answer")))
             await split(c)
             await heal(c)
             await split(c)
-            assert not running(c)
+            assert "/device" not in running(c)
         await heal(c)
-        assert running(c) == Counter(["/device"])
+        assert running(c) == Counter(["/device", "kept"])
 
 
 @pytest.mark.parametrize("hindrance", ["none", "too many stops", "older release"])
