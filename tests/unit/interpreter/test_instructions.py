@@ -12,6 +12,7 @@ from ringcast.interpreter.instructions import (
     attributes_assigned_by,
     attributes_read_by,
     caller_has_just_read,
+    first_use_of_attribute,
     imports_in,
 )
 
@@ -82,3 +83,20 @@ def test_lookups_and_tests_of_the_type_are_found(source: str, findings: Findings
 )
 def test_code_is_plain_if_it_reads_only_harmless_attributes(source: str, names: set[str] | None) -> None:
     assert globals_if_plain(eval(source).__code__, frozenset({"get"})) == names
+
+
+@pytest.mark.parametrize(
+    ("body", "use"),
+    [
+        ("self.state = 0", "write"),
+        ("self.state = state", "write"),
+        ("self.state = []; return lambda: self", "write"),
+        ("self.state += 1", "read"),
+        ("self.state = getattr(self, 'state', 0)", "read"),
+        ("state.state = self", None),
+    ],
+)
+def test_the_first_use_of_an_attribute_is_found(body: str, use: str | None) -> None:
+    names: dict[str, Any] = {}
+    exec(f"def method(self, state): {body}", names)
+    assert first_use_of_attribute(names["method"], "state") == use
