@@ -220,6 +220,7 @@ def test_every_option_is_described_for_the_reference(cls: type[object]) -> None:
 
 def test_every_variable_is_described() -> None:
     code = "".join(f.read_text() for part in ("runtime", "security") for f in (ROOT / part).rglob("*.py"))
+    code += (ROOT / "ringcast/testing.py").read_text()
     described = set(re.findall(r"RINGCAST_\w+", (DOCS / "reference/configuration.md").read_text()))
     assert described == set(re.findall(r'"(RINGCAST_\w+)"', code))
 
