@@ -69,11 +69,17 @@ async def test_a_second_project_is_told_to_name_its_cluster(tmp_path: Path) -> N
 
 @simulated
 async def test_a_step_without_a_name_and_a_condition_without_lambda_are_explained() -> None:
+    async def without_name(trip: Any) -> None:
+        await trip.context.step(print, 1)
+
+    async def without_lambda(trip: Any) -> None:
+        await trip.context.until(trip.state, name="wait")
+
     async with cluster(1, hosts=[MODULE]) as c:
-        use(lambda trip: trip.context.step(print, 1))
+        use(without_name)
         with pytest.raises(TypeError, match="takes a name first"):
             await c.ref(Trip, 1).lenient()
-        use(lambda trip: trip.context.until(trip.state, name="wait"))
+        use(without_lambda)
         with pytest.raises(RuntimeError, match=r"until\(lambda: self.state"):
             await c.ref(Trip, 1).lenient()
 
