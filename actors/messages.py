@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import timedelta
 from typing import Any, ClassVar, Literal, TypeAlias, TypeVar, get_args, overload
+
+from .concurrency import Concurrency, ConcurrencyOptionError
 
 F = TypeVar("F", bound=Callable[..., Any])
 C = TypeVar("C", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -72,12 +74,32 @@ class StrictRunOptions(RunOptions):
     strict = True
 
 
+@dataclass(frozen=True, slots=True)
+class LimitedRunOptions(RunOptions):
+    """The options of a workflow with ``concurrency=``."""
+
+    concurrency: Concurrency = field(kw_only=True)
+
+
+class StrictLimitedRunOptions(LimitedRunOptions):
+    """The options of a workflow with ``concurrency=`` and ``strict=True``."""
+
+    __slots__ = ()
+    strict = True
+
+
 _USUAL = RunOptions()
 
 
 def run_options(message: Message | None) -> RunOptions:
     """Return the options for the runs of a handler, or of one that is gone."""
     return message.options if message is not None and isinstance(message.options, RunOptions) else _USUAL
+
+
+def concurrency_of(message: Message | None) -> Concurrency | None:
+    """Return the ``concurrency`` option of a handler, or None if it has none or is gone."""
+    options = run_options(message)
+    return options.concurrency if isinstance(options, LimitedRunOptions) else None
 
 
 class SharingOptions(HandlerOptions):
@@ -160,6 +182,7 @@ def handler(
     overlap: Overlap = "allow",
     keep: float | timedelta | None = None,
     strict: bool = False,
+    concurrency: int | Concurrency | None = None,
 ) -> Callable[[C], C]: ...
 @overload
 def handler(
@@ -190,6 +213,7 @@ def handler(
     overlap: Overlap = "allow",
     keep: float | timedelta | None = None,
     strict: bool = False,
+    concurrency: int | Concurrency | None = None,
 ) -> Any:
     """Set options on a message of an actor class: ``@handler(read_only=True)``.
 
@@ -225,6 +249,8 @@ def handler(
         strict: Block a run of this workflow, before it starts any step, if a deployment has changed the part of the
             code that it has passed. By default new steps are inserted there, and removed ones are skipped. See
             `Context.patched` for making such a change.
+        concurrency: The most runs of this workflow that have started and not ended, across all actors and nodes. The
+            others are ``queued``, and wait in the store. A `Concurrency` adds groups and priorities.
 
     Raises:
         TypeError: If `timeout` is not a positive number, `expose` is not a bool, the target is not a function, or a
@@ -255,9 +281,13 @@ def handler(
         raise TypeError(f"@handler(strict={strict!r}): give True or False")
     if strict and not resumable:
         raise TypeError("@handler(strict=True) is for workflows: add resumable=True, or remove the option")
-    if overlap != "allow" or keep is not None or strict:
+    if concurrency is not None and not resumable:
+        raise ConcurrencyOptionError("@handler(concurrency=…) is for workflows: add resumable=True, or remove it")
+    if overlap != "allow" or keep is not None or strict or concurrency is not None:
         keep_seconds = keep.total_seconds() if isinstance(keep, timedelta) else keep
         options = _with_run_options(options, overlap, keep_seconds, is_strict=strict)
+        if concurrency is not None:
+            options = _with_concurrency(options, concurrency)
 
     def mark(function: F) -> F:
         if not (callable(function) or hasattr(function, "__get__")) or isinstance(function, (type, property)):
@@ -279,6 +309,13 @@ def _with_run_options(options: HandlerOptions, overlap: Overlap, keep: float | N
         raise TypeError(f"@handler(keep={keep!r}): give a positive timedelta or number of seconds, or None")
     kind = StrictRunOptions if is_strict else RunOptions
     return kind(options.timeout, expose=options.expose, overlap=overlap, keep=keep and min(keep, KEEP_MAX))
+
+
+def _with_concurrency(options: RunOptions, concurrency: int | Concurrency) -> LimitedRunOptions:
+    if not isinstance(concurrency, Concurrency):
+        concurrency = Concurrency(concurrency)
+    kind = StrictLimitedRunOptions if options.strict else LimitedRunOptions
+    return kind(**asdict(options), concurrency=concurrency)
 
 
 def is_timeout(value: object) -> bool:

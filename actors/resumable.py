@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, cast, overload
 
-from .messages import HOOKS
+from .concurrency import check_parameters
+from .messages import HOOKS, LimitedRunOptions
 from .methods import method_of
 from .step_policy import StepKeywords
 from .turn import BetweenSteps, running_turn
@@ -184,5 +185,7 @@ def prepare_resumable(cls: type[Any]) -> None:
                 f"{where} and streams, but a run outlives its reader: save what it makes, and let a second handler "
                 f"stream that with context.until()"
             )
+        if isinstance(method.options, LimitedRunOptions):
+            check_parameters(method.options.concurrency, method.function, f"{cls.__qualname__}.{name}")
     if has_any and not hasattr(cls, "state"):
         cls.state = GuardedState()

@@ -15,6 +15,7 @@ if os.path.isfile(os.path.join(__path__[0], "actors")):  # a checkout in which g
 
 from .actors.actor import Actor
 from .actors.approvals import Decision
+from .actors.concurrency import Concurrency
 from .actors.context import Context, Timer
 from .actors.dicts import Cache, Dict
 from .actors.durable import DurableActor
@@ -182,6 +183,7 @@ __all__ = [
     "ChildSpec",
     "Client",
     "CodecError",
+    "Concurrency",
     "ConfigError",
     "Context",
     "Credential",

@@ -46,6 +46,12 @@ ENQUEUE_GROUP = "ringcast:Enqueuer"
 ENQUEUE = "enqueue"
 """The feature of members that have it."""
 
+RUN_QUEUE_GROUP = "ringcast:RunQueue"
+"""The name and the group of the class behind ``concurrency=``. Releases up to 0.5 lack that class."""
+
+RUN_QUEUES = "jobs"
+"""The feature of members that have it."""
+
 SHARED, WITH_STORE = "shared", "store"
 """The feature of members that host built-in classes, and its value if a store was configured for the member."""
 
@@ -144,7 +150,8 @@ def _built_in_hosts(members: list[Member]) -> dict[str, tuple[str, ...]]:
     able = [member for member in able if member.has_secret] or able  # any other may be a limited node that lies
     storing = [member for member in able if member.features[SHARED] == WITH_STORE] or able
     polling = [member for member in storing if ENQUEUE in member.features and member.store]
-    groups = {BUILT_IN: able, BUILT_IN_DURABLE: storing, ENQUEUE_GROUP: polling}
+    queuing = [member for member in polling if RUN_QUEUES in member.features]
+    groups = {BUILT_IN: able, BUILT_IN_DURABLE: storing, ENQUEUE_GROUP: polling, RUN_QUEUE_GROUP: queuing}
     return {name: tuple(member.id for member in hosts) for name, hosts in groups.items() if hosts}
 
 

@@ -12,8 +12,10 @@ import click
 from ..reports import attention
 from ..reports.cluster import ask_all
 from ..reports.decider import Decider, decider_of
+from ..reports.overview import run_queues_in
 from ..reports.rates import Load
 from ..reports.shapes import MemberRow, NodeReport
+from ..reports.wording import duration
 from .inquiry import Answer, Inquiry, NoAnswerError, answered
 from .options import QueryOptions, print_json, query_options, run
 from .survival import statements
@@ -51,6 +53,7 @@ def status(options: QueryOptions) -> None:
         print_json(found)
     else:
         _show_status(found)
+        _show_run_queues(found)
         _show_attention(found)
     if not found["healthy"] or any(one["grave"] for one in found["attention"]):
         sys.exit(1)
@@ -68,7 +71,8 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer
     findings += _unfinished_indexes(replies)
     findings = [one for one in findings if one["rule"] != "not_ready" or one["node"] not in ready]
     shown = attention.ranked(findings)
-    return {"attention": shown, "attention_omitted": len(findings) - len(shown)}
+    run_queues = run_queues_in(one for _, one in reports if not isinstance(one, NoAnswerError))
+    return {"run_queues": run_queues, "attention": shown, "attention_omitted": len(findings) - len(shown)}
 
 
 def _unfinished_indexes(replies: Replies) -> list[attention.Attention]:
@@ -83,6 +87,20 @@ def _mixed_protocols(replies: Replies) -> list[attention.Attention]:
     lasting = [str(protocol) for protocol, times in sorted(starts.items()) if time.time() - min(times) > UPGRADE_TIME]
     what = f"Protocol versions {' and '.join(lasting)} have been in use together for more than an hour"
     return [attention.finding("protocols", what, "Finish the upgrade, or roll it back.")] if lasting[1:] else []
+
+
+def _show_run_queues(found: Answer) -> None:
+    rows: list[tuple[object, ...]] = []
+    for queue in found["run_queues"]:
+        oldest_wait = duration(queue["oldest_wait_seconds"]) if queue["queued"] else None
+        rows.append((queue["name"], queue["limit"], queue["running"], queue["queued"], oldest_wait))
+    if rows:
+        print_line("")
+        show(("job queue", "limit", "running", "queued", "oldest wait"), rows)
+    for queue in found["run_queues"]:
+        if queue["blocked"]:
+            what = f"{queue['name']}: blocked runs hold {queue['blocked']} of its slots."
+            print_sentence(f"{what} Deploy code that fits them, or use `ringcast runs cancel ID --force`.", "yellow")
 
 
 def _show_attention(found: Answer) -> None:

@@ -71,6 +71,12 @@ TABLES: Mapping[str, tuple[Column, ...]] = {
         Column("waiting", "waiting"),
         Column("wait", "wait_s", _seconds),
     ),
+    "run_queues": (
+        Column("job queue", "name", str),
+        Column("running", "running"),
+        Column("queued", "queued"),
+        Column("oldest wait", "oldest_wait_seconds", _seconds),
+    ),
     "work_queues": _usage("queue", "queues"),
     "locks": _usage("lock", "locks"),
     "topics": _usage("topic", "topics"),
@@ -79,7 +85,12 @@ TABLES: Mapping[str, tuple[Column, ...]] = {
 """The columns for each list of the overview."""
 
 OPTIONAL = ("up", "failures", "address", "on node")
-PAGES = {"n": ("nodes",), "c": ("nodes", "classes"), "q": ("work_queues", "locks", "queues"), "t": ("topics", "tasks")}
+PAGES = {
+    "n": ("nodes",),
+    "c": ("nodes", "classes"),
+    "q": ("run_queues", "work_queues", "locks", "queues"),
+    "t": ("topics", "tasks"),
+}
 """The tables that each key shows. `s` sorts the last one that has rows."""
 HELP = "n nodes  c classes  q queues  t tasks and topics  s sort  Esc exit"
 FINDINGS_SHOWN = 3

@@ -51,6 +51,7 @@ class DurableLayer:
             self.enqueuing,
             self.relay,
             self.runs,
+            self.runs.run_queues,
             self.retention,
         ]
         services = CellServices(
@@ -64,6 +65,9 @@ class DurableLayer:
         system.serve(rpc.ERASE, self.retention.answer_erase)
         system.serve(rpc.WALL_TIME, self.retention.answer_wall_time)
         system.serve(rpc.WAKE_PARENT, self.runs.wake_parent)
+        system.serve(rpc.START_QUEUED_RUN, self.runs.start_queued_run)
+        system.serve(rpc.UPDATE_RUN_QUEUE, self.runs.run_queues.answer_update)
+        system.serve(rpc.RUN_LIMITS, self.runs.run_queues.answer_limits)
 
     def _begin(self, store: Store) -> None:
         self.store.on_no_state = partial(self._orphans.search_once, store)

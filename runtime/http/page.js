@@ -126,6 +126,16 @@ const TABLES = {
       number("items left", "items_left"),
     ],
   },
+  run_queues: {
+    columns: [
+      text("handler", "name", code),
+      number("limit", "limit", limit => limit === null ? "–" : count(limit)),
+      number("running", "running"),
+      number("blocked", "blocked", trouble),
+      number("queued", "queued"),
+      number("oldest wait", "oldest_wait_seconds", (wait, queue) => queue.queued ? duration(wait) : "–"),
+    ],
+  },
   work_queues: {
     columns: [text("queue", "name", code), number("waiting", "waiting"), number("in progress", "taken"), number("failed", "failed", trouble)],
   },

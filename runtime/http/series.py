@@ -61,6 +61,11 @@ def node_series(report: NodeReport) -> Iterator[Series]:
         yield series("sent_messages_delivered_total", report["outbox"]["delivered"])
         yield series("enqueued_messages", report["outbox"].get("enqueued", 0))
         yield series("enqueued_oldest_seconds", report["outbox"].get("enqueued_seconds", 0.0))
+    for queue in report.get("run_queues", ()):
+        yield series("run_queue_running", queue["running"], queue=queue["name"])
+        yield series("run_queue_blocked", queue["blocked"], queue=queue["name"])
+        yield series("run_queue_queued", queue["queued"], queue=queue["name"])
+        yield series("run_queue_oldest_wait_seconds", queue["oldest_wait_seconds"], queue=queue["name"])
     for state, count in report["members"].items():
         yield series("members", count, state=state)
     for reason, count in report["restarts"].items():

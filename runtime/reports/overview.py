@@ -10,7 +10,18 @@ from . import attention
 from .attention import Attention
 from .errors import BlockedError, NoAnswerError, RefusedError
 from .rates import ClassLoad, Load, notable
-from .shapes import QUEUES_MAX, ActorRow, ClassReport, DeadLetterRow, MemberRow, UndeliveredRow, ViewId, WarningRow
+from .shapes import (
+    QUEUES_MAX,
+    ActorRow,
+    ClassReport,
+    DeadLetterRow,
+    MemberRow,
+    NodeReport,
+    RunQueueRow,
+    UndeliveredRow,
+    ViewId,
+    WarningRow,
+)
 from .tree import TreeRow, build_tree
 from .usage import cluster_usage
 from .wording import clipped, counted
@@ -20,7 +31,7 @@ Logged = TypeVar("Logged", WarningRow, DeadLetterRow)
 LIMITS = {
     **dict.fromkeys(("nodes", "classes"), 100),
     **dict.fromkeys(("actors", "tree"), 200),
-    **dict.fromkeys(("queues", "tasks", "work_queues", "topics", "locks", "warnings"), QUEUES_MAX),
+    **dict.fromkeys(("queues", "run_queues", "tasks", "work_queues", "topics", "locks", "warnings"), QUEUES_MAX),
     **dict.fromkeys(("dead_letters", "undelivered"), 20),
     "attention": attention.SHOWN,
 }
@@ -100,6 +111,7 @@ class Overview(TypedDict):
     actors: list[list[Any]]
     """Notable and spawned actors: class, key, index in `nodes`, None, waiting, state, turns, supervisor, restarts."""
     tree: list[TreeRow]
+    run_queues: list[RunQueueRow]
     tasks: list[dict[str, Any]]
     work_queues: list[dict[str, Any]]
     topics: list[dict[str, Any]]
@@ -140,6 +152,7 @@ def build_overview(
         "queues": [_queue(*entry) for entry in notable(answers) if entry[0]["mailbox"]],
         "actors": _actors(loads, nodes),
         "tree": build_tree({node: load.report["supervised"] for node, load in loads.items()}),
+        "run_queues": run_queues_in(reports),
         "tasks": cluster_usage("tasks", reports),
         "work_queues": cluster_usage("queues", reports),
         "topics": cluster_usage("topics", reports),
@@ -154,6 +167,13 @@ def build_overview(
     overview["omitted"] = _shorten(cast("dict[str, list[object]]", overview))
     overview["omitted"]["attention"] = len(findings) - len(overview["attention"])
     return overview
+
+
+def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
+    """Return the queues of handlers with ``concurrency=``, the longest first. One that has just moved counts once."""
+    latest_last = sorted(reports, key=lambda report: report["at"])
+    queues = {queue["name"]: queue for report in latest_last for queue in report.get("run_queues", ())}
+    return sorted(queues.values(), key=lambda queue: (-queue["queued"], queue["name"]))
 
 
 def _summary(nodes: int, reporting: int, agreed: bool, findings: int) -> str:

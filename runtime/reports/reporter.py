@@ -21,7 +21,16 @@ from .detail import describe
 from .listing import list_actors
 from .meter import SAVE, Meter
 from .reports import MAX_LISTED, REQUESTS, Reports
-from .shapes import QUEUES_MAX, ClassReport, DeadLetterRow, NodeReport, OutboxReport, StoreReport, WarningRow
+from .shapes import (
+    QUEUES_MAX,
+    ClassReport,
+    DeadLetterRow,
+    NodeReport,
+    OutboxReport,
+    RunQueueRow,
+    StoreReport,
+    WarningRow,
+)
 from .shared_result import SharedResult
 from .usage import node_usage
 from .wording import clipped
@@ -115,6 +124,7 @@ class Reporter:
                 {"actor_class": clipped(name), "size": size, "seconds": seconds, "waits_for": waits_for}
                 for name, size, seconds, waits_for in self._parts.durable.backlogs.current()[:LETTERS_LISTED]
             ],
+            "run_queues": self._run_queues(),
             "classes": classes,
             "actors": actors,
             "busiest": self.meter.take_busiest(),
@@ -206,6 +216,19 @@ class Reporter:
                 for row in rows
             ],
         }
+
+    def _run_queues(self) -> list[RunQueueRow]:
+        return [
+            {
+                "name": ".".join(queue.name),
+                "limit": queue.summary.limit,
+                "running": queue.summary.running,
+                "blocked": len(queue.blocked),
+                "queued": queue.summary.queued,
+                "oldest_wait_seconds": round(queue.oldest_wait, 3),
+            }
+            for queue in self._parts.durable.runs.run_queues.keepers()
+        ]
 
     def _warnings(self) -> list[WarningRow]:
         node = self._host.node_id

@@ -213,6 +213,21 @@ class BacklogRow(TypedDict):
     waits_for: str
 
 
+class RunQueueRow(TypedDict):
+    """The queue of a handler with ``concurrency=``."""
+
+    name: str
+    """The class and the handler."""
+    limit: int | None
+    """None after a deployment has removed the option."""
+    running: int
+    """The runs that hold a slot."""
+    blocked: int
+    """How many of those are blocked."""
+    queued: int
+    oldest_wait_seconds: float
+
+
 class NodeReport(TypedDict):
     """Everything that one node says about itself."""
 
@@ -251,6 +266,7 @@ class NodeReport(TypedDict):
     dead_total: int
     store: StoreReport
     outbox: NotRequired[OutboxReport]
+    run_queues: NotRequired[list[RunQueueRow]]
     classes: list[ClassReport]
     actors: list[ActorRow]
     """Notable actors: the longest queues, and those that keep failing, near a time limit or have no node."""

@@ -21,6 +21,7 @@ ACTORS: dict[str, str] = {
     "ringcast:Pool": "pools.supervisor:PoolSupervisor",
     "ringcast:Queue": "queues.ledger_owner:QueueOwner",
     "ringcast:Relay": "topics.topics:TopicRelay",
+    "ringcast:RunQueue": ".durable.workflows.run_queue.actor:RunQueue",
     "ringcast:Topic": "topics.endpoint:TopicEndpoint",
     "ringcast:Topics": "topics.topics:TopicOwner",
 }

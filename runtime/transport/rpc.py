@@ -208,6 +208,16 @@ WALL_TIME: RpcMethod[[], float] = RpcMethod("date")
 
 WAKE_PARENT: RpcMethod[[str, str], None] = RpcMethod("wake_parent", feature=PARENTS)
 
+# ---- between a queue of runs and the hosts of its class: `durable.workflows.run_queue.node_queues` -----------------
+
+UPDATE_RUN_QUEUE: RpcMethod[[str, bytes | None, tuple[str, str], Parts | None, list[Parts], list[str]], list[str]] = (
+    RpcMethod("update_run_queue", feature=groups.RUN_QUEUES)
+)
+START_QUEUED_RUN: RpcMethod[[str, Key, bytes | None, Parts, bool], bool] = RpcMethod(
+    "start_queued_run", feature=groups.RUN_QUEUES
+)
+RUN_LIMITS: RpcMethod[[str, bytes | None, str], Parts | None] = RpcMethod("run_limits", feature=groups.RUN_QUEUES)
+
 # ---- to a host of a class with indexes: `durable.indexes` -----------------------------------------------------------
 
 IndexStanding: TypeAlias = tuple[str, int, list[str], str]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ....actors.topics import TOPIC_ENDPOINT
-from ....discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, ENQUEUE_GROUP
+from ....discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, ENQUEUE_GROUP, RUN_QUEUE_GROUP
 
 
 class ClassTraits(NamedTuple):
@@ -61,6 +61,6 @@ def traits_of(class_name: str, *, is_durable: bool = True) -> ClassTraits:
         return _APPLICATION_CLASS
     if class_name == TOPIC_ENDPOINT:  # each node runs its own endpoints, so they need no partitions
         return _STORED_BUILT_IN._replace(group=None)
-    if class_name == ENQUEUE_GROUP:  # this class is alone in a group of its own name
-        return _STORED_BUILT_IN._replace(group=ENQUEUE_GROUP)
+    if class_name in (ENQUEUE_GROUP, RUN_QUEUE_GROUP):  # each is alone in a group of its own name
+        return _STORED_BUILT_IN._replace(group=class_name)
     return _STORED_BUILT_IN if is_durable else _IN_MEMORY_BUILT_IN

@@ -11,6 +11,7 @@ Each layer imports only those below it, and a contract in pyproject.toml keeps i
 * `node_workflows` has what the workflows of one node share, and `actor_workflows` has those of one actor.
 * `handles` serves callers: start, status, result, follow, cancel and listing.
 * `lifecycle` connects runs to the actor's activation and transactions: it resumes, saves and finishes them.
+* `run_queue` has the queues behind ``concurrency=``.
 * `steps` has the kinds of steps: calls, waits and locks.
 * `replay` executes a handler, and delivers its outcomes in the recorded order.
 * `history` has the records, their stored format, and the archive of runs that have ended.

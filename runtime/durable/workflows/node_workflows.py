@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.errors import NOT_SENT, CallError
+from ringcast.errors import NOT_SENT, CallError, CodecError
 
+from ....actors.keys import plain_key
 from ....actors.ref import display
 from ..rows.row_items import RUNS
 from ..rows.row_names import actor_of_row
@@ -16,6 +18,8 @@ from .handles.approval_listing import ApprovalListing
 from .handles.listing import RunIndex
 from .history.unsaved_steps import UnsavedSteps
 from .lifecycle.parent_wakeups import ParentWakeups
+from .run_queue.node_queues import NodeRunQueues
+from .run_queue.rules import QueuedRun
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -36,6 +40,7 @@ class NodeWorkflows(DurableFeature):
         alarms: Calls functions at wall-clock times.
         relay: Activates actors.
         parents: Wakes the workflows that wait for a child.
+        run_queues: Reaches and hosts the queues behind ``concurrency=``.
         index: Lists the runs of a class across its actors.
         unsaved_steps: The results that steps could not save.
         failed: The failed and the blocked runs of each actor that has any, by its class and key.
@@ -49,6 +54,7 @@ class NodeWorkflows(DurableFeature):
         self.alarms = alarms
         self.relay = relay
         self.parents = ParentWakeups(host, store)
+        self.run_queues = NodeRunQueues(host, store, alarms)
         self.index = RunIndex(host, store)
         self.unsaved_steps = UnsavedSteps()
         self.failed: dict[tuple[HostedClass, Any], FailedRuns] = {}
@@ -139,6 +145,42 @@ class NodeWorkflows(DurableFeature):
             why_not_saved = await cell.maintenance.run(stage)
         if why_not_saved is not None:
             raise CallError(f"{display(class_name, key)} could not be woken: {why_not_saved}", certainty=NOT_SENT)
+
+    # ---- slots from a queue ----
+
+    async def start_queued_run(
+        self, class_name: str, key: Any, class_blob: bytes | None, entry: list[Any], is_limited: bool
+    ) -> bool:
+        """Answer a queue's "start", and return whether the run now holds its slot. Raise `CallError` on failure."""
+        queued = QueuedRun.of(entry)
+        kind = self._host.kinds.learn(class_name, class_blob)
+        why_not_saved: str | None
+        if not kind.is_durable:
+            why_not_saved = "its class is not durable there"
+        elif self._store.row_of(kind.actor, key) in self._store.held_rows:
+            why_not_saved = "it may be being erased"  # An activation would wait for that, and then create it again.
+        else:
+            cell = self._activate(kind, self._typed_key(key, queued.typed_key))
+            holds_slot = False
+
+            async def stage() -> None:
+                nonlocal holds_slot
+                workflows = self.find(cell)
+                holds_slot = workflows is not None and workflows.stage_slot(queued, is_limited=is_limited)
+
+            why_not_saved = await cell.maintenance.run(stage)
+            if why_not_saved is None:
+                return holds_slot
+        raise CallError(f"{display(class_name, key)} could not start a run: {why_not_saved}", certainty=NOT_SENT)
+
+    def _typed_key(self, key: Any, encoded: bytes) -> Any:
+        """Return a plain key with the type that its caller had used, such as an enum, if that still exists."""
+        if encoded:
+            with contextlib.suppress(CodecError):
+                [typed] = self._store.codec.unpack_stored(encoded)
+                if plain_key(typed) == key:
+                    return typed
+        return key
 
     def _activate(self, kind: HostedClass, key: Any) -> TransactionalCell:
         """Return the activation of a durable actor, creating it if needed. Raise `CallError` if it cannot be here."""

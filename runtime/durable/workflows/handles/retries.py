@@ -83,7 +83,6 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     if EXTRAS_RECORD in stored_by_name:  # The keys of its records depend on its round.
         run.extras = extras_in(stored_by_name[EXTRAS_RECORD])
     table.stage_new(run, is_started=True, events=archived.metadata.events, joined=archived.metadata.joined)
-    runner.queues.stage_return(run)
     for record in unchanged:
         table.stage_record(run, record, record.order)
     for changed in changes.values():
@@ -91,3 +90,5 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
             table.stage_record(run, changed)
     # Tell the replay that the history up to here has gaps from a retry, and not from changed code.
     table.stage_extras(run, rewound_until=run.last_order)
+    # This comes last, because the archived records have its old ticket for `concurrency=`.
+    runner.queues.stage_return(run)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
-from .....actors.messages import run_options
+from .....actors.messages import concurrency_of, run_options
 from .....actors.run_operations import split_operation
 from ....activation.messages.delivery import DeliveryAttempt
 from ....activation.messages.envelope import ClientSink, Envelope, Sink
@@ -33,6 +33,7 @@ from ..history.records import Cancellation, RunHeader, keys_of
 from ..lifecycle.parent_wakeups import parent_in, parent_record
 from ..lifecycle.run import WorkflowRun
 from .admission import RunAdmission
+from .limited_calls import check_limited_call
 from .lookup import id_for, outcome_of
 from .requests import answer
 
@@ -253,6 +254,9 @@ class RunStarter:
         sink = envelope.sink
         name = envelope.message.name
         call = self._admission.encode_call(envelope)
+        concurrency = concurrency_of(envelope.message)
+        if concurrency is not None:
+            await check_limited_call(self._runner, envelope, concurrency)
         # `send` has returned this id to the application, which may look the run up as if it had called `start`.
         sent_id = sink.run_id if isinstance(sink, DeliveryAttempt) else None
 
@@ -275,7 +279,13 @@ class RunStarter:
             header = header._replace(key=sink.key, arguments=canonical)
             other_digests = tuple((sink.key, digest) for digest in others)
         run = WorkflowRun(sent_id or os.urandom(16).hex(), header, call, cause=envelope.cause)
-        table.stage_new(run, is_queued=queues.must_wait(name), is_started=is_started or sent_id is not None)
+        waits_at_actor = queues.must_wait(name)
+        is_queued = waits_at_actor or concurrency is not None
+        table.stage_new(run, is_queued=is_queued, is_started=is_started or sent_id is not None)
+        if concurrency is not None and waits_at_actor:
+            self._runner.slots.stage_queued(run)
+        elif concurrency is not None:
+            self._runner.slots.stage_next_at_actor(run)
         if other_digests:
             table.stage_metadata(run, joined=other_digests)
         parent_step = StepAsk.of(envelope)

@@ -41,7 +41,8 @@ NEEDS_STRICT = "strict=True"
 NEEDS_PATCHED = "patched()"
 NEEDS_ROUNDS = "continue_as_new()"
 NEEDS_APPROVAL = "approval()"
-KNOWN_NEEDS = frozenset({NEEDS_APPROVAL, NEEDS_STRICT, NEEDS_PATCHED, NEEDS_ROUNDS})
+NEEDS_CONCURRENCY = "concurrency="
+KNOWN_NEEDS = frozenset({NEEDS_APPROVAL, NEEDS_CONCURRENCY, NEEDS_STRICT, NEEDS_PATCHED, NEEDS_ROUNDS})
 
 TIMES_MAX = 40
 """The most `StepRecord.times` that are kept: those of a step's first try, and of its latest tries."""
@@ -78,7 +79,7 @@ class RunMetadata(NamedTuple):
 
     Attributes:
         entry: The key of the index entry that lists the run under its status.
-        is_queued: Whether the handler's ``overlap`` option makes it wait for an earlier run.
+        is_queued: Whether it waits for an earlier run because of ``overlap``, or for a slot of ``concurrency``.
         is_started: Whether a caller has got a handle for it from ``start``.
         events: How many of the events that its steps have emitted are saved.
         joined: The idempotency keys of further calls that share this run, each with the digest of its arguments.
@@ -100,6 +101,18 @@ class RunMetadata(NamedTuple):
 NO_METADATA = RunMetadata()
 
 
+class SlotState(enum.StrEnum):
+    """How far a run with ``concurrency=`` has come towards a slot, in this order. The values are stored."""
+
+    NEEDED = "needed"
+    """It waits for an earlier run of its own actor, and has no ticket yet."""
+    REQUESTED = "requested"
+    """It has a ticket, which its queue may not know yet."""
+    ENQUEUED = "enqueued"
+    """Its queue has saved the ticket, and will start it."""
+    HELD = "held"
+
+
 class RunExtras(NamedTuple):
     """The facts about a run that release 0.4 does not know. Most runs have none, and then none are stored.
 
@@ -112,6 +125,9 @@ class RunExtras(NamedTuple):
         round_first_event: The index of the first event that the present round has emitted, or will.
         kept_from_event: The index of the first event that stays when old events are next dropped.
         answer_tokens: The tokens of the latest answers to its approvals, so that one which is sent again counts once.
+        slot: A `SlotState`, or empty if the run needs no slot.
+        ticket: Identifies its request for a slot.
+        queue: The name of the handler whose queue the ticket is for.
     """
 
     needs: tuple[str, ...] = ()
@@ -122,6 +138,9 @@ class RunExtras(NamedTuple):
     round_first_event: int = 0
     kept_from_event: int = 0
     answer_tokens: tuple[str, ...] = ()
+    slot: str = ""
+    ticket: str = ""
+    queue: str = ""
 
 
 NO_EXTRAS = RunExtras()

@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from ...outbox.relay import OutboxRelay
     from ...reminders.alarms import Alarms
     from ..history.unsaved_steps import UnsavedSteps
+    from ..run_queue.node_queues import NodeRunQueues
     from .parent_wakeups import ParentWakeups
 
 
@@ -20,6 +21,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
         alarms: Calls functions at wall-clock times.
         relay: Activates actors, and remembers which runs have ended here without a crash.
         parents: Wakes the workflows that wait for a child.
+        run_queues: Reaches the queues behind ``concurrency=``.
         unsaved_steps: The results that steps could not save.
         warned: The class and the topic of each warning that is logged only once, and has been.
         replays: Whether a test has asked for each run to be evicted and replayed after each step.
@@ -28,6 +30,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
     alarms: Alarms
     relay: OutboxRelay
     parents: ParentWakeups
+    run_queues: NodeRunQueues
     unsaved_steps: UnsavedSteps
     warned: set[tuple[str, str]]
     replays: bool

@@ -1,7 +1,8 @@
 """`OverlapQueues`: lets the runs of a handler with an ``overlap`` option execute one after the other.
 
 A run that must wait is saved as *queued*. The write that ends a run, or marks it as failed, also starts the next one.
-So at most one run of a queue has begun, wherever a crash comes.
+So at most one run of a queue has begun, wherever a crash comes. With ``concurrency=``, the next one asks for a slot
+instead, and stays queued until it has one.
 
 To *stage* a change is to add it to the actor's open transaction. When a write has cleared a run's ``is_queued``, the
 runner gives that run an execution. ``overlap="allow"``, the default, lets runs execute side by side.
@@ -13,15 +14,19 @@ from collections.abc import Callable, Iterator, Mapping
 
 from .....actors.messages import Message, Overlap, run_options
 from .run import WorkflowRun
+from .run_slots import RunSlots
 from .run_table import RunTable
 
 
 class OverlapQueues:
     """The queues of one activation, one for each handler. The run that is executing is the first of its queue."""
 
-    def __init__(self, table: RunTable, handlers: Mapping[str, Message], now: Callable[[], float]) -> None:
+    def __init__(
+        self, table: RunTable, slots: RunSlots, handlers: Mapping[str, Message], now: Callable[[], float]
+    ) -> None:
         """`handlers` are those of the actor's class, by name. `now` gives the Unix time."""
         self._table = table
+        self._slots = slots
         self._handlers = handlers
         self._now = now
         self._queues: dict[object, dict[WorkflowRun, None]] = {}
@@ -88,14 +93,16 @@ class OverlapQueues:
         If no other run is in the queue, it may begin at once.
         """
         table = self._table
+        self._slots.stage_queued(run)
         if any(other is not run for other in self.of(run.header.method)):
             # Without a new time, its old start time would move it to the front when the runs are next loaded.
             table.stage_metadata(run, is_queued=True, retried=table.next_began(self._now()))
         else:
-            table.stage_metadata(run, is_queued=False)
+            table.stage_metadata(run, is_queued=self._slots.is_limited(run.header.method))
+            self._slots.stage_next_at_actor(run)
 
     def stage_next(self, method: str) -> None:
         """Let the first run in a handler's queue begin, in the open transaction, if it has not begun yet."""
         first = next(self.of(method), None)
         if first is not None:
-            self._table.stage_metadata(first, is_queued=False)
+            self._slots.stage_next_at_actor(first)

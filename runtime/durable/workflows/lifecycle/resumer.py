@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from .node_services import NodeServices
     from .overlap_queues import OverlapQueues
     from .run import WorkflowRun
+    from .run_slots import RunSlots
     from .run_table import RunTable
 
 CLEARED_AFTER = 120.0
@@ -42,6 +43,7 @@ class ResumingRunner(Protocol):
     cell: TransactionalCell
     table: RunTable
     writer: HistoryWriter
+    slots: RunSlots
     queues: OverlapQueues
     finisher: RunFinisher
     is_closed: bool
@@ -97,8 +99,10 @@ class RunResumer:
             # is held, and starts it. That is also how the write below takes effect.
             self._runner.hold(run)
             # A deployment may have removed the handler's `overlap`, or release 0.3 has ended the run ahead of it.
-            if self._runner.queues.is_next(run):
-                self._writer.save_soon(partial(self._table.stage_metadata, run, is_queued=False), run)
+            if not run.extras.ticket and self._runner.queues.is_next(run):
+                self._writer.save_soon(partial(self._runner.slots.stage_next_at_actor, run), run)
+            if run.extras.slot:
+                self._list_if_unlisted(run)  # release 0.5 lists it as blocked
         elif run.status is RunStatus.WAITING:
             # It was only waiting, so it has crashed nothing, and starts at once, without a crash being counted first.
             self._runner.start_run(run)

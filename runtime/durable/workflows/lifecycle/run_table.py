@@ -147,6 +147,10 @@ class RunTable:
         self._last_began = max(now, self._last_began + 2e-6)  # index entries keep whole microseconds
         return self._last_began
 
+    def header_key(self, run: WorkflowRun) -> str:
+        """Return the key of the item that holds a run's header."""
+        return self._prefix + run.id
+
     def record_key(self, run: WorkflowRun, name: str) -> str:
         """Return the key of the item that holds one of a run's records."""
         return f"{self._prefix}{run.id}:{record_suffix(run.id, self.extras(run).round, name)}"
@@ -275,6 +279,13 @@ class RunTable:
             self._staged.extras[run] = new
             self._staged.records.append((run, record.name, record))
             self._set_record_item(run, record.name, encode_live_record(record))
+
+    def stage_report(self, run: WorkflowRun) -> None:
+        """Have `commit` report a run whose extras call for some action, and keep the row due until that is taken."""
+        header = self.header(run)
+        if header is not None:
+            self._staged.headers[run] = header
+            self.staged_wakeup = None
 
     def _index_entry(self, run: WorkflowRun, header: RunHeader, metadata: RunMetadata) -> str:
         """Return the key of the entry that lists a run under its status; empty if this actor's runs are not listed."""
@@ -412,7 +423,7 @@ class RunTable:
         names = {METADATA_RECORD, *run.records, *(name for owner, name, _ in self._staged.records if owner is run)}
         largest_item = items.extents[RUNS].largest  # read it first, because the extent goes with its last run
         self._set_item(run.id, None, added_runs=-1)
-        header_key = self._prefix + run.id
+        header_key = self.header_key(run)
         if len(names) > PAGE or run.blocked_reason is not None or self.extras(run).round:
             # There are too many records for one write, or there may be some whose names are not known: damaged ones,
             # or those of an earlier round. Later writes delete the whole range of keys. ";" sorts right after ":".

@@ -45,6 +45,7 @@ from .history_writer import HistoryWriter
 from .overlap_queues import OverlapQueues
 from .resumer import RunResumer
 from .run_binding import RunBinding
+from .run_slots import RunSlots
 from .run_table import RunTable
 from .waiting_callers import WaitingCallers
 from .wakeup_planner import WakeupPlanner
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
     from ..actor_host import ActorHost
     from ..history.records import StoredRun
+    from ..run_queue.rules import QueuedRun
     from .node_services import NodeServices
     from .run import WorkflowRun
 
@@ -72,6 +74,7 @@ class WorkflowRunner(TurnParticipant):
         actor: The activation as executions see it.
         table: The runs, and their changes in the open transaction.
         writer: Saves what the runs record.
+        slots: Makes runs wait for a slot, as the option ``concurrency`` demands.
         queues: Makes runs wait for each other, as the option ``overlap`` demands.
         wakeups: Keeps the time at which the runs need the next activation.
         callers: The asks that wait for runs to end.
@@ -91,8 +94,9 @@ class WorkflowRunner(TurnParticipant):
         self.actor: ActorHost = CellHost(cell, node.alarms)
         self.table = RunTable(cell.open_items(), index_id, is_keyed=cell.spawn_state is None)
         self.writer = HistoryWriter(cell, self.table, self._block_unwritable)
-        self.queues = OverlapQueues(self.table, cell.kind.actor.messages, self.actor.now)
         self.wakeups = WakeupPlanner(cell.host.loop, self.table, self.writer)
+        self.slots = RunSlots(node, cell, self.table, self.writer, self.wakeups)
+        self.queues = OverlapQueues(self.table, self.slots, cell.kind.actor.messages, self.actor.now)
         self.callers = WaitingCallers(cell)
         self.finisher = RunFinisher(cell, self.table, self.writer, self.callers, self.queues, node.parents)
         self.is_closed = False
@@ -116,6 +120,7 @@ class WorkflowRunner(TurnParticipant):
         """Read the stored runs. They are resumed later, after the actor's `on_start`."""
         await self.table.load()
         for run in self.table:
+            self.slots.run_loaded(run)
             self._update_failed_runs(run)
             self.finisher.run_loaded(run)
             # Being blocked is not in the header. Only the run's entry in the index shows what the last activation
@@ -134,6 +139,7 @@ class WorkflowRunner(TurnParticipant):
     async def resume(self) -> None:
         """Give each loaded run an execution. Return when the actor may take messages."""
         for run in list(self.table):
+            self.slots.follow(run)
             self.end_if_forced(run)  # The last activation may have ended between the request and the run's end.
         await self._resumer.resume_all()
 
@@ -314,6 +320,17 @@ class WorkflowRunner(TurnParticipant):
         self.table.stage_extras(run, rewound_until=run.last_order)
         self.table.stage_event(run, StatusEvent.RETRIED)
 
+    def stage_slot(self, entry: QueuedRun, *, is_limited: bool) -> bool:
+        """Start a run that its queue has chosen, in the open transaction. Return whether it then holds the slot."""
+        run = self.table.get(entry.run_id)
+        if self.is_closed or run is None or run.extras.ticket != entry.ticket or run.header.error is not None:
+            return False
+        is_unable = run.is_cancelled_in_queue or run.is_forced or run.blocked_reason is not None
+        if run.metadata.is_queued and is_unable:
+            return False
+        self.slots.stage_start(run, is_next_at_actor=self.queues.is_next(run), is_limited=is_limited)
+        return self.table.extras(run).ticket == entry.ticket
+
     def waiting_asks(self) -> Iterator[Envelope]:
         """Yield the asks that wait for the end of any run."""
         for run in self.table:
@@ -367,6 +384,7 @@ class WorkflowRunner(TurnParticipant):
                 # An earlier execution has dropped the arguments and results from memory, so they are read again first.
                 self.restart(run)
         self.queues.update(run)
+        self.slots.follow(run)
         self._update_failed_runs(run)
         if run.feed is not None:
             run.feed.wake()  # its followers and those who wait for its result
@@ -428,6 +446,7 @@ class WorkflowRunner(TurnParticipant):
         self.is_closed = True
         self.writer.stop()
         self.wakeups.stop()
+        self.slots.close()
         self._resumer.close()
         for run in self.table:
             if run.execution is not None:

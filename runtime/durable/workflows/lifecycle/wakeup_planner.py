@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterator
 from contextvars import Context
 
 from ...rows.row_items import AT_ONCE, PARKED
+from ..history.records import SlotState
 from ..history.status import StatusEvent
 from ..replay.active_step import StepWait
 from ..replay.idleness import QUIET
@@ -144,12 +145,17 @@ class WakeupPlanner:
         all_may_leave = True
         for run in table:
             idleness = run.idleness
-            all_may_leave &= idleness.may_leave
+            all_may_leave &= idleness.may_leave and not self._is_busy_with_slot(run)
             if idleness.is_waiting and not run.header.is_suspended:
                 table.stage_event(run, StatusEvent.SUSPENDED)
         # A run whose condition is true is about to continue, so its row must stay due at once.
         if all_may_leave and self.saved_wakeup == AT_ONCE and not self.has_true_condition():
             table.staged_wakeup = min(self.deadlines(), default=math.inf)
+
+    def _is_busy_with_slot(self, run: WorkflowRun) -> bool:
+        """Return whether a run has yet to reach its queue, or the open transaction cancels it there."""
+        slot = self._table.extras(run).slot
+        return slot == SlotState.REQUESTED or (slot == SlotState.ENQUEUED and self._table.header(run) != run.header)
 
 
 def _has_waits(run: WorkflowRun) -> bool:

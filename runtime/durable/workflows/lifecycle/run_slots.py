@@ -1,0 +1,250 @@
+"""`RunSlots`: gets slots for the runs of one actor whose handlers have ``concurrency=``, and gives them back.
+
+`run_queue` describes the protocol. A run's part in it is stored in its extras, as a `SlotState` and a ticket. A failed
+run keeps those fields, but its ticket counts as gone, and a retry replaces it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from ringcast.delays import delays
+from ringcast.errors import RingcastError
+
+from .....actors.concurrency import group_and_priority
+from .....actors.keys import plain_key
+from .....actors.messages import concurrency_of
+from ...collections.stored_collections import position_of
+from ..history.keys import digest
+from ..history.reader import stored_runs
+from ..history.records import NEEDS_CONCURRENCY, SlotState
+from ..run_queue.keeper import BATCH_MAX, FAILURES_PER_WARNING
+from ..run_queue.rules import NO_GROUP, QueuedRun, new_ticket
+from .early_deactivation import EarlyDeactivation
+
+if TYPE_CHECKING:
+    from ...turn.cell import TransactionalCell
+    from .history_writer import HistoryWriter
+    from .node_services import NodeServices
+    from .run import WorkflowRun
+    from .run_table import RunTable
+    from .wakeup_planner import WakeupPlanner
+
+
+class RunSlots:
+    """The tickets of one activation's runs. A method whose name begins with ``stage`` adds to the open transaction."""
+
+    def __init__(
+        self,
+        node: NodeServices,
+        cell: TransactionalCell,
+        table: RunTable,
+        writer: HistoryWriter,
+        wakeups: WakeupPlanner,
+    ) -> None:
+        self._node = node
+        self._cell = cell
+        self._table = table
+        self._writer = writer
+        self._wakeups = wakeups
+        self._deactivation = EarlyDeactivation(cell, table)
+        self._tickets: dict[WorkflowRun, tuple[str, str]] = {}
+        """The queue and the ticket of each run that has one, as of the last write."""
+        self._to_enqueue: dict[WorkflowRun, None] = {}
+        """The runs whose tickets their queues may not have yet, in order."""
+        self._enqueuing: asyncio.Task[None] | None = None
+        self._is_closed = False
+
+    def is_limited(self, method: str) -> bool:
+        """Return whether new runs of the handler with this name need a slot."""
+        # A spawned actor is refused such runs, but may have some from before its handler got the option.
+        return concurrency_of(self._cell.kind.message(method)) is not None and self._cell.spawn_state is None
+
+    def queue_of(self, method: str) -> str:
+        """Return the name of a handler's queue. Its aliases share the one of the name that is defined first."""
+        actor = self._cell.kind.actor
+        names = actor.names_of(method)
+        return next((name for name in actor.messages if name in names), method)
+
+    # ---- changes of a run ----
+
+    def stage_queued(self, run: WorkflowRun) -> None:
+        """Mark a new or retried run as one that needs a slot, if it does. It gives up any ticket that it had."""
+        if self.is_limited(run.header.method):
+            self._table.stage_extras(run, need=NEEDS_CONCURRENCY, slot=SlotState.NEEDED.value, ticket="")
+        else:
+            self._stage_unlimited(run)
+
+    def stage_next_at_actor(self, run: WorkflowRun) -> None:
+        """Let a queued run that no longer waits for its ``overlap`` ask for a slot, or begin if it needs none."""
+        table = self._table
+        extras = table.extras(run)
+        method = run.header.method
+        if extras.ticket or not table.metadata(run).is_queued:
+            return
+        # If this node's code lacks the option, the queue decides, because other nodes may still have it.
+        if not (extras.slot or self.is_limited(method)):
+            table.stage_metadata(run, is_queued=False)
+            return
+        ticket = new_ticket(self._cell.host.wall_clock.now(), os.urandom(9))
+        slot = SlotState.REQUESTED.value
+        table.stage_extras(run, need=NEEDS_CONCURRENCY, slot=slot, ticket=ticket, queue=self.queue_of(method))
+        table.stage_report(run)
+
+    def stage_start(self, run: WorkflowRun, *, is_next_at_actor: bool, is_limited: bool) -> None:
+        """Act on the queue's "start" for a run's ticket. `is_limited` is False if no node has the option any more."""
+        table = self._table
+        keeps_limit = is_limited or self.is_limited(run.header.method)
+        if not keeps_limit:
+            self._stage_unlimited(run)
+        elif not run.metadata.is_queued:
+            return  # This is a repetition.
+        elif is_next_at_actor:
+            table.stage_extras(run, slot=SlotState.HELD.value)
+        else:  # A deployment has added `overlap`, so it gives the slot back, and asks again when it is next.
+            table.stage_extras(run, slot=SlotState.NEEDED.value, ticket="")
+        if is_next_at_actor:
+            table.stage_metadata(run, is_queued=False)
+        table.stage_report(run)
+
+    def _stage_unlimited(self, run: WorkflowRun) -> None:
+        """Remove all traces of the option from a run, so that release 0.5 could execute it too."""
+        needs = tuple(need for need in self._table.extras(run).needs if need != NEEDS_CONCURRENCY)
+        self._table.stage_extras(run, needs=needs, slot="", ticket="", queue="")
+
+    # ---- following the saved runs ----
+
+    def run_loaded(self, run: WorkflowRun) -> None:
+        """Correct what the store says of a run that has no slot yet."""
+        if run.extras.slot in ("", SlotState.HELD):
+            return
+        # Release 0.5 never executes such a run, but clears this flag when the run ahead of it at the actor ends.
+        run.metadata = run.metadata._replace(is_queued=True)
+        if self._node.relay.is_limited and run.blocked_reason is None:
+            run.blocked_reason = "it uses concurrency=, which needs a node that has the cluster's secret"
+
+    def follow(self, run: WorkflowRun) -> None:
+        """Send what a run's saved state calls for: "release" for a lost ticket, "enqueue" for a new one."""
+        extras = run.extras
+        old = self._tickets.pop(run, None)
+        if old is None and not extras.slot:
+            return
+        new = None
+        if extras.ticket and run in self._table and run.header.error is None:
+            new = self._tickets[run] = (extras.queue, extras.ticket)
+        if self._node.relay.is_limited:
+            return  # This node cannot reach the queue, which finds out from the store.
+
+        if old is not None and old != new:
+            self._to_enqueue.pop(run, None)
+            self._cell.host.background(self._release(*old))
+        if self._is_closed:
+            return
+        if new is not None and new != old and extras.slot == SlotState.REQUESTED:
+            self._to_enqueue[run] = None
+            if self._enqueuing is None:
+                self._enqueuing = self._cell.host.background(self._enqueue_all())
+        if run.metadata.is_queued:
+            self._wakeups.run_began_waiting()
+        if new is None or run.metadata.is_queued:
+            self._deactivation.check_later()
+
+    async def _release(self, queue: str, ticket: str) -> None:
+        await self._node.run_queues.release(self._cell.kind, queue, [ticket])
+
+    def close(self) -> None:
+        """Stop enqueuing, because the activation ends. The row stays due if any run is left for the next one."""
+        self._is_closed = True
+        self._deactivation.cancel()
+        if self._enqueuing is not None:
+            self._enqueuing.cancel()
+
+    # ---- enqueuing ----
+
+    async def _enqueue_all(self) -> None:
+        """Send "enqueue" until the queues have all tickets. One request is under way at a time, to keep the order."""
+        cell = self._cell
+        pauses = delays(0.05, 5.0, cell.host.rng)
+        failures = 0
+        while self._to_enqueue:
+            try:
+                await self._enqueue_batch()
+            except RingcastError as error:
+                failures += 1
+                if failures % FAILURES_PER_WARNING == 0:
+                    cell.host.log.warning("a run has not reached its queue yet", actor=cell.name, error=str(error))
+                await cell.host.wait_for_view(next(pauses))
+        self._enqueuing = None
+
+    async def _enqueue_batch(self) -> None:
+        """Send the oldest tickets that go to one queue, and save that it has them."""
+        oldest = list(islice(self._to_enqueue, BATCH_MAX))
+        queue = oldest[0].extras.queue
+        tickets = {run: run.extras.ticket for run in oldest if run.extras.queue == queue}
+        entries = [await self._entry(run, ticket) for run, ticket in tickets.items()]
+        waiting = set(await self._node.run_queues.update(self._cell.kind, queue, entries))
+
+        confirmed: dict[WorkflowRun, str] = {}
+        for run, ticket in tickets.items():
+            if self._tickets.get(run) == (queue, ticket):
+                del self._to_enqueue[run]
+                if ticket in waiting:  # The others are about to be started, which takes a write anyway.
+                    confirmed[run] = ticket
+            elif ticket in waiting:  # It has ended meanwhile, and its "release" may have overtaken this request.
+                self._cell.host.background(self._release(queue, ticket))
+        if confirmed:
+            self._writer.save_soon(partial(self._stage_enqueued, confirmed), None)
+
+    def _stage_enqueued(self, tickets: dict[WorkflowRun, str]) -> None:
+        """Save that the queue has these tickets, so that the row no longer needs to be due for their runs."""
+        table = self._table
+        has_other_changes = table.has_changes
+        for run, ticket in tickets.items():
+            extras = table.extras(run)
+            if extras.ticket == ticket and extras.slot == SlotState.REQUESTED:
+                table.stage_extras(run, slot=SlotState.ENQUEUED.value)
+        # This saves the usual job a further write. For an actor with other runs, the planner's own check does it.
+        if len(table) == len(tickets) and not has_other_changes:
+            self._wakeups.stage_idle_runs()
+
+    async def _entry(self, run: WorkflowRun, ticket: str) -> QueuedRun:
+        """Return what the queue stores of a run. Raise `StoreError` if its call must be read, and that fails."""
+        cell = self._cell
+        call = run.call
+        if not call:  # It is being retried, and its earlier execution has dropped the call from memory.
+            for stored in await stored_runs(cell.open_items(), run.id):
+                call = stored.call
+        group, priority = self._group_and_priority(run.header.method, call)
+        return QueuedRun(
+            ticket=ticket,
+            group=NO_GROUP if group is None else digest(position_of(plain_key(group)), len(NO_GROUP)),
+            priority=priority,
+            row=cell.row.name,
+            header_key=self._table.header_key(run),
+            plain_key=cell.store.codec.pack([plain_key(cell.key)]),
+            typed_key=self._typed_key(),
+        )
+
+    def _typed_key(self) -> bytes:
+        """Return the actor's encoded key, or nothing if its plain form has to do."""
+        key = self._cell.key
+        try:
+            return b"" if plain_key(key) is key else self._cell.store.codec.pack([key])
+        except RingcastError:
+            return b""
+
+    def _group_and_priority(self, method: str, call: bytes) -> tuple[Any, int]:
+        handler = self._cell.kind.message(method)
+        concurrency = concurrency_of(handler)
+        if handler is None or handler.function is None or concurrency is None:
+            return None, 0
+        codec = self._cell.store.codec
+        try:
+            args, kwargs, *_ = codec.unpack_stored(call, spare=lambda parts: parts)
+            return group_and_priority(concurrency, handler.function, args, kwargs)
+        except Exception:  # The call was checked when it arrived, so a deployment has changed the handler since.
+            return None, 0

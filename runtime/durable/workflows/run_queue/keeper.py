@@ -1,0 +1,368 @@
+"""`QueueKeeper`: the activation of one queue. It saves requests, starts the holders, and checks that they still exist.
+
+All requests that arrive during one write share the next, so the cost of a run falls as the load rises.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import sys
+from collections import deque
+from collections.abc import Coroutine, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
+
+from ringcast.delays import delays
+from ringcast.errors import CallError, RingcastError, StoreError
+
+from ...rows.row_items import AT_ONCE, PAGE
+from ...turn.participant import TurnParticipant
+from ..history.format import decode
+from .rules import (
+    HOLDERS,
+    STARTS_MAX,
+    TICKETS,
+    Item,
+    KeyRange,
+    QueuedRun,
+    QueueLimits,
+    QueueName,
+    QueueSummary,
+    QueueUpdate,
+    time_of,
+)
+from .stored_tickets import TicketStatus, read_ticket
+
+if TYPE_CHECKING:
+    from ....stores import Write
+    from ...turn.cell import TransactionalCell
+    from .actor import RunQueue
+
+CHECK_INTERVAL = 20.0
+"""Seconds between two checks of the holders and the limits."""
+
+WAITING_CHECKED = 32
+"""How many waiting runs each check reads too. Any other whose ticket is gone is removed when it gets a slot."""
+
+BATCH_MAX = 256
+"""The number of runs and tickets from which no further request joins a write."""
+
+READS_AT_ONCE = 8
+"""How many rows a check reads concurrently."""
+
+FAILURES_PER_WARNING = 10
+"""A request that keeps failing is logged each time that it has failed this often."""
+
+
+class RunHosts(Protocol):
+    """How a queue reaches the nodes that host its class. `NodeRunQueues` documents these methods."""
+
+    async def start_run(self, queue: QueueName, run: QueuedRun, *, is_limited: bool) -> bool:
+        """Tell a run that it has a slot, and return whether it now holds that."""
+        ...
+
+    async def deployed_limits(self, queue: QueueName) -> QueueLimits | None:
+        """Return the limits in the code of those nodes, if they are known."""
+        ...
+
+
+class _QueueRequest(NamedTuple):
+    """The arguments of `QueueKeeper.update`. `outcome` gets None once they are saved, or else the reason."""
+
+    limits: QueueLimits | None
+    runs: Sequence[QueuedRun]
+    released: Sequence[str]
+    outcome: asyncio.Future[str | None]
+
+
+class _QueueItems:
+    """Implements `QueueStorage` for the row of a queue."""
+
+    def __init__(self, cell: TransactionalCell) -> None:
+        self._store = cell.store
+        self._row = cell.row.name
+
+    async def find(self, keys: Sequence[str]) -> dict[str, bytes]:
+        found: dict[str, bytes] = {}
+        for start in range(0, len(keys), PAGE):
+            found |= await self._store.find_items(self._row, keys[start : start + PAGE])
+        return found
+
+    async def first(self, ranges: Sequence[KeyRange]) -> list[list[Item]]:
+        if len(ranges) == 1:
+            return [await self.read(*ranges[0])]
+        return await asyncio.gather(*(self.read(*one) for one in ranges))
+
+    async def read(self, prefix: str, after: str, most: int) -> list[Item]:
+        items: list[Item] = []
+        while len(items) < most:
+            size = min(most - len(items), PAGE)
+            page = [item for item in await self._store.items(self._row, after, size) if item[0].startswith(prefix)]
+            items += page
+            if len(page) < size:
+                break
+            after = page[-1][0]
+        return items
+
+
+class QueueKeeper(TurnParticipant):
+    """Looks after one queue for as long as its actor is active.
+
+    Attributes:
+        name: The class and the handler.
+        summary: The limits and the counts, as of the last write.
+        blocked: The tickets of the holders that were blocked when they were last read.
+        is_serving: Whether the row is loaded, and the activation has not ended.
+    """
+
+    def __init__(self, cell: TransactionalCell, hosts: RunHosts) -> None:
+        self.name = QueueName(*cell.key)
+        self.summary = QueueSummary()
+        self.blocked: set[str] = set()
+        self.is_serving = False
+        self._cell = cell
+        self._host = cell.host
+        self._hosts = hosts
+        self._items = _QueueItems(cell)
+        self._holders: dict[str, QueuedRun] = {}
+        self._starting: set[str] = set()
+        """The tickets for which a task is sending "start"."""
+        self._requests: deque[_QueueRequest] = deque()
+        """The requests that are not saved yet. A task is saving them whenever there are any."""
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._check_now = asyncio.Event()
+        self._checked_until = TICKETS
+        self._oldest_ticket: str | None = None
+        self._oldest_is_outdated = asyncio.Event()
+
+    @property
+    def _actor(self) -> RunQueue:
+        return cast("RunQueue", self._cell.actor)
+
+    # ---- the activation ----
+
+    async def load(self) -> None:
+        """Read the holders."""
+        for _, value in await self._items.read(HOLDERS, HOLDERS, sys.maxsize):
+            run = QueuedRun.of(decode(value))
+            self._holders[run.ticket] = run
+
+    def start(self) -> None:
+        """Begin with a check, which also starts the holders that the last activation did not reach."""
+        state = self._cell.state.decoded(self._cell.state.last_saved)  # The cell has no actor yet.
+        fields = {name: value for name, value in state.items() if hasattr(self.summary, name)}
+        self.summary = QueueSummary(**fields)
+        self.is_serving = True
+        self._start_task(self._check_periodically())
+        self._start_task(self._track_oldest())
+
+    def close(self) -> None:
+        """Stop all work. Those whose requests are not saved ask the next activation."""
+        self.is_serving = False
+        for task in self._tasks:
+            task.cancel()
+        self._answer(len(self._requests), "its activation has ended")
+
+    def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self._host.background(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+
+    def add_to(self, write: Write, state: bytes) -> Write:
+        """Keep the row due while the queue has runs, so that each new owner activates it."""
+        return write._replace(due=AT_ONCE) if self._actor.__holds_data__ else write
+
+    # ---- requests ----
+
+    async def update(self, limits: QueueLimits | None, runs: Sequence[QueuedRun], released: Sequence[str]) -> list[str]:
+        """Save new limits if any are given, add `runs`, and remove the tickets `released`.
+
+        Returns:
+            The tickets of those `runs` that have to wait.
+
+        Raises:
+            CallError: If that may not have been saved.
+        """
+        why_not_saved = await self._request(limits, runs, released)
+        if why_not_saved is not None:
+            raise CallError(f"{self._cell.name} has not saved a request: {why_not_saved}")
+        return [run.ticket for run in runs if run.ticket not in self._holders]
+
+    def _request(
+        self, limits: QueueLimits | None = None, runs: Sequence[QueuedRun] = (), released: Sequence[str] = ()
+    ) -> asyncio.Future[str | None]:
+        if not self._requests:
+            self._start_task(self._save_requests())
+        request = _QueueRequest(limits, runs, released, self._host.loop.create_future())
+        self._requests.append(request)
+        return request.outcome
+
+    def _answer(self, count: int, why_not_saved: str | None) -> None:
+        for _ in range(count):
+            outcome = self._requests.popleft().outcome
+            if not outcome.done():
+                outcome.set_result(why_not_saved)
+
+    async def _save_requests(self) -> None:
+        while self._requests:
+            await self._save_batch()
+
+    async def _save_batch(self) -> None:
+        """Save the oldest requests in one turn, answer them, and start the runs that have got slots."""
+        update = QueueUpdate(self.summary, self._holders, self._items)
+        batch: list[_QueueRequest] = []
+        started: list[QueuedRun] = []
+
+        async def stage() -> None:
+            if not self.is_serving:  # The cell has begun another activation, with another keeper.
+                raise CallError("its activation has ended")
+            batch.extend(self._next_batch())
+            for request in batch:
+                if request.limits is not None:
+                    update.set_limits(request.limits)
+            await update.enqueue([run for request in batch for run in request.runs])
+            await update.release(ticket for request in batch for ticket in request.released)
+            started.extend(await update.assign_slots())
+            self._actor.state = dataclasses.asdict(update.summary)
+            self._cell.require_transaction("a queue's update").items += tuple(update.changes.items())
+
+        why_not_saved = await self._cell.maintenance.run(stage)
+        if why_not_saved is not None:
+            # The others are refused too. Their senders wait before they try again, which spares a failing store.
+            self._answer(len(self._requests), why_not_saved)
+            return
+
+        self.summary = update.summary
+        self._holders = update.holders
+        self.blocked.intersection_update(update.holders)
+        if self._oldest_ticket is None or TICKETS + self._oldest_ticket in update.changes:
+            self._oldest_is_outdated.set()
+        for run in started:
+            self._start_holder(run)
+        if len(started) == STARTS_MAX:
+            self._request()  # More slots may be free.
+        self._answer(len(batch), None)
+
+    def _next_batch(self) -> list[_QueueRequest]:
+        batch: list[_QueueRequest] = []
+        size = 0
+        for request in self._requests:
+            batch.append(request)
+            size += len(request.runs) + len(request.released)
+            if size >= BATCH_MAX:
+                break
+        return batch
+
+    # ---- starting holders ----
+
+    def _start_holder(self, run: QueuedRun) -> None:
+        if run.ticket not in self._starting:
+            self._starting.add(run.ticket)
+            self._start_task(self._send_start(run))
+
+    async def _send_start(self, run: QueuedRun) -> None:
+        """Repeat "start" until a run has saved that it holds its slot, or until its ticket is gone."""
+        host = self._host
+        pauses = delays(0.05, 5.0, host.rng)
+        failures = 0
+        while run.ticket in self._holders:
+            try:
+                # Read before a repetition, so that it does not activate an actor which was erased meanwhile.
+                if failures and await self._read_status(run) is TicketStatus.GONE:
+                    await self.update(None, (), [run.ticket])
+                    break
+                if await self._hosts.start_run(self.name, run, is_limited=self.summary.limit is not None):
+                    break
+                reason = "the run is blocked, or is ending"
+            except RingcastError as error:
+                reason = str(error)
+            failures += 1
+            if failures % FAILURES_PER_WARNING == 0:
+                host.log.warning("a run has a slot, but cannot be started", row=run.row, id=run.run_id, error=reason)
+            await host.wait_for_view(next(pauses))
+        self._starting.discard(run.ticket)
+
+    # ---- checks ----
+
+    def check_soon(self) -> None:
+        """Check at once, because a node that has gone may have owed a "release", and a new one may have new limits."""
+        self._check_now.set()
+
+    async def _check_periodically(self) -> None:
+        while True:
+            self._check_now.clear()
+            pause = CHECK_INTERVAL
+            try:
+                if self.summary.running or self.summary.queued:
+                    await self._check()
+            except (CallError, StoreError):
+                pause /= 10
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await self._check_now.wait()
+
+    async def _check(self) -> None:
+        """Fetch the deployed limits, remove the tickets that are gone, and start the holders that are still queued."""
+        limits = await self._hosts.deployed_limits(self.name)
+        # Even without news this assigns free slots, in case the last activation ended between two batches of starts.
+        await self.update(limits, (), ())
+        runs = [*self._holders.values(), *await self._some_waiting_runs()]
+        is_complete = True
+        for start in range(0, len(runs), READS_AT_ONCE):
+            is_complete &= all(await asyncio.gather(*map(self._check_run, runs[start : start + READS_AT_ONCE])))
+        if not is_complete:
+            raise CallError("some runs could not be checked")
+
+    async def _check_run(self, run: QueuedRun) -> bool:
+        """Check one holder or waiting run. Return False if the store has failed."""
+        try:
+            status = await self._read_status(run)
+        except StoreError:
+            return False
+        if status is TicketStatus.GONE:
+            return await self._request(released=[run.ticket]) is None
+        # Without a limit, "start" also makes a started run give up its ticket.
+        if run.ticket in self._holders and (status is not TicketStatus.STARTED or self.summary.limit is None):
+            self._start_holder(run)
+        return True
+
+    async def _read_status(self, run: QueuedRun) -> TicketStatus:
+        """Read the status of a ticket, and remember whether a blocked run holds a slot with it."""
+        status = await read_ticket(self._cell.store, run)
+        if status is TicketStatus.BLOCKED and run.ticket in self._holders:
+            self.blocked.add(run.ticket)
+        else:
+            self.blocked.discard(run.ticket)
+        return status
+
+    async def _some_waiting_runs(self) -> list[QueuedRun]:
+        """Return the waiting runs that follow those of the last check, and start over after the last."""
+        page = await self._items.read(TICKETS, self._checked_until, min(WAITING_CHECKED, self.summary.queued + 1))
+        self._checked_until = page[-1][0] if len(page) == WAITING_CHECKED else TICKETS
+        found = await self._items.find([key.decode() for _, key in page])
+        return [QueuedRun.of(decode(value)) for value in found.values()]
+
+    # ---- for operators ----
+
+    @property
+    def oldest_wait(self) -> float:
+        """The seconds for which the oldest waiting run has been queued. That run may have started a second ago."""
+        if self._oldest_ticket is None or not self.summary.queued:
+            return 0.0
+        return max(self._host.wall_clock.now() - time_of(self._oldest_ticket), 0.0)
+
+    async def _track_oldest(self) -> None:
+        """Read the oldest ticket when it may have changed, at most once a second. A report then needs no store."""
+        while True:
+            self._oldest_is_outdated.clear()
+            version = self._cell.row.version
+            try:
+                page = await self._items.read(TICKETS, TICKETS, min(self.summary.queued, 1))
+                self._oldest_ticket = page[0][0].removeprefix(TICKETS) if page else None
+                is_current = version == self._cell.row.version
+            except StoreError:
+                is_current = False
+            await asyncio.sleep(1.0)
+            if is_current:
+                await self._oldest_is_outdated.wait()
