@@ -10,6 +10,7 @@ from tempfile import TemporaryDirectory
 COMMANDS = {
     "calls": "calls.command",
     "durable": "durable.command",
+    "jobs": "jobs.command",
     "state": "state",
     "peers": "calls.peers",
     "counts": "calls.counts",

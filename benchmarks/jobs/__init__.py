@@ -1,0 +1,1 @@
+"""Compares ``concurrency=`` with other job queues on PostgreSQL."""
