@@ -37,6 +37,7 @@ from ringcast.runtime.durable.outbox.sender_rows import SenderRows
 from ringcast.runtime.durable.transactions.application_transaction import ApplicationTransaction
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
+from ringcast.runtime.durable.workflows.run_queue.rules import QueueLimits, QueueUpdate
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.runtime.supervision.watches.backups import WatchBackups
@@ -615,6 +616,16 @@ async def lost_commit_is_retried_on_the_store(_: Method, transaction: Any, write
 @bug("row-count", "tables crashes", around(Context, "transaction"))
 async def rows_commit_by_themselves(real: Method, context: Context, source: Any) -> Any:
     return SimpleNamespace(add=source.rows.append)
+
+
+@bug("job-limit", "jobs", around(QueueUpdate, "set_limits"))
+def groups_have_no_limit(real: Method, update: QueueUpdate, limits: QueueLimits) -> None:
+    real(update, QueueLimits(limits.total))
+
+
+@bug("job-stuck", "jobs", around(QueueUpdate, "release"))
+async def slots_are_never_freed(real: Method, update: QueueUpdate, tickets: object) -> None:
+    await real(update, ())
 
 
 @bug("enqueued-count", "enqueue", around(Node, "send"))

@@ -272,6 +272,28 @@ class Booking(Operation):
 
 
 @dataclass(eq=False, kw_only=True)
+class LimitedJob(Operation):
+    """A run of a workflow with a concurrency limit."""
+
+    group: str
+    seconds: float
+    has_started: bool = False
+    has_finished: bool = False
+    is_cancelled: bool = False
+    groups_running: list[str] = field(default_factory=list[str])
+    """The group of each job that was running just after this one had started."""
+
+    @property
+    def is_running(self) -> bool:
+        return self.has_started and self.is_owed
+
+    @property
+    def is_owed(self) -> bool:
+        """Whether it is known to be saved, and has yet to finish."""
+        return (self.is_ok or self.has_started) and not (self.has_finished or self.is_cancelled)
+
+
+@dataclass(eq=False, kw_only=True)
 class Enqueued(Operation):
     """A message that the application sends in a transaction, which also adds its id to a table."""
 
@@ -474,6 +496,7 @@ class Record:
 
         self.transfers: dict[int, Transfer] = {}
         self.enqueued: dict[int, Enqueued] = {}
+        self.limited_jobs: dict[int, LimitedJob] = {}
         self.bookings: dict[int, Booking] = {}
         self.booked_rows: FakeTables[int] = FakeTables()
         self.orders: FakeTables[int] = FakeTables()

@@ -27,6 +27,7 @@ from .workload import (
     echoes,
     ends,
     enqueued,
+    jobs,
     long_work,
     runs,
     supervision,
@@ -83,7 +84,8 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
 
 
 def _hosts() -> list[str]:
-    return HOSTS if record.on.isdisjoint(LASTING) else [*HOSTS, echoes.__name__]
+    hosts = HOSTS if record.on.isdisjoint(LASTING) else [*HOSTS, echoes.__name__]
+    return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 
 
 def _options() -> dict[str, Any]:
@@ -155,6 +157,7 @@ async def _wake_targets(node: Node) -> None:
 
 async def _rest(c: Cluster) -> None:
     """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
+    await jobs.wait_for_jobs()
     has_due_rows = {"reminders", "durable"} <= record.on or bool(
         {"transfers", "enqueue", "tables", "kept", "runs", "ends"} & record.on
     )

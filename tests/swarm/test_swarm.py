@@ -66,12 +66,14 @@ FOUND = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", FOUND.values(), ids=list(FOUND))
 def test_a_seed_that_has_failed_once_passes(seed: int) -> None:
-    assert play(seed, drawn(seed) - set(LASTING)) == {}  # these seeds have failed without the lasting faults
+    assert play(seed, drawn(seed) - {*LASTING, "jobs"}) == {}  # these seeds have failed without those switches
 
 
 @pytest.mark.slow
 def test_a_stream_goes_on_whose_items_outrun_the_news_of_its_move() -> None:
-    assert main(["--first", "13", "--count", "1", "--on", "arbiter,takeover", "--off", ",".join(LASTING)]) == 0
+    assert (
+        main(["--first", "13", "--count", "1", "--on", "arbiter,takeover", "--off", ",".join([*LASTING, "jobs"])]) == 0
+    )
 
 
 @pytest.mark.slow

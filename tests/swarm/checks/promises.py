@@ -45,6 +45,8 @@ PROMISES = {
     "row-count": "A call, a sent message or a step writes its rows once, and a refused call writes none.",
     "enqueued-count": "What an application's transaction sends takes effect once if it commits, or else never.",
     "enqueued-order": "Messages to one target keep their order in a transaction, and between consecutive ones.",
+    "job-limit": "No more runs have started and not ended than concurrency= allows, in all and in each group.",
+    "job-stuck": "Each queued run gets a slot, unless it is cancelled.",
     "money": "Transfers neither make nor destroy money.",
     "shared-commit": "Turns that share a commit give the replies and the state of the same calls one at a time.",
     "index": "An index agrees with the states as soon as a call has returned, and after every fault.",

@@ -10,7 +10,7 @@ from typing import Any
 from ringcast import Client, Node, ViewChanged
 
 from ..record import record
-from . import accounts, calls, chats, ends, enqueued, long_work, runs, shared, supervision, tables, tallies, tasks
+from . import accounts, calls, chats, ends, enqueued, jobs, long_work, runs, shared, supervision, tables, tallies, tasks
 from .operations import ERRORS
 
 Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
@@ -37,6 +37,7 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("long", long_work.long_work, 0.4),
     ("background", chats.chat, 1.0),
     ("runs", runs.errand, 0.8),
+    ("jobs", jobs.queue_job, 1.2),
     ("shares_commit", tallies.crowd, 1.0),
     ("indexes", tallies.crowd_and_count, 0.5),
     ("indexes", tallies.look_up, 0.5),

@@ -1,0 +1,20 @@
+"""Checks of workflows with a concurrency limit."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ..record import record
+from ..workload.jobs import LIMIT, PER_GROUP
+from .promises import Violation
+
+
+def slots() -> Iterator[Violation]:
+    for job in record.limited_jobs.values():
+        if len(job.groups_running) > LIMIT or job.groups_running.count(job.group) > PER_GROUP:
+            yield Violation("job-limit", job)
+        if job.is_owed:
+            yield Violation("job-stuck", job)
+
+
+CHECKS = (slots,)

@@ -1,0 +1,53 @@
+"""Workflows with a concurrency limit, of which some are cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+from ringcast import Concurrency, DurableActor, Node, handler, start, using
+
+from ..record import LimitedJob, record
+from .actors import TIRELESS
+from .operations import attempt
+
+LIMIT = 3
+PER_GROUP = 2
+REPAIRED_WITHIN = 60
+
+
+class JobWorker(DurableActor[None], name="swarm.JobWorker", idle_after=0.5, supervision=TIRELESS):
+    @handler(resumable=True, concurrency=Concurrency(LIMIT, group_by="group", per_group=PER_GROUP, priority="priority"))
+    async def work(self, id: int, group: str, priority: int) -> None:
+        await self.context.step("work", _work, id)
+
+
+async def _work(id: int) -> None:
+    """A job counts as running from its first try until any try ends, so also while its node is dead."""
+    job = record.limited_jobs[id]
+    if not job.has_started:
+        job.has_started = True
+        job.groups_running = [other.group for other in record.limited_jobs.values() if other.is_running]
+    await asyncio.sleep(job.seconds)
+    job.has_finished = True
+    record.worked()
+
+
+async def queue_job(node: Node, rng: Random) -> None:
+    job = LimitedJob(group=rng.choice("aaabc"), seconds=rng.choice([0.0, 0.3, 2.0]))
+    record.limited_jobs[job.id] = job
+    worker = using(node.ref(JobWorker, rng.choice([-1, job.id, job.id])), idempotency_key=str(job.id))
+    run = None
+    with attempt(job):
+        run = await start(worker.work, job.id, job.group, rng.randrange(2))
+    if run is not None and rng.random() < 0.2:
+        await asyncio.sleep(rng.uniform(0, 1))
+        job.is_cancelled = True
+        await run.cancel()
+
+
+async def wait_for_jobs() -> None:
+    """Give the queue time to notice the slots whose release was lost in a fault."""
+    for _ in range(REPAIRED_WITHIN):
+        if any(job.is_owed for job in record.limited_jobs.values()):
+            await asyncio.sleep(1)
