@@ -40,7 +40,7 @@ class WorkSurvey:
 
     Attributes:
         peers: The ids of the members that have the store, and so may have work too.
-        delivered: How many sent messages it has delivered since its start.
+        delivered: How many sent messages it has delivered since its start, plus its requests to job queues.
         unfinished: A line for each piece of work that is under way.
         failed: A line for each message or run that will not continue without an operator.
     """
@@ -107,7 +107,7 @@ async def survey_node(node: Node) -> WorkSurvey:
     """Return what a node has left to do. Call it on the node's event loop."""
     durable = node._parts.durable
     peers = {member.id for member in node.members if member.store}
-    survey = WorkSurvey(node.id, peers, durable.relay.delivered)
+    survey = WorkSurvey(node.id, peers, durable.relay.delivered + durable.runs.run_queues.requests_sent)
 
     # The store comes first, because work moves from there into memory.
     try:
@@ -118,6 +118,8 @@ async def survey_node(node: Node) -> WorkSurvey:
     durable.enqueuing.poll_soon()
 
     _add_messages(survey, durable.unsent.troubles(_PAGE), durable.unsent.stats()["messages_unsent"])
+    if durable.runs.run_queues.is_busy:
+        survey.unfinished.append("a job queue is giving a slot to its next run")
     for cell in node._host.walk():
         if isinstance(cell, DurableCell):
             survey.unfinished += _work_of_actor(cell)
@@ -164,6 +166,8 @@ def _add_messages(survey: WorkSurvey, troubles: Iterable[dict[str, Any]], undeli
 def _work_of_actor(cell: DurableCell) -> Iterator[str]:
     if cell.task is not None or cell.queue:
         yield f"{cell.name} is handling a message"
+    if cell.runs is not None and cell.runs.slots.is_enqueuing:
+        yield f"{cell.name} has a run that has not reached its job queue"
     for run in () if cell.runs is None else cell.runs.table:
         if activity := _activity_of(run):
             yield f"{cell.name}.{run.header.method} {activity}"

@@ -100,6 +100,7 @@ class Skip:
             not self._sim.lease_left(node.process.machine.name)
             or not ids.issuperset(node._host.kinds.members)
             or node._parts.durable.alarms.earliest <= self._wall_time(node)
+            or node._parts.durable.runs.run_queues.is_busy
             or any(
                 cell.task is not None or cell.queue or (isinstance(cell, DurableCell) and _has_mail(cell))
                 for cell in node._host.walk()
@@ -112,7 +113,8 @@ class Skip:
 
 
 def _has_mail(cell: DurableCell) -> bool:
-    return cell.items is not None and cell.items.has_work
+    is_enqueuing = cell.runs is not None and cell.runs.slots.is_enqueuing
+    return is_enqueuing or (cell.items is not None and cell.items.has_work)
 
 
 async def _next_row(node: SimulatedNode, wall_time: float) -> float:

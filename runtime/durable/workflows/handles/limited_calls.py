@@ -1,9 +1,11 @@
-"""Checks a call of a workflow with ``concurrency=``, before it becomes a run."""
+"""Checks a call of a workflow with ``concurrency=`` before it becomes a run, and delays the answer to ``start``."""
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
+from ringcast.clock import monotonic
 from ringcast.errors import CallCycle, NotAllowed, WrongArguments
 
 from .....actors.concurrency import Concurrency, group_and_priority
@@ -19,6 +21,30 @@ from ..lifecycle.parent_wakeups import parent_in
 if TYPE_CHECKING:
     from ....activation.messages.envelope import Envelope
     from ..lifecycle.runner import WorkflowRunner
+
+ARRIVAL_TIMEOUT = 1.0
+"""The most seconds for which ``start`` waits for the queue. The run is saved by then, and gets there in any case."""
+
+
+def reply_after_arrival(runner: WorkflowRunner, start: Envelope, ids: tuple[str, str | None]) -> None:
+    """If a started run is on its way to its queue, answer with its `ids` when it is there, and not when the turn ends.
+
+    A caller's next run could otherwise overtake this one, if its actor is nearer to the queue.
+    """
+    _, unique_id = ids
+    run = None if unique_id is None else runner.table.get(unique_id)
+    arrival = None if run is None else runner.slots.arrival(run)
+    sink = start.sink
+    if arrival is None or sink is None:
+        return
+    start.sink = None
+    seconds = min(ARRIVAL_TIMEOUT, (start.deadline - monotonic()) / 2)
+
+    async def reply() -> None:
+        await asyncio.wait([arrival], timeout=seconds)
+        sink.reply(start.number, ids)
+
+    runner.actor.background(reply())
 
 
 async def check_limited_call(runner: WorkflowRunner, call: Envelope, concurrency: Concurrency) -> None:

@@ -33,7 +33,7 @@ from ..history.records import Cancellation, RunHeader, keys_of
 from ..lifecycle.parent_wakeups import parent_in, parent_record
 from ..lifecycle.run import WorkflowRun
 from .admission import RunAdmission
-from .limited_calls import check_limited_call
+from .limited_calls import check_limited_call, reply_after_arrival
 from .lookup import id_for, outcome_of
 from .requests import answer
 
@@ -67,7 +67,9 @@ class RunStarter:
         call = envelope.copy()
         call.message = self._cell.kind.actor.messages[name]
         if operation == "start":
-            return await self._start_for_handle(call)
+            ids = await self._start_for_handle(call)
+            reply_after_arrival(self._runner, envelope, ids)
+            return ids
         return await answer(self._runner, operation, call)
 
     # ---- asks and tells ----

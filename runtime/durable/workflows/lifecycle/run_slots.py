@@ -54,10 +54,15 @@ class RunSlots:
         self._deactivation = EarlyDeactivation(cell, table)
         self._tickets: dict[WorkflowRun, tuple[str, str]] = {}
         """The queue and the ticket of each run that has one, as of the last write."""
-        self._to_enqueue: dict[WorkflowRun, None] = {}
-        """The runs whose tickets their queues may not have yet, in order."""
+        self._to_enqueue: dict[WorkflowRun, asyncio.Future[None]] = {}
+        """The runs whose tickets their queues may not have yet, in order, each with its `arrival`."""
         self._enqueuing: asyncio.Task[None] | None = None
         self._is_closed = False
+
+    @property
+    def is_enqueuing(self) -> bool:
+        """Whether a run is on its way to its queue."""
+        return bool(self._to_enqueue)
 
     def is_limited(self, method: str) -> bool:
         """Return whether new runs of the handler with this name need a slot."""
@@ -140,12 +145,12 @@ class RunSlots:
             return  # This node cannot reach the queue, which finds out from the store.
 
         if old is not None and old != new:
-            self._to_enqueue.pop(run, None)
+            self._stop_enqueuing(run)
             self._cell.host.background(self._release(*old))
         if self._is_closed:
             return
         if new is not None and new != old and extras.slot == SlotState.REQUESTED:
-            self._to_enqueue[run] = None
+            self._to_enqueue[run] = self._cell.host.loop.create_future()
             if self._enqueuing is None:
                 self._enqueuing = self._cell.host.background(self._enqueue_all())
         if run.metadata.is_queued:
@@ -162,8 +167,19 @@ class RunSlots:
         self._deactivation.cancel()
         if self._enqueuing is not None:
             self._enqueuing.cancel()
+        for run in list(self._to_enqueue):
+            self._stop_enqueuing(run)
 
     # ---- enqueuing ----
+
+    def arrival(self, run: WorkflowRun) -> asyncio.Future[None] | None:
+        """If a run is on its way to its queue, return a future that is done when it no longer is."""
+        return self._to_enqueue.get(run)
+
+    def _stop_enqueuing(self, run: WorkflowRun) -> None:
+        arrival = self._to_enqueue.pop(run, None)
+        if arrival is not None:
+            arrival.set_result(None)
 
     async def _enqueue_all(self) -> None:
         """Send "enqueue" until the queues have all tickets. One request is under way at a time, to keep the order."""
@@ -191,7 +207,7 @@ class RunSlots:
         confirmed: dict[WorkflowRun, str] = {}
         for run, ticket in tickets.items():
             if self._tickets.get(run) == (queue, ticket):
-                del self._to_enqueue[run]
+                self._stop_enqueuing(run)
                 if ticket in waiting:  # The others are about to be started, which takes a write anyway.
                     confirmed[run] = ticket
             elif ticket in waiting:  # It has ended meanwhile, and its "release" may have overtaken this request.

@@ -343,7 +343,12 @@ class QueueKeeper(TurnParticipant):
         found = await self._items.find([key.decode() for _, key in page])
         return [QueuedRun.of(decode(value)) for value in found.values()]
 
-    # ---- for operators ----
+    # ---- for operators and tests ----
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it is saving requests, or is starting a run that is not blocked."""
+        return bool(self._requests or self._starting - self.blocked)
 
     @property
     def oldest_wait(self) -> float:

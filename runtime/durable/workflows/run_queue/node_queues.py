@@ -47,9 +47,15 @@ def _limits_in(kind: HostedClass, handler_name: str) -> QueueLimits | None:
 
 
 class NodeRunQueues(DurableFeature):
-    """The queues as one node sees them."""
+    """The queues as one node sees them.
+
+    Attributes:
+        requests_sent: How many requests this node has sent to queues.
+    """
 
     def __init__(self, host: Host, store: NodeStore, alarms: Alarms) -> None:
+        self.requests_sent = 0
+        self._releases_under_way = 0
         self._host = host
         self._store = store
         self._alarms = alarms
@@ -70,6 +76,7 @@ class NodeRunQueues(DurableFeature):
         sent_limits = None if limits is None or limits.total is None else list(limits)
         entries = [list(run) for run in runs]
         request = rpc.UPDATE_RUN_QUEUE(kind.name, self._blob(kind, node), queue, sent_limits, entries, list(released))
+        self.requests_sent += 1
         waiting: list[str] = await self._store.call(node, request)
         return waiting
 
@@ -77,13 +84,17 @@ class NodeRunQueues(DurableFeature):
         """Tell a handler's queue that tickets are gone. That must be in the store already."""
         pauses = delays(0.05, 5.0, self._host.rng)
         failures = 0
-        while tickets and failures < RELEASE_TRIES:
-            try:
-                await self.update(kind, handler, released=tickets[:BATCH_MAX])
-                tickets = tickets[BATCH_MAX:]
-            except RingcastError:
-                failures += 1
-                await self._host.wait_for_view(next(pauses))
+        self._releases_under_way += 1
+        try:
+            while tickets and failures < RELEASE_TRIES:
+                try:
+                    await self.update(kind, handler, released=tickets[:BATCH_MAX])
+                    tickets = tickets[BATCH_MAX:]
+                except RingcastError:
+                    failures += 1
+                    await self._host.wait_for_view(next(pauses))
+        finally:
+            self._releases_under_way -= 1
 
     async def release_deleted(self, kind: HostedClass, runs: Iterable[StoredRun]) -> None:
         """Release the tickets of runs that were deleted with their actor. An unavailable queue is not waited for."""
@@ -175,6 +186,11 @@ class NodeRunQueues(DurableFeature):
         cells = () if kind is None else kind.cells.values()
         keepers = (cast("TransactionalCell", cell).participant(QueueKeeper) for cell in cells)
         return [keeper for keeper in keepers if keeper is not None and keeper.is_serving]
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a slot is on its way from one run to the next, as far as this node takes part in that."""
+        return self._releases_under_way > 0 or any(keeper.is_busy for keeper in self.keepers())
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
         """Give the actor of a queue its keeper."""

@@ -24,7 +24,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.testing import cluster, simulated
+from ringcast.testing import Quality, cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
 from tests.jobs.operating import counts, deploy, retry, stored_entries
 from tests.unit.runtime.durable.workflows.jobs import actors, operate
@@ -165,12 +165,21 @@ async def test_queued_runs_leave_memory_and_crashes_do_not_count_against_them() 
 
 
 @simulated
-async def test_skipping_time_works_a_queue_off() -> None:
+async def test_skipping_time_works_a_queue_off_in_the_order_of_the_starts() -> None:
     async with cluster(3) as c:
         for name in "abcd":
             await start(c.ref(Export, name).build, name, 3600)
         await c.skip(4 * 3600 + 60)
-        assert sorted(events) == sorted(one_at_a_time(*"abcd"))
+        assert events == one_at_a_time(*"abcd")
+
+
+@simulated
+async def test_a_test_waits_while_a_slot_passes_to_the_next_run() -> None:
+    async with cluster(3) as c:
+        c.sim.network.quality = Quality(0.15, 0)
+        await asyncio.gather(*(start(c.ref(Export, name).build, name, 0) for name in "abcdef"))
+        await wait_for_sent_work(c)
+        assert len(events) == 12
 
 
 @simulated
