@@ -299,4 +299,4 @@ async def test_a_class_that_is_sent_by_value() -> None:
     async with cluster(3) as c:
         began = c.now
         await asyncio.gather(*(c.ref(Local, key).work() for key in range(5)))
-        assert 10 <= c.now - began < 15
+        assert c.now - began == pytest.approx(10, abs=0.5)
