@@ -128,7 +128,7 @@ async def test_a_queue_is_restored_into_another_store(server: Any, tmp_path: Pat
 async def test_a_limited_node_refuses_such_a_handler(tmp_path: Path) -> None:
     secret = Secret((new_key(1_700_000_000),))
     store = f"sqlite:///{tmp_path}/jobs.db"
-    async with new_node(store, secret=secret.render(), hosts=[]) as full:
+    async with new_node(store, secret=secret.render().encode(), hosts=[]) as full:
         credential = issue(secret, full.cluster, "node", "edge", now=time.time(), ttl=600, allow=["*"])
         write_private(tmp_path / "edge", credential.render())
         joining = {"cluster": full.cluster, "discovery": [Seeds([full.address])], "bootstrap": "join"}
