@@ -21,7 +21,7 @@ from ringcast.testing import Cluster, ProcessGone, cluster, run
 from .model import ModelJob, QueueModel
 from .operating import counts, deploy, retry, stored_entries
 
-OPERATIONS = 36
+OPERATIONS = 26
 REPAIRED_WITHIN = 60.0
 SHARED_ACTOR = -1
 

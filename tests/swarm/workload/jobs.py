@@ -18,7 +18,7 @@ REPAIRED_WITHIN = 60
 
 class JobWorker(DurableActor[None], name="swarm.JobWorker", idle_after=0.5, supervision=TIRELESS):
     @handler(resumable=True, concurrency=Concurrency(LIMIT, group_by="group", per_group=PER_GROUP, priority="priority"))
-    async def work(self, id: int, group: str, priority: int) -> None:
+    async def process(self, id: int, group: str, priority: int) -> None:
         await self.context.step("work", _work, id)
 
 
@@ -39,7 +39,7 @@ async def queue_job(node: Node, rng: Random) -> None:
     worker = using(node.ref(JobWorker, rng.choice([-1, job.id, job.id])), idempotency_key=str(job.id))
     run = None
     with attempt(job):
-        run = await start(worker.work, job.id, job.group, rng.randrange(2))
+        run = await start(worker.process, job.id, job.group, rng.randrange(2))
     if run is not None and rng.random() < 0.2:
         await asyncio.sleep(rng.uniform(0, 1))
         job.is_cancelled = True
