@@ -663,7 +663,7 @@ def _judges_responses(ctx: RunContext[Any]) -> bool:
         # `FallbackModel`, `ModelFallback` and `RetryOnModelErrors` all keep their conditions here.
         conditions = getattr(candidate, "_predicates", None)
         judges = ["response_handlers", "content_filter", "output_token_limit"]
-        if not isinstance(candidate, RetryOnModelErrors):  # There it is a default, which `_raise_if_empty` serves.
+        if RetryOnModelErrors not in candidate.__class__.__mro__:  # Its default is served by `_raise_if_empty`.
             judges.append("empty_error_response")
         if any(getattr(conditions, judge, None) for judge in judges):
             return True

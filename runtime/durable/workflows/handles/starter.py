@@ -126,9 +126,8 @@ class RunStarter:
         found = await self._cell.store.find_items(self._cell.row.name, [key])
         try:
             args, kwargs, *_ = codec.unpack_stored(found[key], spare=lambda parts: parts)
-            return codec.digest([list(args), kwargs or {}]) == codec.digest(
-                [list(envelope.args), envelope.kwargs or {}]
-            )
+            stored: list[Any] = [list(args), kwargs or {}]
+            return codec.digest(stored) == codec.digest([list(envelope.args), envelope.kwargs or {}])
         except (CodecError, KeyError, TypeError, ValueError):
             return False
 

@@ -41,6 +41,6 @@ def _parts(value: Any) -> Iterable[object]:
     if isinstance(value, list | tuple):
         return cast("list[object]", value)
     if hasattr(cls, "__pydantic_validator__") and hasattr(value, "__dict__"):
-        return cast("Iterable[object]", vars(value).values())  # Reading a deprecated field would warn.
+        return cast("dict[str, object]", value.__dict__).values()  # Reading a deprecated field would warn.
     fields = getattr(cls, "__dataclass_fields__", None) or getattr(cls, "__struct_fields__", ())
     return (getattr(value, name, None) for name in fields)
