@@ -26,6 +26,7 @@ from ringcast.system.machine import machine_name
 
 from ..security.trust import Trust
 from .address import is_wildcard, split_address
+from .agreement.continuing import continues
 from .agreement.joining import Founding
 from .agreement.waiting_reason import WaitingReason
 from .cluster_row import OTHER_HOSTS, ROW, RowUse
@@ -46,13 +47,18 @@ from .storage.archive import Archive
 from .threads import LoopThread
 from .transport.admission import Admission
 from .transport.seal import START_RANDOM_BYTES, Seal, start_of
-from .transport.sockets import advertised_address, bind, private_hosts
+from .transport.sockets import Bound, advertised_address, bind, loopback_address, private_hosts, wait_for_address
 
 __all__ = ["Membership"]
 
 _LEAVING_WAITS = 4
 """How many times the drain time a node with a lease waits for the view in which it leaves."""
 
+_ADDRESS_WAIT = 5.0
+"""Seconds that a node with ``split_brain="continue"`` waits for an IP address before it starts on the loopback."""
+
+_ADDRESS_WAIT_WITH_DATA = 20.0
+"""The same for a node with stored data, which may be out of date."""
 
 _HOSTS_MAX = 6
 """The most addresses that a member offers. That many of IPv6 fit into a feature."""
@@ -181,6 +187,7 @@ class Membership:
         self._is_leaving = False
         self._stop_wanted = asyncio.Event()
         self._has_failed = False
+        self._address_wait = _ADDRESS_WAIT
         self._standby_view: View | None = None
 
     # For the application's loop and any thread
@@ -222,6 +229,10 @@ class Membership:
     def stats(self) -> dict[str, int | float]:
         """Return the membership counters by name. They are at most a quarter of a second old."""
         return dict(self._driver.stats()) if self._driver is not None else {}
+
+    def wait_longer_for_address(self) -> None:
+        """Delay a start without a network, because this node would act on old data. Call this before `start`."""
+        self._address_wait = _ADDRESS_WAIT_WITH_DATA
 
     async def start(self, row: RowUse | None = None) -> None:
         """Bind the port, join the cluster, and wait for a view that includes this node, or until it stands by.
@@ -411,7 +422,7 @@ class Membership:
         may_choose = register is not None and register.is_on_server and self._advertise is None
         bound = bind(self._listen, may_add_ipv6=True) if may_choose else bind(self._listen)
         try:
-            address = advertised_address(bound, self._advertise)
+            address = await self._first_address(bound)
             self._record = replace(self._record, address=address)
             if may_choose and is_wildcard(bound.host):
                 self._offer_hosts(private_hosts())
@@ -434,6 +445,22 @@ class Membership:
                 await driver.close()
         finally:
             bound.close()
+
+    async def _first_address(self, bound: Bound) -> str:
+        """Return the address to advertise. Only a node that may serve alone starts before its machine has one."""
+        try:
+            return advertised_address(bound, self._advertise)
+        except ConfigError:
+            if self._advertise is not None or not continues(self._record):
+                raise
+        self._log.info("this machine has no network address yet, so the node waits", at_most=self._address_wait)
+        address = await wait_for_address(bound, self._address_wait, self._stop_wanted)
+        if address is None and not self._stop_wanted.is_set():
+            self._log.warning(
+                "this machine has no network address, so the node starts on the loopback. It joins the other machines "
+                "once it has one"
+            )
+        return address or loopback_address(bound)
 
     def _offer_hosts(self, hosts: Sequence[str]) -> None:
         """Let the node choose among the machine's addresses, if it has others than the one that it advertises."""

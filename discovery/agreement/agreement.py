@@ -64,7 +64,7 @@ from ..messages.effects import (
 from ..pace import MembershipPace
 from ..profile import Profile
 from .arbiter import Arbiter, Taken
-from .continuing import MajorityWait, all_continue
+from .continuing import MajorityWait, all_continue, continues
 from .death_proofs import DeathProofs
 from .generation import GenerationState
 from .guests import COPY, needs_proof
@@ -419,6 +419,10 @@ class Agreement:
         return joiner
 
     def _new_generation(self, now: float) -> str:
+        if continues(self.me):
+            # The older generation wins a merge. Dated by its takeover, a survivor would lose to a board that has just
+            # booted without a clock battery, because that clock resumes from before the takeover.
+            return new_generation(self._first_incarnation, self._rng)
         return new_generation(self._first_incarnation + int((now - self._started_at) * 1000), self._rng)
 
     def _take(self, taken: Taken, now: float) -> list[Effect]:

@@ -24,11 +24,13 @@ __all__ = [
     "connected",
     "fail_fast",
     "host_toward",
+    "loopback_address",
     "present_host",
     "private_hosts",
     "probe_often",
     "tolerate_busy_peer",
     "tolerate_outages",
+    "wait_for_address",
 ]
 
 _BACKLOG = 1024
@@ -48,6 +50,8 @@ With TCP's default, a half-open connection would swallow frames for about 15 min
 _IDLE_SECONDS = 30
 """Idle seconds before keepalive probes start. They clean up connections to a machine that has lost power."""
 
+
+_LOOPBACK_HOSTS = {socket.AF_INET: "127.0.0.1", socket.AF_INET6: "::1"}
 
 UNREAD_SECONDS = 90.0
 """Seconds that a busy peer may leave data unread before its connection is dropped.
@@ -162,8 +166,28 @@ def advertised_address(bound: Bound, advertise: str | None) -> str:
     return join_address(host, port or bound.port)
 
 
+async def wait_for_address(bound: Bound, seconds: float, stop: asyncio.Event) -> str | None:
+    """Return the detected address once the machine has one; None after `seconds`, or when `stop` is set."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + seconds
+    while True:
+        with contextlib.suppress(ConfigError):
+            return advertised_address(bound, None)
+        if loop.time() >= deadline or stop.is_set():
+            return None
+        await asyncio.sleep(0.1)
+
+
+def loopback_address(bound: Bound) -> str:
+    """Return the address that a node advertises while its machine has no other."""
+    return join_address(_LOOPBACK_HOSTS[_family_of(bound.host)], bound.port)
+
+
 def present_host(bound: Bound, host: str) -> str | None:
     """Return `host` if this machine still has that address, or else the one to advertise now; None if it has none."""
+    if host in _LOOPBACK_HOSTS.values() and is_wildcard(bound.host):  # the node has started before its network
+        with contextlib.suppress(ConfigError):
+            return _outgoing_host(bound)
     with socket.socket(_family_of(host), socket.SOCK_DGRAM) as probe:
         try:
             probe.bind((host, 0))

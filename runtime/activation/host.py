@@ -38,6 +38,7 @@ from ..flow.dead_letters import DeadLetters
 from ..flow.scheduler import Throttle
 from ..flow.slices import CHECK, SHORT, TASK, UPDATE, Job, consume
 from .cell import Cell
+from .eviction.fenced_actors import FencedActors
 from .eviction.idle_sweep import IdleSweep
 from .eviction.leaving import NodeDrain
 from .eviction.lingering import LingeringActors
@@ -45,7 +46,7 @@ from .host_services import HostServices
 from .lifecycle.ending import is_final
 from .messages.call_errors import stopped
 from .messages.delivery import DeliveryAttempt
-from .messages.envelope import Envelope, Sink
+from .messages.envelope import Envelope, Sink, TimerTick
 from .messages.idempotency import apply_key
 from .messages.mailbox import CreditGranter, Mailbox
 from .overload.turn_queue import TurnQueue
@@ -119,6 +120,7 @@ class Host(HostServices):
         # Ending activations.
         self.stops = Throttle(STOPS_PER_ITERATION)
         self.lingering = LingeringActors(self)
+        self.fenced_actors = FencedActors()
         self.spawned_while_fencing: list[Cell] | None = None
         """The actors that were spawned since `fence_activations` began; None at other times."""
         self._idle_sweep = IdleSweep(self)
@@ -466,6 +468,8 @@ class Host(HostServices):
             cell.refuse_waiting(partial(stopped, cell))
             return
         for envelope in cell.take_waiting():
+            if type(envelope) is TimerTick and envelope.has_outlasted_lease:
+                continue  # it was kept only for this activation, and must not start another
             sink = envelope.sink
             if self.lifecycle.is_notice(envelope):  # a call of `on_terminated` moves with its watch
                 self.lifecycle.repeat_notice(cell, envelope)

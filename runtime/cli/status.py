@@ -163,6 +163,8 @@ def _show_status(found: Answer) -> None:
     views = sorted({f"{e['view']['lineage']}/{e['view']['number']}" for e in found["nodes"] if e["answers"]})
     for entry in silent:
         print_line(f"{entry['id']} ({entry['address']}): {entry['reason']}", bad=True)
+    if silent and any(entry.get("ready") for entry in found["nodes"]):
+        print_sentence("If a silent member stays listed, a firewall may block its port: open it for TCP and UDP.")
     for entry in found["nodes"]:
         if entry["answers"] and entry["waits_for"]:
             print_line(f"{entry['id']} ({entry['address']}) waits for {entry['waits_for']}", bad=True)

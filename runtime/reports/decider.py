@@ -82,6 +82,8 @@ def _without_store(latest: Mapping[str, Any], telling: list[Mapping[str, Any]], 
     continuing = {one for status in telling for one in status["standing"].get("continuing", ())}
     not_continuing = [one for one in ids if one not in continuing]
     if not not_continuing:
+        # A member behind a firewall does not answer the command. Assume the default, with which it may found.
+        founders = founders | (set(ids) - {status["id"] for status in telling})
 
         def judged(loss: LossRow) -> LossRow:
             """Without a majority, a member must remain that may found a generation."""

@@ -24,7 +24,7 @@ from ....actors.method_names import own_message
 from ....actors.reminders import Cron, is_far_ahead
 from ....actors.signatures import why_not_bound
 from ....actors.turn import current_turn
-from ..messages.envelope import Envelope, key_of
+from ..messages.envelope import Envelope, TimerTick, key_of
 
 if TYPE_CHECKING:
     from ..cell import Cell
@@ -153,7 +153,8 @@ class CellTimer(Timer):
                 lateness %= every
             self._arm(every - lateness)
         if self._last_tick is None or not cell.holds(self._last_tick):  # a tick never piles up behind its predecessor
-            self._last_tick = cell.post(self._message, self._args, cause=self._cause)
+            self._last_tick = TimerTick(self._message, self._args, cause=self._cause)
+            cell.put(self._last_tick)
 
     def _rearm_cron(self, cron: Cron) -> bool:
         """Sleep towards the next match of the pattern. Return whether a match is due now; most wake-ups only check."""

@@ -99,4 +99,6 @@ def _fence(cell: Cell) -> int:
     else:
         cell.actor = None
         return cost
+    if cell.actor is not None:
+        host.fenced_actors.add(cell)
     return cost + TASK

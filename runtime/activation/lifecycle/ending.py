@@ -121,6 +121,8 @@ async def _deactivate(cell: Cell, reason: str) -> None:
         await cell.save_leftovers()
     finally:
         cell.life.deactivating(is_done=True)
+        if cell.life.is_fenced:
+            cell.host.fenced_actors.stopped(cell)
     cell.actor = None
     # Drop the replies that were cached under idempotency keys.
     forget_replies(cell.remembered)

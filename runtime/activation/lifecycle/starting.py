@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 async def start_actor(cell: Cell) -> bool:
-    """Instantiate and start the actor, once its restart backoff is over.
+    """Instantiate and start the actor, once its restart backoff is over and its fenced predecessor has stopped.
 
     A dormant actor exists already, and only has its hooks run now.
 
@@ -43,8 +43,11 @@ async def start_actor(cell: Cell) -> bool:
     """
     life = cell.life
     host = cell.host
-    while (backoff := life.not_before - monotonic()) > 0 and not life.is_ending:
-        await cell.sleep(backoff)
+    while not life.is_ending:
+        seconds_left = max(life.not_before, host.fenced_actors.earliest_start(cell)) - monotonic()
+        if seconds_left <= 0:
+            break
+        await cell.sleep(seconds_left)
     if life.is_ending:
         return True
     # Without the node's lease or the actor's partition, the cell is paused, and is started again later.
@@ -103,6 +106,7 @@ def can_create_inline(cell: Cell) -> bool:
         cell.kind.can_start_inline
         and cell.spawn_state is None
         and not cell.life.not_before  # it has failed before, and has a backoff
+        and not (cell.host.fenced_actors.stopping and cell.host.fenced_actors.earliest_start(cell))
         and not cell.host.is_leaving  # while the node leaves, `Host.admit` decides
         and (cell.partition != NOT_ADMITTED or cell.host.ownership.enter(cell))
     )

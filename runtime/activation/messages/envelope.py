@@ -130,6 +130,17 @@ class Envelope:
         return Envelope(*_field_values(self))
 
 
+@dataclass(slots=True, eq=False)
+class TimerTick(Envelope):
+    """The message of a timer. Nobody could send it again, so it is not refused when the node loses its lease.
+
+    Attributes:
+        has_outlasted_lease: Whether it has stayed in the mailbox while the other messages were refused.
+    """
+
+    has_outlasted_lease: bool = False
+
+
 _field_values = attrgetter(*Envelope.__slots__)
 
 

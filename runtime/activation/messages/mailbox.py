@@ -29,7 +29,7 @@ from ringcast.errors import NOT_SENT, CallError, Certainty, RingcastError
 from ....actors.messages import Message
 from ....actors.ref import display
 from ...flow.in_flight import GRANT_EVERY
-from .envelope import Envelope, Sink, key_of
+from .envelope import Envelope, Sink, TimerTick, key_of
 from .keyed_queue import KeyedQueue, Queue
 
 if TYPE_CHECKING:
@@ -100,20 +100,20 @@ class Mailbox:
     def post(
         self, message: Message, args: tuple[Any, ...] = (), *, sink: Sink | None = None, cause: object = None
     ) -> Envelope:
-        """Queue a message of the runtime itself, such as a timer's tick or a hook, regardless of the bound."""
+        """Queue a message of the runtime itself, such as a hook, regardless of the bound."""
         envelope = Envelope(message, args, sink=sink, cause=cause)
         self.put(envelope)
         return envelope
 
     def put_back(self, envelope: Envelope) -> None:
-        """Queue a message again that an ending activation has taken, so that it is handed to the next one."""
+        """Queue a message again that was taken and not handled, without starting to drain."""
         if self.queue is None:
             self.queue = deque()
         envelope.weight = None  # it is not charged a second time
         self.queue.append(envelope)
 
     def put(self, envelope: Envelope, granter: CreditGranter | None = None) -> None:
-        """Queue a message and start draining. Only `post` and `Host.admit` call this.
+        """Queue a message and start draining. Only `post`, timers and `Host.admit` call this.
 
         `granter` is the link of a remote sender. It gets its credit back now, or else when there is room.
         """
@@ -246,13 +246,19 @@ class Mailbox:
 
     # ---- emptying the mailbox --------------------------------------------------------------------
 
-    def refuse_waiting(self, make: Callable[[Envelope], RingcastError], limit: int | None = None) -> None:
+    def refuse_waiting(
+        self, make: Callable[[Envelope], RingcastError], limit: int | None = None, *, keep_ticks: bool = False
+    ) -> None:
         """Fail the waiting messages, or the first `limit` of them, each with the error that `make` returns for it.
 
         The error goes to whoever waits: a parked sender, or the caller of an ask. A queued tell becomes a dead letter.
+        With `keep_ticks`, the messages of timers stay queued.
         """
         for envelope, accepted in self._take(limit):
-            if accepted is not None:
+            if keep_ticks and type(envelope) is TimerTick:
+                envelope.has_outlasted_lease = True
+                self.put_back(envelope)
+            elif accepted is not None:
                 accepted.set_exception(make(envelope))
             elif envelope.sink is not None:
                 envelope.sink.fail(envelope.number, make(envelope))

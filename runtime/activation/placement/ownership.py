@@ -100,13 +100,13 @@ class PartitionOwnership:
     def admits(self, cell: Cell) -> bool:
         """Return whether a cell may run turns now. If not, it is paused, and is started when it may.
 
-        If the node's lease is lost, the cell's messages are refused instead of waiting.
+        If the node's lease is lost, the cell's messages are refused instead of waiting, except those of its timers.
         """
         if boot_time() >= self._gate.until:  # no lease
             # `hold` arranges a later call of `resume` or `give_up`, and is False if the lease is lost already.
             if not self._lease_watch.hold(self):
                 self._refuse(cell)
-                if cell.spawn_state is None and not cell.is_always_on:
+                if cell.spawn_state is None and not cell.is_always_on and not cell.queue:
                     return False  # its mailbox is empty now, and it starts only for a message
         elif cell.spawn_state is not None or cell.partition != NOT_ADMITTED or self.enter(cell):
             return True
@@ -344,8 +344,10 @@ class PartitionOwnership:
         self._is_refusing = False
 
     def _refuse(self, cell: Cell) -> None:
-        """Fail a cell's waiting messages with the error that says that the lease is lost."""
-        cell.refuse_waiting(lambda envelope: self._lease_watch.refusal(cell.name, envelope.message.name))
+        """Fail a cell's waiting messages with the error that says that the lease is lost. Its ticks wait."""
+        cell.refuse_waiting(
+            lambda envelope: self._lease_watch.refusal(cell.name, envelope.message.name), keep_ticks=True
+        )
 
     def stats(self) -> dict[str, int | float]:
         """Return the figures about partitions and the lease for `Node.stats`."""

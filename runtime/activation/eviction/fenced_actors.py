@@ -1,0 +1,42 @@
+"""Keeps an actor from starting while its fenced activation on the same node is still stopping.
+
+A fence removes a cell at once, and runs its `on_stop` afterwards. The node may rejoin and start the same actor within
+that time. If both drive one device, the old `on_stop` would undo the new `on_start`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+
+if TYPE_CHECKING:
+    from ..cell import Cell
+
+
+class FencedActors:
+    """The fenced activations of one node that have not stopped yet."""
+
+    def __init__(self) -> None:
+        self.stopping: dict[tuple[str, Any], tuple[int, float]] = {}
+        """By class name and key: the activation's epoch, and the monotonic time at which its stop timeout ends."""
+
+    def add(self, cell: Cell) -> None:
+        """Record that a cell with a running actor was fenced."""
+        deadline = monotonic() + cell.host.lifecycle.stop_timeout_of(cell)
+        self.stopping[cell.kind.name, cell.key] = cell.epoch, deadline
+
+    def stopped(self, cell: Cell) -> None:
+        """Record that the actor of a fenced cell has stopped, and wake its successor."""
+        epoch, _ = self.stopping.get((cell.kind.name, cell.key), (None, 0.0))
+        if epoch != cell.epoch:
+            return  # the record is about another activation of this actor
+        del self.stopping[cell.kind.name, cell.key]
+        successor = cell.kind.cells.get(cell.key)
+        if successor is not None:
+            successor.wake()
+
+    def earliest_start(self, cell: Cell) -> float:
+        """Return the monotonic time until which a new cell waits for its predecessor; 0 if there is none."""
+        _, deadline = self.stopping.get((cell.kind.name, cell.key), (None, 0.0))
+        return deadline
