@@ -90,6 +90,8 @@ class Activation(Protocol):
     @property
     def epoch(self) -> int: ...
     @property
+    def node_id(self) -> str: ...
+    @property
     def me(self) -> Any: ...
     @property
     def parent(self) -> Any: ...
@@ -121,6 +123,9 @@ class Activation(Protocol):
     async def enter(self, manager: Any) -> Any: ...
     def create_task(self, coroutine: Coroutine[Any, Any, Any], name: str | None) -> asyncio.Task[Any]: ...
     async def keep_running(self, is_wanted: bool) -> None: ...
+    async def checkpoint(self, value: object) -> None: ...
+    async def last_checkpoint(self, default: object) -> Any: ...
+    async def clear_checkpoint(self) -> None: ...
     async def reopen(self, name: str, failed: object) -> object: ...
     async def save(self) -> None: ...
     async def transaction(self, source: object) -> Any: ...
@@ -188,6 +193,11 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         requests from an older activation.
         """
         return self._activation.epoch
+
+    @property
+    def node_id(self) -> str:
+        """The `Node.id` of the node on which this activation runs."""
+        return self._activation.node_id
 
     @property
     def log(self) -> structlog.typing.FilteringBoundLogger:
@@ -529,6 +539,43 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
             name: Names the task in errors; by default the coroutine's function does.
         """
         return self._activation.create_task(coroutine, name)
+
+    async def checkpoint(self, value: object) -> None:
+        """Copy a small value to every node that hosts actors, for this actor's next start. It needs no database.
+
+        Once this has returned, `last_checkpoint` gives that value or a later one on any node, as long as the cluster
+        has kept one copy. It takes the same types as durable state. See docs/guides/checkpoints.md.
+
+        Raises:
+            CallError: If this node is cut off, or a member's disk is full. The value may still have been saved.
+            StoreError: If the value takes more than 64 KiB, or the cluster has 10,000 checkpoints or 16 MiB of them.
+            CodecError: If the value cannot be stored.
+            NotAllowed: If this node's credential is limited.
+            TypeError: If this is a `DurableActor`, or `last_checkpoint` was given a record of another class.
+        """
+        await self._activation.checkpoint(value)
+
+    @overload
+    async def last_checkpoint(self, default: None = None) -> Any: ...
+
+    @overload
+    async def last_checkpoint(self, default: A) -> A: ...
+
+    async def last_checkpoint(self, default: object = None) -> Any:
+        """Return the value of this actor's last `checkpoint`: ``self.volume = await self.context.last_checkpoint(0)``.
+
+        Args:
+            default: The result if there is none. If it is a record, such as a dataclass, the value loads as its class.
+
+        Raises:
+            StoreError: If a value exists and cannot be read. It is never replaced by the default.
+            CallError: If this node is cut off.
+        """
+        return await self._activation.last_checkpoint(default)
+
+    async def clear_checkpoint(self) -> None:
+        """Delete this actor's checkpoint on every node. Raise `CallError` as `checkpoint` does."""
+        await self._activation.clear_checkpoint()
 
     @awaited
     async def keep_running(self, is_wanted: bool = True, /) -> None:

@@ -22,6 +22,13 @@ class RoundRobin:
     """Route calls to the actors in turn, however busy they are."""
 
 
+class _DefaultSize(int):
+    """Tells the default of ``size`` from the same number in a call."""
+
+
+_DEFAULT_SIZE = _DefaultSize(4)
+
+
 class PoolAccess(SharedAccess):
     """Provides `pool` to nodes."""
 
@@ -31,7 +38,8 @@ class PoolAccess(SharedAccess):
         self,
         props: Props[A],
         *,
-        size: int | tuple[int, int] = 4,
+        size: int | tuple[int, int] = _DEFAULT_SIZE,
+        per_node: int | None = None,
         name: str | None = None,
         on: Placement = LeastLoaded(),  # noqa: B008 (immutable)
         route: LeastBusy | RoundRobin = LeastBusy(),
@@ -48,12 +56,18 @@ class PoolAccess(SharedAccess):
             props: The actors' class and constructor arguments.
             size: The number of actors, or the least and the most. One is added when calls have waited for a second,
                 and one that was idle for a minute is stopped. The least is at most 100,000.
+            per_node: In place of `size`, the number of actors to keep on every node that hosts the class and has the
+                `Labels` of `on`, as nodes come and go.
             name: A cluster-wide name. If a pool of this class and name exists, its ref is returned instead.
             on: Where to run each actor. By default they are spread evenly, least loaded nodes first.
             route: How a calling node chooses the actor.
 
         Raises:
-            ValueError: If `size` or `name` is invalid.
+            ValueError: If `size`, `per_node` or `name` is invalid, or both of the first two are given.
             Unreachable: If no member can run the actors.
         """
-        return cast(A, await self._open("pool", props, size, name, on, route))
+        if isinstance(size, _DefaultSize):
+            size = int(size)
+        elif per_node is not None:
+            raise ValueError("a pool takes either size= or per_node=, not both")
+        return cast(A, await self._open("pool", props, size, name, on, route, per_node))

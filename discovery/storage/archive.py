@@ -57,6 +57,11 @@ class Archive:
         """Return the directory's path."""
         return str(self._disk)
 
+    @property
+    def disk(self) -> Disk:
+        """The directory, in which the node may keep further files while it holds the lock."""
+        return self._disk
+
     def claim(self) -> None:
         """Lock the directory until `release` is called or the process exits.
 

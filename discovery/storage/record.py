@@ -6,23 +6,14 @@ voter that has lost its votes must not vote again under the same id.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from hashlib import blake2b
-from typing import cast
-
-import msgpack
-
 from ..messages.effects import Record
 from ..messages.fields import array_of, number_of
 from ..messages.layouts import BALLOT, VIEW, VOTE, maybe
+from .checked_files import pack_checked, unpack_checked
 
 __all__ = ["decode_record", "encode_record"]
 
 _VERSION = 1
-_DIGEST_BYTES = 16
-
-_pack = cast("Callable[[object], bytes]", msgpack.packb)  # pyright: ignore[reportUnknownMemberType]
-_unpack = cast("Callable[[bytes], object]", msgpack.unpackb)  # pyright: ignore[reportUnknownMemberType]
 
 
 def encode_record(record: Record) -> bytes:
@@ -34,8 +25,7 @@ def encode_record(record: Record) -> bytes:
         maybe(BALLOT).write(record.promised),
         maybe(VOTE).write(record.vote),
     ]
-    body = _pack(fields)
-    return blake2b(body, digest_size=_DIGEST_BYTES).digest() + body
+    return pack_checked(fields)
 
 
 def decode_record(data: bytes) -> Record:
@@ -44,10 +34,7 @@ def decode_record(data: bytes) -> Record:
     Raises:
         ValueError: If the data is corrupt or has another format version.
     """
-    digest, body = data[:_DIGEST_BYTES], data[_DIGEST_BYTES:]
-    if blake2b(body, digest_size=_DIGEST_BYTES).digest() != digest:
-        raise ValueError("the record of the voter is damaged")
-    version, incarnation, view, promised, vote = array_of(_unpack(body), 5)
+    version, incarnation, view, promised, vote = array_of(unpack_checked(data, "the record of the voter"), 5)
     if version != _VERSION:
         raise ValueError(f"the record of the voter has version {version}, and this is {_VERSION}")
     return Record(number_of(incarnation), maybe(VIEW).read(view), maybe(BALLOT).read(promised), maybe(VOTE).read(vote))

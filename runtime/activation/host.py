@@ -60,7 +60,7 @@ from .turns.streams import StreamWindow
 from .wall_clock import WallClock
 
 if TYPE_CHECKING:
-    from .interfaces import LifecyclePort, RouterPort, SharedPort
+    from .interfaces import CheckpointPort, LifecyclePort, RouterPort, SharedPort
     from .placement.lease import LeaseWatch
 
 INLINE_WINDOW = 0.004
@@ -94,6 +94,7 @@ class Host(HostServices):
         # The node sets these before the first message.
         self.ownership: PartitionOwnership
         self.lifecycle: LifecyclePort
+        self.checkpoints: CheckpointPort
         self.shared: SharedPort
         self.durable_cell: Callable[[Host, HostedClass, Any], Cell]
         """Creates the cell of a durable actor."""
@@ -457,6 +458,7 @@ class Host(HostServices):
         cell.flush_credit()
         self._pass_on_messages(cell, reason)
         self.lifecycle.removed(cell, reason)
+        self.checkpoints.cell_removed(cell, reason)
         self.ownership.leave(cell)
         self.lingering.removed(cell)
         self.signal_retired(cell)

@@ -281,6 +281,26 @@ class LifecyclePort(Protocol):
         ...
 
 
+class CheckpointPort(Protocol):
+    """The node's checkpoints."""
+
+    async def read(self, cell: Cell, default: object) -> Any:
+        """Return an actor's checkpoint, or `default`."""
+        ...
+
+    async def write(self, cell: Cell, value: object) -> None:
+        """Replace an actor's checkpoint."""
+        ...
+
+    async def clear(self, cell: Cell) -> None:
+        """Delete an actor's checkpoint."""
+        ...
+
+    def cell_removed(self, cell: Cell, reason: str) -> None:
+        """Forget an activation that has ended."""
+        ...
+
+
 class SharedPort(Protocol):
     """The node's locks, topics and other shared objects."""
 

@@ -9,6 +9,7 @@ from typing import cast
 
 import click
 
+from ..checkpoints.table import TOTAL_BYTES_MAX, VALUES_MAX
 from ..reports import attention
 from ..reports.cluster import ask_all
 from ..reports.decider import Decider, decider_of
@@ -174,12 +175,21 @@ def _show_status(found: Answer) -> None:
         print_line(f"cluster {found['cluster']}: no member was asked, only a node that stands by; name one with --node")
     elif views:
         print_line(f"cluster {found['cluster']}: {_summary(found, views[0])}")
+    _show_checkpoints(found)
     for one in statements(cast("Decider", found)):
         print_sentence(
             one.found if one.about == "losses" else f"{one.about}: {one.found}", "yellow" if one.todo else ""
         )
         if one.todo:
             print_sentence(one.todo, lead="  ")
+
+
+def _show_checkpoints(found: Answer) -> None:
+    """Show the size of the largest replica, if the cluster uses checkpoints."""
+    stats = [entry["stats"] for entry in found["nodes"] if entry["answers"]]
+    count, size = max(((one.get("checkpoints", 0), one.get("checkpoint_bytes", 0)) for one in stats), default=(0, 0))
+    if count:
+        print_line(f"checkpoints: {count:,} of {VALUES_MAX:,}, with {size:,} bytes of {TOTAL_BYTES_MAX >> 20} MiB")
 
 
 def _summary(found: Answer, view: str) -> str:

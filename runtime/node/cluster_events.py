@@ -141,6 +141,7 @@ class ClusterEvents:
         parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
         parts.ownership.shares = self.membership.shares
         host.kinds.install(view)
+        parts.checkpoints.view_changed(view)
         parts.ownership.view_changed()
         host.view_number = view.number
         parts.router.routes.ping_after = parts.config.ping_after if is_decided_by_store(view) else math.inf
@@ -197,6 +198,7 @@ class ClusterEvents:
         parts.lifecycle.watchers.fenced()
         parts.lifecycle.watched.fenced()
         parts.registry.fenced()
+        parts.checkpoints.fenced()
         parts.router.recovery.fenced()
         parts.router.sink.give_up()
         for link in [*parts.peers.links.values(), *parts.gateway.links]:

@@ -138,8 +138,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
                 when first needed. All nodes of a cluster must use the same store. On the loopback, the default is a
                 SQLite file per user and cluster name. Other nodes have no default, and need a store to run durable
                 actors.
-            data_dir: A directory, used by this node alone, that stores its id and its votes. With it, a restarted node
-                keeps its vote on views. Without it, each start is a new node.
+            data_dir: A directory, used by this node alone, that stores its id, its votes and the checkpoints. With
+                it, a restarted node keeps its vote on views. Without it, each start is a new node.
             expect: The initial number of nodes. The cluster forms once more than half of them are present. By default,
                 a node that finds no others forms the cluster.
             bootstrap: ``"auto"`` (the default), or ``"join"`` to wait for an existing cluster and never form one.

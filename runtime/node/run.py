@@ -211,6 +211,8 @@ class NodeInstance:
         await self.parts.durable.indexing.views_were_tried()
         await self.parts.durable.enqueuing.was_prepared()
         row = await open_row(self.options, self.parts.profile, self.parts.store)
+        if await self.parts.checkpoints.load():
+            self.membership.wait_longer_for_address()
         await self.membership.start(row)
         await first_view
         with contextlib.suppress(TimeoutError):  # the node is a member even if no majority grants a lease yet
@@ -324,6 +326,7 @@ class NodeInstance:
         await drained
         await parts.lifecycle.wait_for_handover(max_wait)
         parts.lifecycle.locator.hand_over()
+        await parts.checkpoints.hand_over(max_wait)
         for service in services:
             await service.leave(max_wait)
         await parts.system.posted(STOP_NOTICE_TIMEOUT)
@@ -349,6 +352,7 @@ class NodeInstance:
         await self.parts.peers.stop()
         await self._host.stop_background(self._config.drain_timeout)
         await self.parts.durable.stop()
+        await self.parts.checkpoints.close()
         await self.membership.stop()
         await self.providers.close(self._config.drain_timeout)
         if self.http is not None:
@@ -373,6 +377,7 @@ class NodeInstance:
         return {
             **self._host.stats(),
             **parts.registry.stats(),
+            **parts.checkpoints.stats(),
             **self._router.stats(),
             **parts.peers.stats(),
             **parts.durable.stats(),

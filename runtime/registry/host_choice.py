@@ -11,7 +11,7 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, Unreachable
 
 from ...actors.placement import Labels, LeastLoaded, Near, Placement
 from ...actors.ref import SPAWNED, ActorRef, display
-from ...discovery.member import Identity
+from ...discovery.member import FEATURE, Identity
 from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.ring import key_hash, partition_of
 from ..transport import rpc
@@ -22,6 +22,9 @@ from .rows import RegistryRow
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
+
+NODE_LABEL = f"{FEATURE}node"
+"""A label that each member carries implicitly, with its id as the value. Nodes up to release 0.5 do not know it."""
 
 
 class HostChoice:
@@ -146,7 +149,7 @@ class HostChoice:
 
     def _with_labels(self, ids: tuple[str, ...], wanted: dict[str, str]) -> list[str]:
         members = self._host.kinds.members
-        return [node for node in ids if wanted.items() <= dict(members[node].labels).items()]
+        return [node for node in ids if wanted.items() <= {**members[node].labels, NODE_LABEL: node}.items()]
 
     async def is_unrestricted(self, node: str) -> bool:
         """Return whether a member has a valid, unlimited credential, as spawning and watching require.

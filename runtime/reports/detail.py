@@ -81,6 +81,9 @@ async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
         its = cell.runs if isinstance(cell, DurableCell) else None
         found["runs"] = [] if its is None else [runs.run_row(run) for run in its.describe(runs.LISTED)]
         found["run_count"] = len(its or ())
+    if (checkpoint := node.checkpoints.size_and_age(kind, key)) is not None:
+        size, age = checkpoint
+        found["checkpoint"] = {"bytes": size, "age_seconds": age}
     if cell is not None:
         _add_activation(found, cell, node, meter.mean_seconds(kind.name))
     if (member := kinds.members.get(found["node"] or "")) is not None:

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from ...security.trust import Trust
     from ..activation.host import Host
     from ..activation.placement.hosted_classes import HostedClass
+    from ..checkpoints.service import CheckpointService
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
     from ..durable.workflows.operator_requests import OperatorRequests
@@ -101,6 +102,7 @@ class ReportedParts(Protocol):
 
     host: Host
     lifecycle: ActorLifecycle
+    checkpoints: CheckpointService
     store: NodeStore
     durable: DurableLayer
     system: NodeCalls
@@ -127,6 +129,7 @@ class Reports:
         """Register the RPC method. Nothing is measured until a report is requested."""
         self.node, self.host, self.lifecycle, self.store = node, parts.host, parts.lifecycle, parts.store
         self.longest_stall, self.may_found = longest_stall, parts.options.may_found
+        self.checkpoints = parts.checkpoints
         self.lacks_listen = parts.options.lacks_listen
         self.tasks, self.shared, self.durable = parts.tasks, parts.shared, parts.durable
         self._system, self._trust, self._membership = parts.system, parts.trust, membership

@@ -329,6 +329,13 @@ class RunRow(TypedDict):
     steps: list[StepRow]
 
 
+class CheckpointRow(TypedDict):
+    """An actor's checkpoint. Its value is not reported."""
+
+    bytes: int
+    age_seconds: float
+
+
 class ActorDetail(TypedDict):
     """Where one actor is, why, and what it is doing."""
 
@@ -354,6 +361,7 @@ class ActorDetail(TypedDict):
     supervisor: str | None
     restarts: int
     keeps_running: NotRequired[bool]
+    checkpoint: NotRequired[CheckpointRow]
     runs: NotRequired[list[RunRow]]
     """The oldest runs of an active actor. Only a class with resumable handlers has this."""
     run_count: NotRequired[int]

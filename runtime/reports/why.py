@@ -86,7 +86,7 @@ class _Search:
                     self.failed[member["id"]] = answer
                 elif answer["state"] != "unknown":
                     return answer
-                else:
+                elif best is None or "checkpoint" in answer or "checkpoint" not in best:  # not every node has a copy
                     best = answer
             owner = None if best is None else best["node"]
             nodes = [node for node in left if owner in (None, node)]
@@ -127,6 +127,8 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
     found = path[0]
     if found["why_there"]:
         yield ["why there" if found["node"] else "why", found["why_there"]]
+    if (saved := found.get("checkpoint")) is not None:
+        yield ["checkpoint", f"{counted(saved['bytes'], 'byte')}, saved {duration(saved['age_seconds'])} ago"]
     if found["state"] == "inactive" and "runs" in found:
         yield ["runs", "any that it has only wait; `ringcast state show` lists them"]
     if found["state"] in (*_ABSENT, "nowhere"):

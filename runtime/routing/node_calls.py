@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast, overload
@@ -119,6 +119,43 @@ class NodeCalls:
         if node not in self._kinds.members:
             raise Unreachable(f"node {node} is not a member of the cluster", certainty=NOT_SENT, node=node)
 
+        number, call = self._send(node, request, seconds)
+        try:
+            return cast("R", await call)
+        except CallError as error:
+            self._host.log.debug("a node did not answer", peer=node, verb=request.method, error=str(error))
+            raise
+        finally:
+            self._router.calls.pop(number, None)  # it is still there if this task was cancelled
+
+    async def call_each(self, nodes: Iterable[str], request: RpcRequest[R]) -> dict[str, R | CallError]:
+        """Run an RPC method on several other members concurrently, and return each one's result or error.
+
+        This needs no task for each member, which would cost as much as the call itself.
+        """
+        if self._host.ended is not None:
+            raise NodeStopped(self._host.ended, certainty=NOT_SENT, node=self._node_id)
+        calls: dict[str, tuple[int, OutstandingCall]] = {}
+        outcomes: dict[str, R | CallError] = {}
+        try:
+            for node in nodes:
+                try:
+                    calls[node] = self._send(node, request, None)
+                except CallError as error:
+                    outcomes[node] = error
+            for node, (_, call) in calls.items():
+                try:
+                    outcomes[node] = await call
+                except CallError as error:
+                    outcomes[node] = error
+        finally:
+            for number, call in calls.values():
+                self._router.calls.pop(number, None)
+                call.cancel()  # if this task was cancelled, asyncio must not report the errors that nobody has awaited
+        return outcomes
+
+    def _send(self, node: str, request: RpcRequest[Any], seconds: float | None) -> tuple[int, OutstandingCall]:
+        """Send an RPC to another member. Return its number, and the future of its result."""
         # An RPC is an outstanding call like any ask, so the same code resolves it, times it out and fails it.
         router = self._router
         router.number += 1
@@ -131,13 +168,7 @@ class NodeCalls:
         outbound = OutboundMessage(_RPC_MESSAGE, number, frame, buffers, None)
         call.outbound = outbound
         router.sender.send(route, outbound)
-        try:
-            return cast("R", await call)
-        except CallError as error:
-            self._host.log.debug("a node did not answer", peer=node, verb=request.method, error=str(error))
-            raise
-        finally:
-            router.calls.pop(number, None)  # it is still there if this task was cancelled
+        return number, call
 
     def give_up(self, node: str) -> None:
         """Have the next sweep of deadlines time out all RPCs to a node that cannot be connected."""

@@ -73,6 +73,9 @@ TREES = "trees"
 STOPS, LIMITED = "stops", "limited"
 """The feature of members that tell each other of stopped actors, and its value on a limited node, which does not."""
 
+CHECKPOINTS, HOLDER = "checkpoints", "holder"
+"""The feature of all members after release 0.5, and its value on those that hold copies of the checkpoints."""
+
 TASKS = "tasks"
 """The feature of members that take part in tasks. It holds `Hello.summary`."""
 
@@ -166,6 +169,15 @@ RESTORE_CHILDREN: RpcMethod[[str, str, list[str], list[str], list[Parts]], bool]
     "restore_children", feature=STOPS
 )
 CONFIRM_OR_STOP: RpcMethod[[str, Key, bytes, str, float | None], None] = RpcMethod("confirm_or_stop", feature=STOPS)
+
+# ---- between the holders of `checkpoints` ----------------------------------------------------------------------------
+
+CLAIM_CHECKPOINT: RpcMethod[[str, list[int], Parts | None, int], Parts] = RpcMethod("checkpoints.claim")
+WRITE_CHECKPOINT: RpcMethod[[str, Parts], Parts | bool] = RpcMethod("checkpoints.write")
+OFFER_CHECKPOINTS: RpcMethod[[dict[str, Parts], int], Parts] = RpcMethod("checkpoints.offer")
+MERGE_CHECKPOINTS: RpcMethod[[dict[str, Parts]], None] = RpcMethod("checkpoints.merge")
+DROP_CHECKPOINTS: RpcMethod[[list[str]], bool] = RpcMethod("checkpoints.drop")
+RUNNING_ACTORS: RpcMethod[[dict[str, tuple[str, str]]], list[str]] = RpcMethod("checkpoints.running")
 
 # ---- keys that linger: `supervision.watches.pin_exchange`
 # ------------------------------------------------------------------

@@ -69,6 +69,11 @@ class ActivationContext:
         return self._cell.epoch
 
     @property
+    def node_id(self) -> str:
+        """The id of the actor's node."""
+        return self._cell.host.node_id
+
+    @property
     def me(self) -> ActorRef:
         """The actor's own ref."""
         return self._cell.me
@@ -217,6 +222,20 @@ class ActivationContext:
         check_not_fenced(self._cell)
         await self._cell.host.lease_watch.permit()
         check_not_fenced(self._cell)
+
+    # ---- checkpoints -----------------------------------------------------------------------------
+
+    async def checkpoint(self, value: object) -> None:
+        """Replace the actor's checkpoint."""
+        await self._cell.host.checkpoints.write(self._cell, value)
+
+    async def last_checkpoint(self, default: object) -> Any:
+        """Return the actor's checkpoint, or `default`."""
+        return await self._cell.host.checkpoints.read(self._cell, default)
+
+    async def clear_checkpoint(self) -> None:
+        """Delete the actor's checkpoint."""
+        await self._cell.host.checkpoints.clear(self._cell)
 
     # ---- work beside the handlers ----------------------------------------------------------------
 

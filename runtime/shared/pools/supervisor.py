@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import uuid
 from collections import Counter
-from collections.abc import Collection
 from typing import Any, cast
 
 from ringcast.errors import NOT_SENT, CallError, RingcastError
@@ -24,12 +23,17 @@ from ...registry.host_choice import placement_from_wire, placement_to_wire
 from ...transport import rpc
 from ..shared import Shared, shared_of
 from .caller import PoolCaller, Pools, pool_ref
+from .per_node import PerNodeActors
+from .placing import knows_per_node, matching_nodes, on_one_of
 
 SIZE_MAX = 100_000
 """The most actors with which a pool can start. An elastic pool's upper bound costs nothing, and may be any number."""
 
 SURVEY = 0.5
 """Seconds between an elastic pool's surveys of the members."""
+
+PER_NODE = 0
+"""As a supervisor's `most`, says that `least` counts for each node. Release 0.5 then runs a pool of a fixed size."""
 
 GROW_AFTER, SHRINK_AFTER = 1.0, 60.0
 """Seconds with calls waiting for all actors before one is added, and with an idle actor before one is stopped."""
@@ -50,28 +54,38 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         """Actors by index. From `_size` on they get no new calls, and stop after their pending ones."""
         self._crowded = self._spare = 0
         """The surveys in a row that found calls waiting for all actors, and those that found an idle one."""
+        self._per_node: PerNodeActors | None = None
+        if most == PER_NODE:
+            self._per_node = PerNodeActors(self, self._props, self._on, least, is_round_robin)
 
     async def on_start(self) -> None:
         """Start the actors, or adopt them after a move."""
+        if self._per_node is not None:
+            await self.resize()
+            self.context.every(SURVEY, self.resize)
+            return
         self._size = max(self._size, max(map(int, self.context.children), default=0) + 1)
         with contextlib.suppress(RingcastError):  # `roster` tries again, and raises in its caller
             await self._fill(self._size)
         if self._most > self._least:
             self.context.every(SURVEY, self.resize)
 
-    async def _fill(self, size: int) -> None:
+    def _props(self) -> Props[Any]:
         name, blob, args, kwargs = self._spec
         kind = self._shared.host.kinds.learn(name, blob)
+        if not kind.is_here:
+            raise CallError(f"the pool of {name} cannot start actors: its node {kind.why_not_here}", certainty=NOT_SENT)
+        return Props(kind.actor.cls, args, kwargs)
+
+    async def _fill(self, size: int) -> None:
+        name = self._spec[0]
         living = self.context.children
         for number in range(size):
             if number in self._actors and str(number) in living:
                 continue
-            if not kind.is_here:
-                raise CallError(
-                    f"the pool of {name} cannot start actors: its node {kind.why_not_here}", certainty=NOT_SENT
-                )
+            actors = self._props()
             on = await self._spread(name) if isinstance(self._on, LeastLoaded) else self._on
-            made: Any = await self.context.spawn(Props(kind.actor.cls, args, kwargs), str(number), on=on)
+            made: Any = await self.context.spawn(actors, str(number), on=on)
             self._actors[number] = made
         self._size = size
 
@@ -90,16 +104,21 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         nodes = sorted(node for node in hosts if counts[node] == fewest)
         loads = await asyncio.gather(*(shared.system.call(node, rpc.LOAD()) for node in nodes), return_exceptions=True)
         known = [(load, node) for load, node in zip(loads, nodes, strict=True) if isinstance(load, int)]
-        return (_on_one_of(shared, class_name, [min(known)[1]]) if known else None) or self._on
+        return (on_one_of(shared, class_name, [min(known)[1]]) if known else None) or self._on
 
     async def roster(self) -> list[Any]:
         """Return the argument of `Balancer.follow`, after replacing any actor that was stopped."""
+        if self._per_node is not None:
+            return await self._per_node.roster()
         await self._fill(self._size)
         return [[self._actors[number] for number in range(self._size)], self._least, self._is_round_robin]
 
     async def resize(self) -> None:
         """Send the roster to the members, and add or remove an actor according to their answers."""
         try:
+            if self._per_node is not None:
+                await self._per_node.follow_members()
+                return
             question = rpc.SURVEY(cell_of(self).key, await self.roster(), list(self._actors.values()))
             async with asyncio.timeout(4 * SURVEY):
                 asked = [self._shared.call(member.id, Pools, question) for member in self._shared.members]
@@ -126,7 +145,7 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
 
 
 async def start_pool(
-    shared: Shared, actors: Props[Any], size: Any, name: str | None, on: Placement, route: object
+    shared: Shared, actors: Props[Any], size: Any, name: str | None, on: Placement, route: object, per_node: int | None
 ) -> Any:
     """See `Node.pool`."""
     if not isinstance(actors, Props):
@@ -134,7 +153,9 @@ async def start_pool(
     if not isinstance(route, LeastBusy | RoundRobin):
         raise TypeError(f"route={route!r:.100}: it takes LeastBusy() or RoundRobin(), with its parentheses")
     check_on(on)
-    least, most = _bounds(size)
+    least, most = _bounds(size) if per_node is None else (checked_count("per_node", per_node, SIZE_MAX), PER_NODE)
+    if per_node is not None and isinstance(on, Local | Near):
+        raise ValueError(f"on={on!r} names a single node: give per_node= with Labels(…), or without on=")
     shared.require_member("a pool")
     host = shared.host
     kind = host.kinds.of(actor_type(actors.cls))
@@ -145,14 +166,17 @@ async def start_pool(
     spec = [kind.name, None if is_local else host.kinds.blob(kind.name), actors.args, actors.kwargs]
     described = props(PoolSupervisor, spec, placement_to_wire(on), least, most, isinstance(route, RoundRobin))
     able = {member.id for member in shared.members}  # the supervisor needs its actors' class
-    where = Local() if is_local else _on_one_of(shared, kind.name, able) or Local()
+    if per_node is not None:
+        able = {member.id for member in shared.members if knows_per_node(member)}
+    where = Local() if is_local else on_one_of(shared, kind.name, able) or Local()
     supervisor: ActorRef = await host.lifecycle.spawn(described, path, PERMANENT, where, None)
     shared.service(Pools).balancers.pop(supervisor._key, None)  # it may be that of a stopped pool of this name
     pool = pool_ref(shared, supervisor._key, supervisor._node)
     if host.kinds.stands_by:  # the pool starts once this node is a member
         return pool
     try:
-        await cast("PoolCaller", pool._caller).balancer()
+        if per_node is None or matching_nodes(shared, kind, on):  # otherwise the pool waits for its first node
+            await cast("PoolCaller", pool._caller).balancer()
     except BaseException:
         if name is None:  # nobody else could stop it
             host.background(host.lifecycle.stop(supervisor))
@@ -173,15 +197,3 @@ def _path(class_name: str, name: str) -> str:
     if len(path) > NAME_MAX:
         raise ValueError(f"the names of a pool and its class may have {NAME_MAX} characters together: {path!r}")
     return path
-
-
-def _on_one_of(shared: Shared, class_name: str, nodes: Collection[str]) -> Near | None:
-    """Return a placement on one of these nodes that hosts a class, and on another host if that node is lost.
-
-    It is near a keyed actor of the class, which is never activated. Nodes of release 0.1 understand that, too.
-    """
-    kinds, salt = shared.host.kinds, uuid.uuid4().hex[:8]
-    for attempt in range(32 * len(kinds.members)):
-        if kinds.owner_or_none(kinds.named(class_name), (salt, attempt)) in nodes:
-            return Near(kinds.ref_by_name(class_name, (salt, attempt), None))
-    return None

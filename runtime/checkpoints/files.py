@@ -1,0 +1,151 @@
+"""Keeps a replica in the node's ``data_dir``, in the format of the voter record.
+
+Each entry has a file of its own, which is replaced atomically. So a write costs the same in a table of any size, and a
+damaged file takes no other entry with it. Earlier releases ignore these files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from ringcast.cancellation import shielded
+
+from ...discovery.messages.fields import array_of
+from ...discovery.storage.checked_files import pack_checked, unpack_checked
+from ...discovery.storage.disk import Disk, replace_file
+from .table import CheckpointEntry, entry_from_wire
+
+if TYPE_CHECKING:
+    from ..activation.host_services import HostServices
+
+_FILE_NAME = re.compile(r"checkpoint-([0-9a-f]{32})")
+_VERSION = 1
+
+BATCH = 32
+"""The most files that one job of the worker thread writes."""
+
+RETRY_INTERVAL = 10.0
+"""Seconds between attempts to write the files that the disk has refused."""
+
+
+class CheckpointFiles:
+    """Writes the changes of one table to the disk, on a worker thread."""
+
+    def __init__(self, host: HostServices, disk: Disk, entries: Mapping[str, CheckpointEntry]) -> None:
+        """Mirror `entries`, which the table keeps changing."""
+        self.damaged: dict[str, str] = {}
+        """The paths of the files that could not be read, by the names of their entries."""
+        self._host = host
+        self._disk = disk
+        self._entries = entries
+        # Each future is resolved when the write of that name has been attempted.
+        self._queued: dict[str, asyncio.Future[None]] = {}
+        self._in_progress: dict[str, asyncio.Future[None]] = {}
+        self._errors: dict[str, OSError] = {}
+        self._writer: asyncio.Task[None] | None = None
+        self._retry: asyncio.Task[None] | None = None
+        self._job: asyncio.Future[dict[str, OSError]] | None = None
+
+    async def load(self) -> dict[str, CheckpointEntry]:
+        """Return the stored entries, and log the files that are damaged."""
+        try:
+            names = [found[1] for found in map(_FILE_NAME.fullmatch, self._disk.names()) if found]
+        except FileNotFoundError:
+            return {}  # the membership reports a missing data_dir, just after this
+        if not names:
+            return {}
+        entries = await self._host.loop.run_in_executor(None, self._read_files, names)
+        for path in self.damaged.values():
+            self._host.log.error(
+                "a checkpoint's file is damaged. Its actor cannot read it, unless another node has a copy", file=path
+            )
+        return entries
+
+    def changed(self, name: str) -> None:
+        """Begin to write an entry's file, or to remove it if the table has no such entry."""
+        self.damaged.pop(name, None)
+        if name not in self._queued:
+            self._queued[name] = self._host.loop.create_future()
+        if self._writer is None and self._host.ended is None:
+            self._writer = self._host.background(self._write_queued())
+
+    async def wait_until_written(self, name: str) -> str | None:
+        """Wait until an entry's last change is on the disk. If it cannot be written, return why."""
+        attempt = self._queued.get(name) or self._in_progress.get(name)
+        if attempt is not None:
+            await shielded(attempt)
+        error = self._errors.get(name)
+        return None if error is None else f"cannot write to its data_dir {self._disk} ({error.strerror or error})"
+
+    async def close(self) -> None:
+        """Wait for the worker thread, which must not write once the node has unlocked its directory."""
+        if self._job is not None:
+            await asyncio.wait([self._job])
+
+    async def _write_queued(self) -> None:
+        while self._queued:
+            self._in_progress = {name: self._queued.pop(name) for name in list(islice(self._queued, BATCH))}
+            changes = {name: self._entries.get(name) for name in self._in_progress}
+            self._job = self._host.loop.run_in_executor(None, self._write_files, changes)
+            errors = await shielded(self._job)
+            for name, attempt in self._in_progress.items():
+                self._errors.pop(name, None)
+                attempt.set_result(None)
+            self._errors.update(errors)
+            if errors and self._retry is None:
+                reason = str(next(iter(errors.values())))
+                self._host.log.error("checkpoints cannot be written", data_dir=str(self._disk), error=reason)
+                self._retry = self._host.background(self._retry_failed())
+        self._writer = None
+
+    async def _retry_failed(self) -> None:
+        """Let the disk catch up with the table, also for actors that do not write again."""
+        while self._errors:
+            await asyncio.sleep(RETRY_INTERVAL)
+            for name in self._errors:
+                self.changed(name)
+        self._retry = None
+
+    # ---- on the worker thread --------------------------------------------------------------------
+
+    def _read_files(self, names: Iterable[str]) -> dict[str, CheckpointEntry]:
+        entries: dict[str, CheckpointEntry] = {}
+        for name in names:
+            try:
+                entries[name] = _decode(name, self._disk.read(_file_of(name)))
+            except (OSError, ValueError):
+                self.damaged[name] = f"{self._disk}/{_file_of(name)}"
+        return entries
+
+    def _write_files(self, changes: Mapping[str, CheckpointEntry | None]) -> dict[str, OSError]:
+        errors: dict[str, OSError] = {}
+        for name, entry in changes.items():
+            file = _file_of(name)
+            if entry is None:
+                with contextlib.suppress(OSError):  # a deletion that stays on the disk expires again after a restart
+                    self._disk.remove(file)
+                continue
+            try:
+                replace_file(self._disk, file, pack_checked([_VERSION, name, entry.to_wire()]))
+            except OSError as error:
+                errors[name] = error
+                with contextlib.suppress(OSError):  # the next attempt must not sync the pages of this one
+                    self._disk.remove(f"{file}.new")
+        return errors
+
+
+def _file_of(name: str) -> str:
+    return f"checkpoint-{name}"
+
+
+def _decode(name: str, data: bytes) -> CheckpointEntry:
+    """Return the entry in a file, or raise `ValueError`."""
+    version, stored_name, parts = array_of(unpack_checked(data, "the checkpoint"), 3)
+    if (version, stored_name) != (_VERSION, name):
+        raise ValueError("the file has another format, or belongs to another actor")
+    return entry_from_wire(array_of(parts, 7))

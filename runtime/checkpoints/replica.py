@@ -1,0 +1,115 @@
+"""One holder's table, with its clock and its files, and its answers to claims and writes.
+
+The links refuse these calls from a peer whose credential is limited; see `LimitedFilter`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import boot_time
+from ringcast.errors import CallError
+
+from ..transport import rpc
+from .files import CheckpointFiles
+from .table import SECOND_US, CheckpointClock, CheckpointEntry, CheckpointTable, CheckpointTerm, entry_from_wire
+
+if TYPE_CHECKING:
+    from ...discovery.storage.disk import Disk
+    from ..activation.host import Host
+    from ..routing.node_calls import NodeCalls
+
+
+class CheckpointReplica:
+    """This node's copy of all checkpoints."""
+
+    def __init__(self, host: Host, calls: NodeCalls, disk: Disk | None, on_merged: Callable[[str], None]) -> None:
+        """Create an empty replica. `on_merged` gets the name of each entry that another member's has replaced."""
+        self.table = CheckpointTable()
+        self._host = host
+        self._on_merged = on_merged
+        self._clock = CheckpointClock()
+        self._files = None if disk is None else CheckpointFiles(host, disk, self.table.entries)
+        calls.serve(rpc.CLAIM_CHECKPOINT, self._answer_claim)
+        calls.serve(rpc.WRITE_CHECKPOINT, self._answer_write)
+
+    async def load(self) -> None:
+        """Read the entries in the ``data_dir``, if the node has one."""
+        if self._files is not None:
+            for name, entry in (await self._files.load()).items():
+                self.observe(entry.time_us)
+                self.table.merge(name, entry)
+
+    async def close(self) -> None:
+        """Wait until nothing writes to the ``data_dir``. The node's background tasks must have ended."""
+        if self._files is not None:
+            await self._files.close()
+
+    def now_us(self) -> int:
+        """Return the time of the holders' common clock."""
+        return self.observe(int(self._host.wall_clock.now() * SECOND_US))
+
+    def observe(self, time_us: int) -> int:
+        """Move the clock on to a time if that is ahead, and return the clock's time."""
+        return self._clock.observe(time_us, int(boot_time() * SECOND_US))
+
+    def store(self, name: str, entry: CheckpointEntry) -> bool:
+        """Keep an entry if it is the greater one, and begin to write its file. Return whether it was."""
+        self._expire(self.observe(entry.time_us))
+        is_greater = self.table.merge(name, entry)
+        # An unnamed actor does not outlast a restart of all nodes, so its entry needs no file.
+        if is_greater and self._files is not None and entry.unnamed_actor is None:
+            self._files.changed(name)
+        return is_greater
+
+    def merge(self, name: str, entry: CheckpointEntry) -> None:
+        """Like `store`, for an entry that another member has sent."""
+        if self.store(name, entry):
+            self._on_merged(name)
+
+    async def wait_for_disk(self, name: str) -> CallError | None:
+        """Wait until an entry is in the ``data_dir``, if there is one. Return the error if it cannot be written."""
+        why = None if self._files is None else await self._files.wait_until_written(name)
+        if why is None:
+            return None
+        node = self._host.node_id
+        return CallError(f"node {node} {why}: make room there, or make it writable", node=node)
+
+    def _expire(self, now_us: int) -> None:
+        for name in self.table.expire(now_us):
+            if self._files is not None:
+                self._files.changed(name)
+
+    async def _answer_claim(self, name: str, term: list[int], parts: list[Any] | None, time_us: int) -> list[Any]:
+        """Record a claim, and keep the entry that the activation is about to read, so that it cannot vanish again.
+
+        Returns:
+            The term that was claimed before, this node's entry if it is greater, this node's time, and the place of
+            the entry's file if that is damaged.
+        """
+        now_us = self.observe(time_us)
+        self._expire(now_us)
+        previous_term = self.table.claimed_term(name)
+        self.table.claim(name, CheckpointTerm(*term), now_us)
+        entry = None if parts is None else entry_from_wire(parts)
+        if entry is not None:
+            self.merge(name, entry)
+            await self.wait_for_disk(name)  # an error is ignored: a full disk must not keep actors from starting
+        path = None if self._files is None else self._files.damaged.get(name)
+        damage = None if path is None else f"{path} on node {self._host.node_id}"
+        return [list(previous_term), self._entry_other_than(name, entry), self.now_us(), damage]
+
+    async def _answer_write(self, name: str, parts: list[Any]) -> list[Any] | bool:
+        """Return True once an entry is stored, False if it is below the claim, or else the greater entry."""
+        entry = entry_from_wire(parts)
+        if self.table.rejects(name, entry):
+            return False
+        self.merge(name, entry)
+        if (error := await self.wait_for_disk(name)) is not None:
+            raise error
+        return self._entry_other_than(name, entry) or True
+
+    def _entry_other_than(self, name: str, entry: CheckpointEntry | None) -> list[Any] | None:
+        known = self.table.entries.get(name)
+        return None if known is None or known == entry else known.to_wire()

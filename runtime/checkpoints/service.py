@@ -1,0 +1,321 @@
+"""Reads and writes the checkpoints of one node's actors."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import (
+    MAYBE_EXECUTED,
+    NOT_SENT,
+    CallError,
+    Certainty,
+    CodecError,
+    ConfigError,
+    NotAllowed,
+    StoreError,
+    Unreachable,
+)
+
+from ...discovery.agreement.continuing import all_continue
+from ..activation.lifecycle.ending import is_final
+from ..transport import rpc
+from .exchange import CheckpointExchange
+from .holders import CheckpointHolders
+from .replica import CheckpointReplica
+from .table import (
+    SECOND_US,
+    TOTAL_BYTES_MAX,
+    VALUE_BYTES_MAX,
+    VALUES_MAX,
+    CheckpointEntry,
+    CheckpointTerm,
+    entry_from_wire,
+)
+from .unnamed import UnnamedCheckpoints, unnamed_actor_of
+from .values import CheckpointValues, checkpoint_name
+
+if TYPE_CHECKING:
+    from ...discovery.member import Identity, View
+    from ...discovery.storage.disk import Disk
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from ..activation.placement.hosted_classes import HostedClass
+    from ..codec.codec import Codec
+    from ..routing.node_calls import NodeCalls
+    from ..supervision.lifecycle import ActorLifecycle
+
+
+@dataclass(slots=True, eq=False)
+class _CheckpointUse:
+    """One activation's use of its checkpoint.
+
+    Attributes:
+        epoch: Tells the activation from later ones in the same cell.
+        term: The term of its writes; None until all holders have recorded its claim.
+        damaged_file: Where a holder has a file of this checkpoint that it cannot read.
+        is_overtaken: Whether another activation has written since, so that this one's memory is out of date.
+    """
+
+    cell: Cell
+    epoch: int
+    name: str
+    values: CheckpointValues
+    claim_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    term: CheckpointTerm | None = None
+    damaged_file: str | None = None
+    is_overtaken: bool = False
+
+    @property
+    def is_active(self) -> bool:
+        return self.cell.epoch == self.epoch and self.cell.is_sound
+
+
+class CheckpointService:
+    """The checkpoints of one node."""
+
+    def __init__(
+        self, host: Host, calls: NodeCalls, lifecycle: ActorLifecycle, codec: Codec, disk: Disk | None
+    ) -> None:
+        """Create the parts. `codec` is for stored values, and `disk` is the ``data_dir``, if the node has one."""
+        self._replica = CheckpointReplica(host, calls, disk, self._restart_overtaken)
+        self._host = host
+        self._calls = calls
+        self._lifecycle = lifecycle
+        self._codec = codec
+        self._table = self._replica.table
+        self._holders = CheckpointHolders(host, calls)
+        self._exchange = CheckpointExchange(host, calls, self._replica, self._holders)
+        self._unnamed = UnnamedCheckpoints(host, calls, lifecycle, self._table, self._holders)
+        self._uses_by_cell: dict[Cell, _CheckpointUse] = {}
+        self._uses_by_name: dict[str, _CheckpointUse] = {}
+        self._known_holders: set[Identity] | None = None
+        """The other holders in the last view; None before the first view and after a fence."""
+
+    # ---- the calls of actors ---------------------------------------------------------------------
+
+    async def read(self, cell: Cell, default: object) -> Any:
+        """See `Context.last_checkpoint`."""
+        use = self._use_of(cell)
+        await self._term_of(use)
+        entry = self._table.entries.get(use.name)
+        if entry is None and use.damaged_file is not None:
+            raise _store_error(
+                cell,
+                f"cannot be read: the file {use.damaged_file} is damaged, and no member has a copy. Start a node that "
+                f"has one. To give the value up, delete the file and restart its node",
+            )
+        try:
+            return use.values.decode(None if entry is None else entry.value, default)
+        except CodecError as error:
+            advice = "Make the class fit, or catch this error and replace the checkpoint"
+            raise _store_error(cell, f"cannot be read: {error}. {advice}") from error
+
+    async def write(self, cell: Cell, value: object) -> None:
+        """See `Context.checkpoint`."""
+        use = self._use_of(cell)
+        packed = use.values.encode(value)
+        if len(packed) > VALUE_BYTES_MAX:
+            raise _store_error(
+                cell,
+                f"was not saved: it takes {len(packed):,} bytes, and the limit is {VALUE_BYTES_MAX >> 10} KiB. Keep "
+                f"larger state in a DurableActor",
+            )
+        await self._replicate(use, packed)
+
+    async def clear(self, cell: Cell) -> None:
+        """See `Context.clear_checkpoint`."""
+        await self._replicate(self._use_of(cell), None)
+
+    def _use_of(self, cell: Cell) -> _CheckpointUse:
+        use = self._uses_by_cell.get(cell)
+        if use is None or use.epoch != cell.epoch:
+            self._require_support(cell)
+            use = _CheckpointUse(cell, cell.epoch, checkpoint_name(cell.kind, cell.key), CheckpointValues(self._codec))
+            _require_current(use, NOT_SENT)
+            self._uses_by_cell[cell] = use
+            self._uses_by_name[use.name] = use
+        return use
+
+    def _require_support(self, cell: Cell) -> None:
+        node = self._host.node_id
+        what = f"{cell.name} cannot use checkpoints"
+        if cell.kind.is_durable:  # a checkpoint would be neither rolled back nor erased with its state
+            raise TypeError(f"{what}, because it is a DurableActor: keep the value in self.state")
+        if self._calls.peers.is_limited(node):
+            raise NotAllowed(f"{what}, because the credential of node {node} is limited: run it on another node")
+        if not self._holders.includes_me:
+            raise ConfigError(f"{what}, because node {node} has hosts=[] or the maximum number of labels")
+
+    async def _term_of(self, use: _CheckpointUse) -> CheckpointTerm:
+        """Return an activation's term, which is claimed on first use. Raise unless it may use its checkpoint now."""
+        async with use.claim_lock:  # this also keeps concurrent writes in the order of their calls
+            while True:
+                # Without the lease, a machine that wakes up could give an old value the latest time.
+                await self._host.lease_watch.permit()
+                _require_current(use, NOT_SENT)
+                if use.term is not None:
+                    return use.term
+                use.term = await self._try_claim(use)
+
+    async def _try_claim(self, use: _CheckpointUse) -> CheckpointTerm | None:
+        """Claim a term by what this node knows. Return None if a holder knew more, so that the claim must be repeated."""
+        name, table, replica = use.name, self._table, self._replica
+        view = self._host.kinds.view
+        assert view is not None, "an actor is running"
+        is_exclusive = not all_continue(view)
+        holders = self._holders.others.keys()
+        entry = table.entries.get(name)
+        term = table.next_term(name, view.number, is_exclusive=is_exclusive)
+
+        claim = rpc.CLAIM_CHECKPOINT(name, list(term), None if entry is None else entry.to_wire(), replica.now_us())
+        answers = [await self._calls.call(self._host.node_id, claim), *await self._holders.call_all(claim)]
+        is_granted = True
+        for claimed_before, greater_entry, time_us, damaged_file, *_ in answers:
+            rival = CheckpointTerm(*claimed_before)
+            table.claim(name, rival, replica.observe(time_us))
+            if rival > term or (rival == term and is_exclusive):
+                is_granted = False
+            if greater_entry is not None:
+                replica.merge(name, entry_from_wire(greater_entry))
+            use.damaged_file = use.damaged_file or damaged_file
+
+        # A holder that has left meanwhile may have handed the only copy to one that had already answered.
+        is_complete = holders == self._holders.others.keys() and table.entries.get(name) is entry
+        return term if is_granted and is_complete else None
+
+    async def _replicate(self, use: _CheckpointUse, value: bytes | None) -> None:
+        """Write a value or a deletion, and wait until every holder has it."""
+        cell, name, table, replica = use.cell, use.name, self._table, self._replica
+        term = await self._term_of(use)
+        if value is not None and not table.has_room(name, value):
+            raise _store_error(
+                cell,
+                f"was not saved: the cluster has {table.value_count:,} checkpoints of {table.value_bytes:,} bytes, and "
+                f"the limits are {VALUES_MAX:,} and {TOTAL_BYTES_MAX >> 20} MiB. Call context.clear_checkpoint() in "
+                f"actors that are done, or keep this state in a DurableActor",
+            )
+        previous = table.entries.get(name)
+        time_us = max(replica.now_us(), 0 if previous is None else previous.time_us + 1)
+        entry = CheckpointEntry(term, time_us, self._host.node_id, value, unnamed_actor_of(cell))
+        if table.rejects(name, entry):
+            self._restart_overtaken(name)
+            _require_current(use, NOT_SENT)
+
+        replica.store(name, entry)
+        try:
+            answers = await self._holders.call_all(rpc.WRITE_CHECKPOINT(name, entry.to_wire()))
+            if (disk_error := await replica.wait_for_disk(name)) is not None:
+                raise disk_error
+        except CallError as error:
+            what = f"the checkpoint of {cell.name} was not saved on every node: {error.args[0]}"
+            raise CallError(what, actor=cell.name, node=error.node) from error
+        for answer in answers:
+            if isinstance(answer, list):
+                replica.merge(name, entry_from_wire(answer))
+            elif not answer and use.is_active:
+                self._restart_overtaken(name)
+        _require_current(use, MAYBE_EXECUTED)
+
+    # ---- actors whose checkpoint has changed elsewhere -------------------------------------------
+
+    def _restart_overtaken(self, name: str) -> None:
+        """Restart the activation that has read a checkpoint, if there is one. That does not count as a failure."""
+        use = self._uses_by_name.get(name)
+        if use is None or use.term is None or not use.is_active:
+            return
+        use.is_overtaken = True
+        cell = use.cell
+        if cell.life.is_serving:
+            why = "an actor restarts, because another part of the cluster has saved a later checkpoint"
+            self._host.log.warning(why, actor=cell.name)
+            cell.retire("restarting")  # at once, so that no further turn runs with the old value
+            self._host.background(self._start_again(cell))
+
+    async def _start_again(self, cell: Cell) -> None:
+        host, actor_class, key = self._host, cell.kind, cell.key
+        if cell.spawn_state is not None:
+            child_side = self._lifecycle.child_side
+            if cell.is_registered and await child_side.halt(actor_class.name, key):
+                child_side.revive(actor_class.name, key, delay=0.0, cause=None, restarts=0, is_failing=False)
+            return
+        overdue = host.loop.call_later(self._lifecycle.stop_timeout, host.cancel_overdue_turns, cell)
+        while cell.is_registered:
+            await host.wait_until_retired(cell)
+        overdue.cancel()
+        belongs_here = not host.is_leaving and host.kinds.owner_or_none(actor_class, key) == host.node_id
+        if belongs_here and key not in actor_class.cells and not cell.life.is_fenced:
+            host.activate(actor_class, key).start()  # without a message, so that `on_start` sets its timers again
+
+    # ---- events of the node ----------------------------------------------------------------------
+
+    async def load(self) -> bool:
+        """Read the checkpoints in the ``data_dir``, before the node joins. Return whether there are any."""
+        await self._replica.load()
+        return bool(self._table.entries)
+
+    def cell_removed(self, cell: Cell, reason: str) -> None:
+        """Forget an activation. If it was the last of an unnamed actor, remove the checkpoint too."""
+        use = self._uses_by_cell.pop(cell, None)
+        if use is not None and self._uses_by_name.get(use.name) is use:
+            del self._uses_by_name[use.name]
+        if self._table.entries and is_final(cell, reason) and unnamed_actor_of(cell) is not None:
+            self._unnamed.actor_ended(checkpoint_name(cell.kind, cell.key))
+
+    def view_changed(self, view: View) -> None:
+        """Send the table to new holders. After a fence all are new, because either side may have missed writes."""
+        self._holders.view_changed(view)
+        before = self._known_holders
+        self._known_holders = set(self._holders.others)
+        if self._known_holders != before:
+            self._exchange.welcome(holder for holder in self._holders.others if holder not in (before or ()))
+            self._unnamed.members_changed()
+
+    def fenced(self) -> None:
+        """Keep the entries, but drop the claims and the writes that are still being sent."""
+        self._known_holders = None
+        self._holders.fenced()
+        self._table.forget_claims()
+
+    async def hand_over(self, seconds: float) -> None:
+        """See `CheckpointExchange.hand_over`."""
+        await self._exchange.hand_over(seconds)
+
+    async def close(self) -> None:
+        """See `CheckpointReplica.close`."""
+        await self._replica.close()
+
+    # ---- for operators ---------------------------------------------------------------------------
+
+    def size_and_age(self, actor_class: HostedClass, key: Any) -> tuple[int, float] | None:
+        """Return the bytes of an actor's checkpoint and the seconds since it was written; None if it has none."""
+        entry = self._table.entries.get(checkpoint_name(actor_class, key)) if self._table.entries else None
+        if entry is None or entry.value is None:
+            return None
+        return len(entry.value), (self._replica.now_us() - entry.time_us) / SECOND_US
+
+    def stats(self) -> dict[str, int | float]:
+        """Return the table's size for `Node.stats`."""
+        return {"checkpoints": self._table.value_count, "checkpoint_bytes": self._table.value_bytes}
+
+
+def _require_current(use: _CheckpointUse, certainty: Certainty) -> None:
+    """Raise a `CallError` if another activation may have taken this one's place."""
+    if use.is_active and not use.is_overtaken:
+        return
+    cell = use.cell
+    if cell.life.is_fenced:
+        why = "its node was declared lost, or has joined another part of the cluster"
+    elif use.is_overtaken:
+        why = "another part of the cluster has saved a later one, with which the actor restarts"
+    else:
+        why = "it has ended"
+    what = f"this activation of {cell.name} can no longer use its checkpoint: {why}"
+    raise Unreachable(what, certainty=certainty, actor=cell.name, node=cell.host.node_id)
+
+
+def _store_error(cell: Cell, what: str) -> StoreError:
+    return StoreError(
+        f"the checkpoint of {cell.name} {what}", certainty=NOT_SENT, actor=cell.name, node=cell.host.node_id
+    )

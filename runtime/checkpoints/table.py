@@ -1,0 +1,185 @@
+"""The rules of checkpoints: which entry wins, which write is rejected, and what expires. No I/O.
+
+Claims are kept apart from entries, and merges compare only entries. Otherwise a machine with an old disk would win by
+merely reading. Times are microseconds of a `CheckpointClock`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+VALUE_BYTES_MAX = 64 << 10
+TOTAL_BYTES_MAX = 16 << 20
+VALUES_MAX = 10_000
+
+SECOND_US = 1_000_000
+
+CLAIM_LIFETIME_US = 600 * SECOND_US
+"""How long a claim is kept. It has to outlast only the writes that were in flight when it was made."""
+
+DELETION_LIFETIME_US = 30 * 86_400 * SECOND_US
+"""How long a deletion is kept, for machines that return with the deleted value."""
+
+DELETIONS_MAX = 20_000
+"""The most deletions that are kept. Beyond it, the oldest expire early."""
+
+EXPIRY_INTERVAL_US = 60 * SECOND_US
+
+
+class CheckpointTerm(NamedTuple):
+    """Ranks the activations of one actor.
+
+    Attributes:
+        writer: One more than in the entry that the activation has read.
+        view: The number of the view in which it has read. This ranks activations that have read the same entry, even
+            if the holders have restarted in between and forgotten the claims.
+        attempt: Ranks such activations within one view.
+    """
+
+    writer: int = 0
+    view: int = 0
+    attempt: int = 0
+
+
+NO_TERM = CheckpointTerm()
+
+
+class CheckpointEntry(NamedTuple):
+    """One write of one actor.
+
+    Attributes:
+        term: The term of the activation that has written it.
+        time_us: When it was written.
+        node: The id of the node that has written it.
+        value: The encoded value; None for a deletion.
+        unnamed_actor: The class name and path of an unnamed actor, with which the entry ends; None for other actors.
+    """
+
+    term: CheckpointTerm
+    time_us: int
+    node: str
+    value: bytes | None
+    unnamed_actor: tuple[str, str] | None = None
+
+    @property
+    def version(self) -> list[Any]:
+        """What entries are compared by, as plain values."""
+        return [*self.term, self.time_us, self.node]
+
+    def to_wire(self) -> list[Any]:
+        """Return the entry as plain values, for messages and files."""
+        return [*self.term, self.time_us, self.node, self.value, self.unnamed_actor]
+
+
+def entry_from_wire(parts: Sequence[Any]) -> CheckpointEntry:
+    """Undo `CheckpointEntry.to_wire`. Fields that a later release may append are ignored."""
+    return CheckpointEntry(CheckpointTerm(*parts[:3]), *parts[3:7])
+
+
+class CheckpointClock:
+    """Follows the wall clock that is furthest ahead among the holders, and never runs backwards.
+
+    It keeps running from each time that it sees. So holders that were in contact before a split agree on which of two
+    writes was later, even if their wall clocks differ.
+    """
+
+    def __init__(self) -> None:
+        self._offset_us = -(1 << 63)
+
+    def observe(self, time_us: int, uptime_us: int) -> int:
+        """Move on to `time_us` if that is ahead, and return the time. `uptime_us` is from a clock that never jumps."""
+        self._offset_us = max(self._offset_us, time_us - uptime_us)
+        return self._offset_us + uptime_us
+
+
+class CheckpointTable:
+    """One holder's entries and claims, by the names of the checkpoints."""
+
+    def __init__(self) -> None:
+        self.entries: dict[str, CheckpointEntry] = {}
+        self.value_count = 0
+        self.value_bytes = 0
+        self._claims: dict[str, tuple[CheckpointTerm, int]] = {}
+        """The highest term that was claimed, and when."""
+        self._next_expiry_us = 0
+
+    def claimed_term(self, name: str) -> CheckpointTerm:
+        """Return the term below which writes are rejected."""
+        term, _ = self._claims.get(name, (NO_TERM, 0))
+        return term
+
+    def next_term(self, name: str, view_number: int, *, is_exclusive: bool) -> CheckpointTerm:
+        """Return the term for a new activation.
+
+        Under ``split_brain="continue"`` an activation is not exclusive. The term then stays, so that the later write
+        wins after a split, and not the side on which the actor has restarted more often.
+        """
+        entry = self.entries.get(name)
+        written = NO_TERM if entry is None else entry.term
+        claimed = self.claimed_term(name)
+        if not is_exclusive:
+            return max(written, claimed)
+        return max(CheckpointTerm(written.writer + 1, view_number), claimed._replace(attempt=claimed.attempt + 1))
+
+    def claim(self, name: str, term: CheckpointTerm, now_us: int) -> None:
+        """Reject writes below `term` from now on."""
+        self._claims[name] = max(term, self.claimed_term(name)), now_us
+
+    def forget_claims(self) -> None:
+        """Drop all claims after a fence. They say nothing about the activations of the cluster that the node joins."""
+        self._claims.clear()
+
+    def rejects(self, name: str, entry: CheckpointEntry) -> bool:
+        """Return whether a write comes from an activation that has a successor."""
+        return entry.term < self.claimed_term(name)
+
+    def lacks(self, name: str, version: list[Any]) -> bool:
+        """Return whether an entry of this version would win."""
+        known = self.entries.get(name)
+        return known is None or known.version < version
+
+    def has_room(self, name: str, value: bytes) -> bool:
+        """Return whether an actor may write a value. One that adds nothing always may, even past the limits."""
+        known = self.entries.get(name)
+        if known is None or known.value is None:
+            return self.value_count < VALUES_MAX and self.value_bytes + len(value) <= TOTAL_BYTES_MAX
+        growth = len(value) - len(known.value)
+        return growth <= 0 or self.value_bytes + growth <= TOTAL_BYTES_MAX
+
+    def merge(self, name: str, entry: CheckpointEntry) -> bool:
+        """Keep an entry if it is the greater one, regardless of claims and limits. Return whether it was."""
+        if not self.lacks(name, entry.version):
+            return False
+        self.remove(name)
+        self.entries[name] = entry
+        if entry.value is not None:
+            self.value_count += 1
+            self.value_bytes += len(entry.value)
+        return True
+
+    def remove(self, name: str) -> None:
+        """Forget an entry, without a record of that."""
+        entry = self.entries.pop(name, None)
+        if entry is not None and entry.value is not None:
+            self.value_count -= 1
+            self.value_bytes -= len(entry.value)
+
+    def expire(self, now_us: int) -> list[str]:
+        """Drop old claims and deletions, at most once in `EXPIRY_INTERVAL_US`. Return the names of those deletions."""
+        if now_us < self._next_expiry_us:
+            return []
+        self._next_expiry_us = now_us + EXPIRY_INTERVAL_US
+        self._claims = {
+            name: (term, at) for name, (term, at) in self._claims.items() if now_us - at < CLAIM_LIFETIME_US
+        }
+
+        deletions = [(entry.time_us, name) for name, entry in self.entries.items() if entry.value is None]
+        expired = [
+            name
+            for rank, (time_us, name) in enumerate(sorted(deletions, reverse=True))
+            if rank >= DELETIONS_MAX or now_us - time_us >= DELETION_LIFETIME_US
+        ]
+        for name in expired:
+            self.remove(name)
+        return expired

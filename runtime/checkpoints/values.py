@@ -1,0 +1,97 @@
+"""The stored form of a checkpoint's value, and the name under which it is kept.
+
+A value is stored as a durable actor's state is: ``[schema, content, class name]``, and never as a pickle. A record is
+stored by its fields, and loads as the class of the reader's default, so that the class may be renamed or changed. The
+class name serves a reader whose default is no record, such as None.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import CodecError, StoreError
+
+from ...actors.keys import plain_key
+from ...actors.spawned import SPAWNED, is_spawned
+from ...discovery.partitions.ring import key_hash
+from ..codec.classes import ClassResolver
+from ..codec.outdated import short_name
+from ..codec.records import name_in_messages
+from ..codec.state_format import StateForm
+from ..codec.unknown_fields import Carried, carrying
+
+if TYPE_CHECKING:
+    from ..activation.placement.hosted_classes import HostedClass
+    from ..codec.codec import Codec
+
+_SCHEMA = 1
+
+_CLASS_DIGEST = re.compile(r"@[0-9a-f]{16}(?=[#\[(])")
+"""Within a path, the part of a class's name that differs by process if the class is sent by value."""
+
+
+def checkpoint_name(actor_class: HostedClass, key: Any) -> str:
+    """Return the name of an actor's checkpoint: 32 hexadecimal digits, which are the same in later processes."""
+    class_name = actor_class.name
+    if actor_class.is_here and actor_class.actor.by_value:
+        class_name = actor_class.actor.options.name or class_name.partition("@")[0]
+    key = (SPAWNED, _CLASS_DIGEST.sub("", key[1])) if is_spawned(key) else plain_key(key)
+    # One hash has only 64 bits, so two are joined.
+    return "".join(f"{key_hash(f'{half} {class_name}', key):016x}" for half in range(2))
+
+
+@functools.lru_cache(maxsize=256)
+def _form_of(cls: Any) -> StateForm:
+    return StateForm(cls, _SCHEMA)
+
+
+class CheckpointValues:
+    """Encodes and decodes the values of one activation."""
+
+    __slots__ = ("_carried", "_codec", "_required_class")
+
+    def __init__(self, codec: Codec) -> None:
+        self._codec = codec
+        self._required_class: type = object
+        """The class of the last default, if that was a record. A value of another class could not be read again."""
+        self._carried: Carried | None = None
+        """The fields of the value that was read which only newer code knows. They are written again."""
+
+    def encode(self, value: object) -> bytes:
+        """Return a value's stored form, or raise `TypeError` or `CodecError`."""
+        cls = type(value)
+        if not issubclass(cls, self._required_class):
+            raise TypeError(
+                f"this checkpoint is read with a {self._required_class.__qualname__} as its default, so it cannot be "
+                f"{value!r:.100}; for values of several types, read it with the default None"
+            )
+        form = _form_of(cls)
+        class_name = (name_in_messages(cls, has_pickle=False) or cls.__name__) if form.is_by_fields else None
+        try:
+            return bytes(form.pack(self._codec, _SCHEMA, carrying(value, self._carried or {}), class_name))
+        except CodecError:
+            raise CodecError(f"a checkpoint cannot store this: {self._codec.explain(value, 'value')}") from None
+
+    def decode(self, packed: bytes | None, default: object) -> Any:
+        """Return the stored value, or `default` if there is none. Raise `CodecError` if it cannot be rebuilt."""
+        form = _form_of(type(default))
+        self._required_class = type(default) if form.is_by_fields else object
+        self._carried = None
+        if packed is None:
+            return default
+        schema, content, class_name = form.unpack(self._codec, packed)
+        if class_name is not None and not form.is_by_fields:
+            form = _form_of(ClassResolver(may_import=False, own_only=False).resolve(class_name))
+        try:
+            value = form.state(content, schema, self, class_name and short_name(class_name))
+        except StoreError as error:
+            # The cause names the field. The error itself adds advice that only a durable actor can follow.
+            raise CodecError(str(error.__cause__ or error.args[0])) from error
+        self._carried = Carried(value)
+        return value
+
+    def migrate(self, old: Any, schema: int) -> Any:
+        """See `Migrates`. Checkpoints have only one schema."""
+        return old

@@ -1,0 +1,110 @@
+"""Keeps a number of a pool's actors on every matching node, for ``pool(per_node=…)``.
+
+Each actor is pinned to its node. When the node goes, the actor is stopped instead of moved, and its callers choose
+another. The actors are named by small numbers, as in any pool, so that a supervisor of release 0.5 can adopt them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections import Counter
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import NOT_SENT, Unreachable
+
+from ....actors.actor import Actor, actor_type
+from ...activation.context.activation_context import cell_of
+from ...transport import rpc
+from ..shared import shared_of
+from .caller import Pools
+from .placing import matching_nodes, only_on
+
+if TYPE_CHECKING:
+    from ....actors.placement import Placement
+    from ....actors.props import Props
+    from ....actors.ref import ActorRef
+    from ....discovery.member import View
+
+SURVEY_TIMEOUT = 2.0
+"""Seconds that the members have to answer, after which the supervisor tries again later."""
+
+
+class PerNodeActors:
+    """The actors of one such pool. Only its supervisor's turns use this."""
+
+    def __init__(
+        self, supervisor: Actor, props: Callable[[], Props[Any]], on: Placement, per_node: int, is_round_robin: bool
+    ) -> None:
+        """Keep `per_node` actors on each node. `props` describes them, or raises if this node lacks their class."""
+        self._context = supervisor.context
+        self._cell = cell_of(supervisor)
+        self._shared = shared_of(supervisor)
+        self._props = props
+        self._on = on
+        self._per_node = per_node
+        self._is_round_robin = is_round_robin
+        self._nodes: dict[str, str | None] = {}
+        """Each actor's node, by the actor's name. None marks an actor that runs nowhere."""
+        self._announced_in: View | None = None
+        """The view whose members have the present roster, if any."""
+
+    async def follow_members(self) -> None:
+        """If the members or the actors have changed, start and stop actors, and send the members the new roster."""
+        view = self._shared.host.kinds.view
+        if view is self._announced_in and self._nodes.keys() == self._context.children.keys():
+            return
+        await self._reconcile()
+        if self._context.children:
+            await self._survey()
+        self._announced_in = view
+
+    async def roster(self) -> list[Any]:
+        """Return the argument of `Balancer.follow`, or raise `Unreachable` if no node matches."""
+        with contextlib.suppress(TimeoutError, Unreachable):  # a silent member must not keep callers from the others
+            await self._reconcile()
+        if not self._context.children:
+            what = f"{self._cell.name} has no actors: start a node that hosts their class and matches on={self._on!r}"
+            raise Unreachable(what, certainty=NOT_SENT, actor=self._cell.name)
+        return self._current_roster()
+
+    def _current_roster(self) -> list[Any]:
+        children = self._context.children
+        actors = [children[name] for name in sorted(children, key=int)]
+        return [actors, len(actors), self._is_round_robin]
+
+    async def _reconcile(self) -> None:
+        children = self._context.children
+        if children.keys() <= self._nodes.keys():
+            self._nodes = {name: self._nodes[name] for name in children}
+        else:  # the supervisor has moved, and inherited its actors
+            found = await self._survey()
+            self._nodes = {name: found.get(actor) for name, actor in children.items()}
+
+        props = self._props()
+        actor_class = self._shared.host.kinds.of(actor_type(props.cls))
+        missing = Counter(dict.fromkeys(matching_nodes(self._shared, actor_class, self._on), self._per_node))
+        surplus: list[str] = []
+        for name, node in self._nodes.items():
+            if node is not None and missing[node] > 0:
+                missing[node] -= 1
+            else:
+                surplus.append(name)
+        if surplus or missing.total():
+            self._announced_in = None
+
+        await asyncio.gather(*(self._context.stop(children[name]) for name in surplus))
+        free_names = (name for name in map(str, itertools.count()) if name not in children)
+        for node, name in zip(missing.elements(), free_names, strict=False):
+            self._nodes[name] = node
+            await self._context.spawn(props, name, on=only_on(self._shared, actor_class.name, node) or self._on)
+
+    async def _survey(self) -> dict[ActorRef, str]:
+        """Send the roster to all members, and return the node of each actor that runs."""
+        question = rpc.SURVEY(self._cell.key, self._current_roster(), list(self._context.children.values()))
+        nodes = [member.id for member in self._shared.members]
+        async with asyncio.timeout(SURVEY_TIMEOUT):
+            answers = await asyncio.gather(*(self._shared.call(node, Pools, question) for node in nodes))
+        return {actor: node for node, (_, loads) in zip(nodes, answers, strict=True) for actor, _ in loads}

@@ -1,0 +1,55 @@
+"""Placements that put a pool's actors on chosen nodes."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+from ....actors.placement import Labels, Near, Placement
+from ...registry.host_choice import NODE_LABEL
+from ...transport import rpc
+
+if TYPE_CHECKING:
+    from ....discovery.member import Member
+    from ...activation.placement.hosted_classes import HostedClass
+    from ..shared import Shared
+
+
+def knows_per_node(member: Member) -> bool:
+    """Return whether a member knows ``per_node`` and `NODE_LABEL`, which came in the same release as checkpoints."""
+    return rpc.CHECKPOINTS in member.features
+
+
+def matching_nodes(shared: Shared, actor_class: HostedClass, on: Placement) -> list[str]:
+    """Return the members that host a class, have the labels of a placement, and are not leaving."""
+    hosts = set(shared.host.kinds.possible_hosts(actor_class))
+    wanted = dict(on.wanted if isinstance(on, Labels) else ())
+    return [
+        member.id
+        for member in shared.members
+        if member.id in hosts and not member.leaving and wanted.items() <= member.labels.items()
+    ]
+
+
+def only_on(shared: Shared, class_name: str, node: str) -> Placement | None:
+    """Return a placement on one node and no other.
+
+    Any member may have to carry it out. While one is of an earlier release, the actor can only be started there, and
+    moves if the node is lost.
+    """
+    if all(map(knows_per_node, shared.members)):
+        return Labels(**{NODE_LABEL: node})
+    return on_one_of(shared, class_name, [node])
+
+
+def on_one_of(shared: Shared, class_name: str, nodes: Collection[str]) -> Near | None:
+    """Return a placement on one of these nodes that hosts a class, and on another host if that node is lost.
+
+    It is near a keyed actor of the class, which is never activated. Nodes of release 0.1 understand that, too.
+    """
+    kinds, salt = shared.host.kinds, uuid.uuid4().hex[:8]
+    for attempt in range(32 * len(kinds.members)):
+        if kinds.owner_or_none(kinds.named(class_name), (salt, attempt)) in nodes:
+            return Near(kinds.ref_by_name(class_name, (salt, attempt), None))
+    return None
