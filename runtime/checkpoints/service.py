@@ -109,7 +109,7 @@ class CheckpointService:
         try:
             return use.values.decode(None if entry is None else entry.value, default)
         except CodecError as error:
-            advice = "Make the class fit, or catch this error and replace the checkpoint"
+            advice = "Checkpoints are not migrated: make the class fit, or catch this error and save a new value"
             raise _store_error(cell, f"cannot be read: {error}. {advice}") from error
 
     async def write(self, cell: Cell, value: object) -> None:
@@ -160,7 +160,7 @@ class CheckpointService:
                 use.term = await self._try_claim(use)
 
     async def _try_claim(self, use: _CheckpointUse) -> CheckpointTerm | None:
-        """Claim a term by what this node knows. Return None if a holder knew more, so that the claim must be repeated."""
+        """Claim a term by what this node knows. Return None if a holder knew more, and it must be repeated."""
         name, table, replica = use.name, self._table, self._replica
         view = self._host.kinds.view
         assert view is not None, "an actor is running"

@@ -61,7 +61,7 @@ class CheckpointValues:
 
     def encode(self, value: object) -> bytes:
         """Return a value's stored form, or raise `TypeError` or `CodecError`."""
-        cls = type(value)
+        cls: type = type(value)
         if not issubclass(cls, self._required_class):
             raise TypeError(
                 f"this checkpoint is read with a {self._required_class.__qualname__} as its default, so it cannot be "
@@ -76,8 +76,9 @@ class CheckpointValues:
 
     def decode(self, packed: bytes | None, default: object) -> Any:
         """Return the stored value, or `default` if there is none. Raise `CodecError` if it cannot be rebuilt."""
-        form = _form_of(type(default))
-        self._required_class = type(default) if form.is_by_fields else object
+        cls: type = type(default)
+        form = _form_of(cls)
+        self._required_class = cls if form.is_by_fields else object
         self._carried = None
         if packed is None:
             return default

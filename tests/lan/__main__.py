@@ -1,10 +1,17 @@
-"""Runs many seeds of the LAN story: ``python -m tests.lan --first 0 --count 1000``. Exits with 1 if one fails."""
+"""Runs many seeds of the LAN stories: ``python -m tests.lan --first 0 --count 1000``. Exits with 1 if one fails."""
 
 import sys
 
 from tests.seed_runs import run_seeds
 
+from .device_story import check_devices
 from .story import check
 
+
+def check_both(seed: int) -> None:
+    check(seed)
+    check_devices(seed)
+
+
 if __name__ == "__main__":
-    sys.exit(run_seeds(check, __doc__))
+    sys.exit(run_seeds(check_both, __doc__))
