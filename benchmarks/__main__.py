@@ -15,6 +15,7 @@ COMMANDS = {
     "peers": "calls.peers",
     "counts": "calls.counts",
     "compute": "compute",
+    "checkpoints": "costs.checkpoints",
     "gateway": "costs.gateway",
     "observing": "costs.observing",
     "operating": "costs.operating",

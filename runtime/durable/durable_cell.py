@@ -292,7 +292,9 @@ class DurableCell(TransactionalCell):
         """Whether the activation has nothing to await; see `Cell.can_end_at_once`. Runs must be put away."""
         return super().can_end_at_once and not self.runs
 
-    def refuse_waiting(self, make: Callable[[Envelope], RingcastError], limit: int | None = None, *, keep_ticks: bool = False) -> None:
+    def refuse_waiting(
+        self, make: Callable[[Envelope], RingcastError], limit: int | None = None, *, keep_ticks: bool = False
+    ) -> None:
         """Fail waiting messages like `Mailbox.refuse_waiting`. Reminder ticks are fired again later instead."""
         self.reminders.postpone(CLAIM_RETRY_DELAY)
         super().refuse_waiting(make, limit, keep_ticks=keep_ticks)

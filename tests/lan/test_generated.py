@@ -6,10 +6,17 @@ from typing import Any
 
 import pytest
 
+from ringcast.runtime.activation.context import timers
+from ringcast.runtime.activation.eviction.fenced_actors import FencedActors
+from ringcast.runtime.activation.messages.envelope import Envelope
+from ringcast.runtime.checkpoints.files import CheckpointFiles
+from ringcast.runtime.checkpoints.service import CheckpointService
+from ringcast.runtime.checkpoints.table import CheckpointClock
 from ringcast.runtime.supervision.rejoining.stop_log import StopLog
 from ringcast.runtime.supervision.rejoining.tree_changes import TreeChanges
 from ringcast.runtime.supervision.watches.always_on import AlwaysOnActors
 
+from .device_story import check_devices
 from .story import check
 
 pytestmark = pytest.mark.slow
@@ -43,3 +50,27 @@ def test_a_planted_bug_is_found(
     monkeypatch.setattr(owner, method, bug)
     with pytest.raises(AssertionError, match=f"^[^\n]*{finding}"):
         check_many()
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("seed", range(3))
+def test_devices_keep_their_checkpoints_and_timers(seed: int) -> None:
+    assert check_devices(seed)["writes"] > 20
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug", "finding"),
+    [
+        (timers, "TimerTick", Envelope, "has not fired"),
+        (FencedActors, "add", lambda *args: None, "overlap"),
+        (CheckpointFiles, "_write_files", lambda *args: {}, "has lost a checkpoint"),
+        (CheckpointService, "_restart_overtaken", lambda *args: None, "has lost a checkpoint"),
+        (CheckpointClock, "observe", lambda clock, time_us, uptime_us: time_us, "has lost a checkpoint"),
+    ],
+)
+def test_a_bug_that_is_planted_among_the_devices_is_found(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, bug: object, finding: str
+) -> None:
+    monkeypatch.setattr(owner, name, bug)
+    with pytest.raises(AssertionError, match=f"^[^\n]*{finding}"):
+        list(map(check_devices, range(150)))

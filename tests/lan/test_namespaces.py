@@ -155,6 +155,20 @@ def test_machines_without_dhcp_meet(tmp_path: Path) -> None:
         lab.are_one_within(START, "the start")
 
 
+def test_only_machines_that_may_serve_alone_start_before_their_router(tmp_path: Path) -> None:
+    with machines(3, tmp_path) as lab:
+        for number, split_brain in enumerate(["continue", "continue", "majority"]):
+            subprocess.run(lab.hosts[number].command("ip", "address", "flush", "dev", "eth0"), check=True)
+            lab.addresses[number] = "127.0.0.1"
+            lab.start(number, {"RINGCAST_SPLIT_BRAIN": split_brain})
+        lab.within(START, "two serve on the loopback", lambda: lab.serve_as_one([0]) and lab.serve_as_one([1]))
+        assert lab.processes[2].wait(START) == 1
+        assert "no address beyond the loopback" in lab.output(2)
+        for number in range(2):
+            lab.set_address(number, f"10.77.0.{number + 1}")
+        lab.within(START, "they meet", lambda: lab.serve_as_one([0, 1]))
+
+
 def test_both_logs_name_the_clock_of_a_board_that_is_days_behind(tmp_path: Path) -> None:
     days_behind = [program("faketime"), "-m", "--exclude-monotonic", "-f", "-3d"]
     with machines(2, tmp_path) as lab:
@@ -165,7 +179,7 @@ def test_both_logs_name_the_clock_of_a_board_that_is_days_behind(tmp_path: Path)
 
 
 @pytest.mark.smoke
-def test_the_actor_of_the_readme_restarts_on_the_survivor(tmp_path: Path) -> None:
+def test_the_actor_of_the_readme_continues_its_count_on_the_survivor(tmp_path: Path) -> None:
     [source] = re.findall(r"```python\n(# lab\.py\n.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     (tmp_path / "lab.py").write_text(source)
     with machines(2, tmp_path) as lab:
@@ -181,4 +195,10 @@ def test_the_actor_of_the_readme_restarts_on_the_survivor(tmp_path: Path) -> Non
         lab.within(START, "the first goes on", lambda: ticks(0) > before + 1)
         assert not ticks(1)
         lab.power_off(0)
-        lab.within(START, "the survivor ticks", lambda: ticks(1) > 0)
+        lab.within(START, "the survivor ticks", lambda: ticks(1) > 1)
+        lost, survivor = ([int(count) for count in re.findall(r"tick on \S+ (\d+)", lab.output(one))] for one in (0, 1))
+        assert survivor[0] - lost[-1] in (1, 2)  # the power may fail between a checkpoint and its line
+        lab.processes[1].terminate()
+        assert lab.processes[1].wait(START) == 0
+        assert "node has left" in lab.output(1)
+        assert "Traceback" not in lab.output(1)

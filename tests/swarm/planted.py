@@ -663,6 +663,7 @@ async def tell_fails_its_actor(real: Method, actor: object, id: int, *args: Any)
     return await real(actor, id, *args)
 
 
+bug("checkpoint-lost", "checkpoints", around(Context, "checkpoint"))(nothing)
 bug("story", "asks partition", around(Cluster, "heal"))(nothing)
 
 

@@ -475,6 +475,8 @@ class Record:
         self.ballast_reads = 0
         self.lives: list[Life] = []
         self.ticks: dict[Name, float] = {}
+        self.checkpoints: dict[int, list[tuple[int, float]]] = {}
+        """The numbers that each counter has saved, and when."""
         self.beats: dict[tuple[str, int], float] = {}
         """By class and key: when the task of a beacon last ran."""
         self.victims: dict[str, Victim] = {}

@@ -24,6 +24,7 @@ from .workload import (
     beacons,
     calls,
     chats,
+    checkpoints,
     echoes,
     ends,
     enqueued,
@@ -84,7 +85,8 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
 
 
 def _hosts() -> list[str]:
-    hosts = HOSTS if record.on.isdisjoint(LASTING) else [*HOSTS, echoes.__name__]
+    hosts = [*HOSTS, checkpoints.__name__] if "checkpoints" in record.on else HOSTS
+    hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 
 

@@ -59,6 +59,7 @@ FEATURES = {
     "long": 0.35,  # work with a timeout of its own
     "background": 0.35,  # handlers, with context.turn and context.cancel
     "kept": 0.4,  # keep_running and create_task
+    "checkpoints": 0.3,
     "ballast": 0.4,  # rows that no chore has business with
     "enter": 0.3,  # activations hold a context manager
     "carry": 0.3,

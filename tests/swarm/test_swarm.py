@@ -46,6 +46,9 @@ def test_a_seed_gives_the_same_run_each_time() -> None:
     assert len(digests) == 1
 
 
+ADDED_LATER = (*LASTING, "checkpoints", "jobs")
+"""The switches without which the seeds below have failed."""
+
 FOUND = {
     "a read is repeated after its sender slept": 84909853,
     "a leave waits for a step that is not tried again": 27647910,
@@ -66,14 +69,12 @@ FOUND = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", FOUND.values(), ids=list(FOUND))
 def test_a_seed_that_has_failed_once_passes(seed: int) -> None:
-    assert play(seed, drawn(seed) - {*LASTING, "jobs"}) == {}  # these seeds have failed without those switches
+    assert play(seed, drawn(seed) - set(ADDED_LATER)) == {}
 
 
 @pytest.mark.slow
 def test_a_stream_goes_on_whose_items_outrun_the_news_of_its_move() -> None:
-    assert (
-        main(["--first", "13", "--count", "1", "--on", "arbiter,takeover", "--off", ",".join([*LASTING, "jobs"])]) == 0
-    )
+    assert main(["--first", "13", "--count", "1", "--on", "arbiter,takeover", "--off", ",".join(ADDED_LATER)]) == 0
 
 
 @pytest.mark.slow

@@ -13,17 +13,20 @@ from ringcast.clock import monotonic
 if TYPE_CHECKING:
     from ..cell import Cell
 
+CANCELLATION_GRACE = 0.25
+"""Seconds after the stop timeout in which a cancelled `on_stop` can run its ``finally`` blocks."""
+
 
 class FencedActors:
     """The fenced activations of one node that have not stopped yet."""
 
     def __init__(self) -> None:
         self.stopping: dict[tuple[str, Any], tuple[int, float]] = {}
-        """By class name and key: the activation's epoch, and the monotonic time at which its stop timeout ends."""
+        """By class name and key: the activation's epoch, and the monotonic time until which it is waited for."""
 
     def add(self, cell: Cell) -> None:
         """Record that a cell with a running actor was fenced."""
-        deadline = monotonic() + cell.host.lifecycle.stop_timeout_of(cell)
+        deadline = monotonic() + cell.host.lifecycle.stop_timeout_of(cell) + CANCELLATION_GRACE
         self.stopping[cell.kind.name, cell.key] = cell.epoch, deadline
 
     def stopped(self, cell: Cell) -> None:

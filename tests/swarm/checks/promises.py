@@ -67,6 +67,7 @@ PROMISES = {
     "interrupt": "context.cancel ends the running calls, and their callers get a CallError.",
     "kept-stopped": "An actor that keeps running runs again after every fault, without a message.",
     "kept-too-long": "After keep_running(False) an actor goes idle, and its tasks end.",
+    "checkpoint-lost": "An actor reads its last checkpoint that has returned, or a later one.",
     # supervision
     "child-count": "A child runs exactly once until it is removed, and not afterwards.",
     "watcher-not-told": "A watcher learns that the actor has ended.",

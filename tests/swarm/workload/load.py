@@ -10,7 +10,22 @@ from typing import Any
 from ringcast import Client, Node, ViewChanged
 
 from ..record import record
-from . import accounts, calls, chats, ends, enqueued, jobs, long_work, runs, shared, supervision, tables, tallies, tasks
+from . import (
+    accounts,
+    calls,
+    chats,
+    checkpoints,
+    ends,
+    enqueued,
+    jobs,
+    long_work,
+    runs,
+    shared,
+    supervision,
+    tables,
+    tallies,
+    tasks,
+)
 from .operations import ERRORS
 
 Activity = Callable[[Any, Random], Coroutine[Any, Any, None]]
@@ -34,6 +49,7 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("tables", tables.book, 1.5),
     ("enqueue", enqueued.transact, 1.0),
     ("collections", accounts.edit, 2.0),
+    ("checkpoints", checkpoints.take_ticket, 2.0),
     ("long", long_work.long_work, 0.4),
     ("background", chats.chat, 1.0),
     ("runs", runs.errand, 0.8),

@@ -109,7 +109,10 @@ async def test_values_outlast_idling_and_stops_until_they_are_cleared() -> None:
         await keyed.save_at_once(20)
         await asyncio.sleep(12)
         found = await why(c.node(0), "checkpoints.Knob[('hall', 1)]")
-        assert (found["state"], dict(map(tuple, found["lines"]))["checkpoint"]) == ("inactive", "4 bytes, saved 12 s ago")
+        assert (found["state"], dict(map(tuple, found["lines"]))["checkpoint"]) == (
+            "inactive",
+            "4 bytes, saved 12 s ago",
+        )
         assert await keyed.load() == 19
         await keyed.clear()
         assert (await keyed.load(7), sizes(c)) == (7, [0, 0])
@@ -233,6 +236,7 @@ async def test_an_old_disk_does_not_win_by_reading_and_its_actors_restart(mode: 
         await c.leave(1)
 
         await c.start(0)
+        await c.add()  # the larger side keeps its actors when the other node returns
         for _ in range(3):
             for actor in await actors_through(0):
                 await c.node(0).stop(actor)
