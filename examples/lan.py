@@ -4,7 +4,7 @@
     python examples/lan.py lan.secret       # on each machine, or in two terminals of one
 
 Expect each node to list the members within seconds, and all to write to one board. Stop the board's node with Ctrl-C,
-and an empty board starts on another. Only machines with the secret can join. Without multicast (clouds, some WLANs),
+and the count continues on another. Only machines with the secret can join. Without multicast (clouds, some WLANs),
 name a node with ``--seed 10.0.0.5:7400``. docs/guides/lan.md has the recipe for a system that must last.
 """
 
@@ -19,12 +19,10 @@ from ringcast import Actor, CallError, MemberJoined, MemberLeft, MemberLost, Nod
 
 
 class Board(Actor):
-    def __init__(self) -> None:
-        self._lines: list[str] = []
-
     async def write(self, line: str) -> tuple[int, str]:
-        self._lines.append(line)
-        return len(self._lines), self._lines[max(0, len(self._lines) - 2)]
+        count, previous = await self.context.last_checkpoint((0, line))
+        await self.context.checkpoint((count + 1, line))
+        return count + 1, previous
 
 
 async def tell_who_comes_and_goes(node: Node) -> None:

@@ -70,3 +70,10 @@ def test_the_image_is_built_without_this_folder() -> None:
 def test_variables_exist(name: str) -> None:
     known = re.findall(r"RINGCAST_\w+", (DEPLOY.parent / "docs/reference/configuration.md").read_text())
     assert set(re.findall(r"RINGCAST_\w+", (DEPLOY / name).read_text())) <= set(known)
+
+
+def test_systemd_accepts_the_unit_of_the_lan_guide(tmp_path: Path) -> None:
+    [text] = re.findall(r"```ini\n(.*?)```", (DEPLOY.parent / "docs/guides/lan.md").read_text(), re.DOTALL)
+    unit = tmp_path / "lab.service"
+    unit.write_text(text.replace("/opt/lab/.venv/bin", str(BIN)))
+    assert output_of(servers.program("systemd-analyze", "systemd"), "verify", str(unit)) == ""
