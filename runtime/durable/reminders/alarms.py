@@ -203,8 +203,9 @@ class Alarms:
         """Activate the oldest held actor of a class, and ask for the admission of the next."""
         held = self._held.get(kind)
         if held:
-            key, _ = held.popitem(last=False)
-            self._activate(kind, key)
+            key = next(iter(held))
+            self._activate(kind, key)  # The new activation asks for `held_period`, so the key is removed afterwards.
+            held.pop(key, None)
         if not held:
             self._held.pop(kind, None)
         elif left_in_batch > 1:
@@ -212,6 +213,13 @@ class Alarms:
         else:
             # The next batch queues behind the due reminders of active actors, or activations would outrun their ticks.
             self.call_at(self._host.wall_clock.now(), partial(self._request_admission, kind, BATCH))
+
+    def held_period(self, kind: HostedClass, key: Any) -> tuple[float, float] | None:
+        """If an actor is held, return the Unix time at which that began, and the present one."""
+        if key not in self._held.get(kind, ()):
+            return None
+        now = self._host.wall_clock.now()
+        return now - (monotonic() - self._held[kind][key]), now
 
     def describe_held(self) -> Iterator[tuple[str, int, float]]:
         """Yield each class that has held actors, their number, and the monotonic time when the first was held."""

@@ -79,6 +79,7 @@ class Reminders(TurnParticipant):
         "_alarms",
         "_causes",
         "_cell",
+        "_held_period",
         "_is_armed",
         "_pauses",
         "_set_back",
@@ -92,6 +93,8 @@ class Reminders(TurnParticipant):
     def __init__(self, cell: TransactionalCell, alarms: Alarms) -> None:
         self._cell = cell
         self._alarms = alarms
+        self._held_period = alarms.held_period(cell.kind, cell.key)
+        """From when to when backpressure has delayed this activation, if it has."""
         self.known = NO_REMINDERS
         self.pages: ReminderPages | None = None
         self.ticks: dict[str, Envelope] = {}
@@ -382,7 +385,7 @@ class Reminders(TurnParticipant):
 
             async def run() -> Any:
                 self.advance(reminder, now)
-                if reminder.due > now or reminder.is_skipped(now):
+                if reminder.due > now or reminder.is_skipped(now - self._seconds_held(reminder)):
                     return None
                 args = cell.store.codec.decoded_for(
                     envelope.message.function, tuple(envelope.args)
@@ -399,6 +402,13 @@ class Reminders(TurnParticipant):
             self.raised(name, envelope.message.name, error)
         finally:
             self.ended(name)
+
+    def _seconds_held(self, reminder: Reminder) -> float:
+        """Return for how long backpressure has delayed a tick. That must not make it a missed one, and lose it."""
+        if self._held_period is None:
+            return 0.0
+        began, ended = self._held_period
+        return max(ended - max(began, reminder.due), 0.0)
 
     def name_of(self, envelope: Envelope) -> str | None:
         """Return the reminder's name if the message is a tick, otherwise None."""

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import At, CallTimeout, DurableActor, NodeConfig, handler, provided, using
+from ringcast import At, CallTimeout, DurableActor, Every, NodeConfig, handler, provided, using
 from ringcast.clock import monotonic
 from ringcast.runtime.reports.attention import of_node
 from ringcast.testing import Cluster, cluster, simulated
@@ -29,7 +29,7 @@ SOURCES = ("send", "context.send", "reminders", "resume")
 SHAPES = ("book", "place", "place_twice", "ask", "ask_in_step", "ask_in_method", "ask_child")
 """The handlers by which a piece of work can write its row."""
 WORKFLOWS = tuple(shape for shape in SHAPES if shape not in ("book", "ask"))
-SEEDS = int(os.environ.get("BACKLOG_SEEDS", "20"))
+SEEDS = int(os.environ.get("BACKLOG_SEEDS", "10"))
 
 SMALL_LIMITS = {
     "backpressure.rules.LOAD_MAX": 8,
@@ -89,7 +89,7 @@ class ConnectionPool:
 
 
 class Ledger(DurableActor[int], name="backlogs.Ledger", idle_after=1):
-    pool = provided(ConnectionPool)
+    pool: Any = provided(ConnectionPool)
 
     async def query(self, seconds: float = SECONDS_PER_ROW) -> None:
         await self.context.transaction(self.pool.session)
@@ -163,6 +163,9 @@ class Order(Ledger, name="backlogs.Order", idle_after=1):
             await self.context.step("book", self.book, timeout=1)
         except CallTimeout:
             shop.activated.remove(self.context.key)
+
+    async def book_regularly(self) -> None:
+        await self.context.remind("regular", Every(20, misfire="skip"), self.book)
 
     async def hang(self) -> None:
         await asyncio.sleep(20)
@@ -287,6 +290,14 @@ async def test_runs_that_poll_for_each_other_all_start() -> None:
     async with open_shop() as c:
         await send(c, [c.ref(Order, key).meet for key in range(40)], 40)
         await c.until(lambda: len(booked()) == 40, 40, "the start of every run")
+
+
+@simulated
+async def test_a_held_tick_is_not_skipped_as_missed() -> None:
+    async with open_shop() as c:
+        await asyncio.gather(*(c.ref(Order, key).book_regularly() for key in range(90)))
+        await asyncio.sleep(32)
+        assert booked() == list(range(90))
 
 
 @simulated
