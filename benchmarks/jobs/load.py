@@ -34,6 +34,7 @@ class JobLoad:
         self.figures: dict[str, float] = {}
         self._done = 0
         self._permits = asyncio.Semaphore(0)
+        self._progress = asyncio.Event()
         self._peak_bytes = 0
 
     async def open(self) -> None:
@@ -51,9 +52,11 @@ class JobLoad:
     async def job(self, number: int) -> None:
         """Insert one row. The first jobs hold their slots until the backlog is complete."""
         self.started.append(number)
+        self._progress.set()
         await self._permits.acquire()
         await self.pool.execute("INSERT INTO entries VALUES ($1)", number)
         self._done += 1
+        self._progress.set()
 
     def begin_timing(self) -> None:
         self._began = self._clocks()
@@ -71,8 +74,9 @@ class JobLoad:
         done = self._done + count
         for _ in range(count):
             self._permits.release()
-        while self._done < done or len(self.started) < done + AT_ONCE:  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
+        while self._done < done or len(self.started) < done + AT_ONCE:
+            self._progress.clear()
+            await self._progress.wait()
         if len(self.started) > done + AT_ONCE:
             raise SystemExit(f"{len(self.started) - done} jobs ran at once")
 

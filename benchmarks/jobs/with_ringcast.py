@@ -27,7 +27,7 @@ class Job(DurableActor[None], name="benchmarks.Job"):
 async def wait_for_queued(node: Node, count: int) -> None:
     queues = node._parts.durable.runs.run_queues
     while sum(queue.summary.queued for queue in queues.keepers()) < count:  # noqa: ASYNC110
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(0.05)
 
 
 async def main() -> None:

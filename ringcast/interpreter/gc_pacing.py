@@ -56,6 +56,13 @@ class Pacer:
             gc.set_threshold(young, middle, saved[_OLDEST])
 
 
+def expect_garbage() -> None:
+    """End any postponement, because many cycles have become garbage. CPython still decides when to collect."""
+    for callback in gc.callbacks:
+        if isinstance(callback, Pacer):
+            callback.restore()
+
+
 @contextmanager
 def paced_collections() -> Generator[None]:
     """Pace full collections for the duration of the block."""

@@ -101,8 +101,9 @@ class Story:
         self._last_number += 1
         job = ModelJob(self._last_number, self.rng.choice("aaabbcd"), self.rng.choice([0, 0, 0, -1, 5]))
         rounds = self.rng.choice([0, 0, 1])
+        args: Any = (*job, rounds)
         self.model.add(job)
-        await self._do("submit", job, lambda ref: start(using(ref, idempotency_key=str(job.number)).work, *job, rounds))
+        await self._do("submit", job, lambda ref: start(using(ref, idempotency_key=str(job.number)).work, *args))
 
     async def finish(self) -> None:
         for job in self._one_of(self.model.running):

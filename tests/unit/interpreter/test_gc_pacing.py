@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from ringcast.interpreter.gc_pacing import DELAY_MAX, LONG, SHARE, Pacer, paced_collections
+from ringcast.interpreter.gc_pacing import DELAY_MAX, LONG, SHARE, Pacer, expect_garbage, paced_collections
 
 DEFAULT = (700, 10, 10)
 
@@ -49,6 +49,13 @@ def test_the_applications_thresholds_stay(process: Process) -> None:
     gc.set_threshold(5000)
     assert process.collect(0, DELAY_MAX) == (5000, 10, 10)
     assert process.collect(2, 1.0) == (5000, 10, 10)
+
+
+def test_known_garbage_ends_a_postponement(process: Process, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gc, "callbacks", [print, process.pacer])
+    assert process.collect(2, 1.0) != DEFAULT
+    expect_garbage()
+    assert gc.get_threshold() == DEFAULT
 
 
 def test_pacing_ends_with_its_block() -> None:

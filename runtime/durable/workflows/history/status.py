@@ -28,7 +28,7 @@ class RunStatus(enum.StrEnum):
     """Where a run stands. Users see these words."""
 
     QUEUED = "queued"
-    """The run is saved, and waits for an earlier run of its handler to end."""
+    """The run is saved, and waits for an earlier run of its handler to end, or for a slot."""
     RUNNING = "running"
     """Its own code may be running. Only in this status does a crash count against it."""
     WAITING = "waiting"

@@ -14,6 +14,7 @@ from ringcast.clock import monotonic
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
+    from ..run_queue.node_queues import NodeRunQueues
     from .run_table import RunTable
 
 QUIET_SECONDS = 1.0
@@ -26,7 +27,8 @@ SECONDS_PER_RUN = 0.05
 class EarlyDeactivation:
     """The timer of one activation."""
 
-    def __init__(self, cell: TransactionalCell, table: RunTable) -> None:
+    def __init__(self, cell: TransactionalCell, table: RunTable, queues: NodeRunQueues) -> None:
+        self._queues = queues
         self._cell = cell
         self._table = table
         self._timer: asyncio.TimerHandle | None = None
@@ -53,7 +55,8 @@ class EarlyDeactivation:
         has_started_run = any(not run.metadata.is_queued and run.stop_reason is None for run in self._table)
         if has_started_run or cell.life.is_ending or cell.is_always_on or cell.children or cell.timers:
             return
-        if cell.is_idle and monotonic() - cell.last_used >= self._quiet_seconds:
+        if cell.is_idle and not cell.tasks and monotonic() - cell.last_used >= self._quiet_seconds:
             cell.host.retire_now(cell, "idle")
+            self._queues.count_deactivation()
         else:
             self.check_later()

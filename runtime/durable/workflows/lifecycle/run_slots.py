@@ -51,7 +51,7 @@ class RunSlots:
         self._table = table
         self._writer = writer
         self._wakeups = wakeups
-        self._deactivation = EarlyDeactivation(cell, table)
+        self._deactivation = EarlyDeactivation(cell, table, node.run_queues)
         self._tickets: dict[WorkflowRun, tuple[str, str]] = {}
         """The queue and the ticket of each run that has one, as of the last write."""
         self._to_enqueue: dict[WorkflowRun, asyncio.Future[None]] = {}

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.delays import delays
 from ringcast.errors import NOT_SENT, CallError, RingcastError
+from ringcast.interpreter.gc_pacing import expect_garbage
 
 from .....actors.messages import concurrency_of
 from .....discovery.partitions.groups import RUN_QUEUE_GROUP
@@ -32,6 +33,9 @@ if TYPE_CHECKING:
 
 RELEASE_TRIES = 12
 """How often "release" is sent, over about half a minute, before it is left to the queue's own checks."""
+
+DEACTIVATIONS_PER_COLLECTION = 2000
+"""How many ended activations a postponed garbage collection may leave in memory."""
 
 PEER_TIMEOUT = 2.0
 """Seconds that a check waits for a node's limits, and an erasure for a queue."""
@@ -56,11 +60,18 @@ class NodeRunQueues(DurableFeature):
     def __init__(self, host: Host, store: NodeStore, alarms: Alarms) -> None:
         self.requests_sent = 0
         self._releases_under_way = 0
+        self._deactivations = 0
         self._host = host
         self._store = store
         self._alarms = alarms
         self._sent_by_value: dict[str, HostedClass] = {}
         """The latest version of each class that is sent by value and has used a queue here, by its stored name."""
+
+    def count_deactivation(self) -> None:
+        """Record that the actor of a job has left memory. Only a full garbage collection frees its activation."""
+        self._deactivations += 1
+        if self._deactivations % DEACTIVATIONS_PER_COLLECTION == 0:
+            expect_garbage()
 
     # ---- from a run's node to its queue ----
 

@@ -43,7 +43,7 @@ def note(event: str) -> None:
     events.append(event)
 
 
-class Export(DurableActor[None], name="concurrency.Export"):
+class Export(DurableActor[None], name="concurrency.Export", expose=True):
     @handler(resumable=True, concurrency=1)
     async def build(self, name: str, seconds: float = 1) -> str:
         await self.context.step("begin", note, f"+{name}", tries=1)
@@ -95,8 +95,9 @@ def one_at_a_time(*names: str) -> list[str]:
     ],
 )
 def test_a_wrong_option_is_refused(options: dict[str, Any]) -> None:
+    options = {"limit": 1, **options}
     with pytest.raises(ConfigError, match="oncurrency"):
-        Concurrency(**{"limit": 1, **options})
+        Concurrency(**options)
 
 
 def test_a_wrong_name_fails_when_the_class_is_defined() -> None:
@@ -287,6 +288,28 @@ async def test_a_descendant_that_needs_an_ancestors_limit_raises() -> None:
                 await root.limited(*path)
         await root.free("limited", "free", "build", "another queue")
         assert events == one_at_a_time("another queue")
+
+
+@simulated(tls=True)
+async def test_a_client_starts_runs_that_are_replayed_after_each_step() -> None:
+    async with cluster(2, replay=True) as c:
+        client = await c.client()
+        runs = [await start(client.ref(Export, name).build, name) for name in "abcd"]
+        assert (await runs[-1].result(), events) == ("d", one_at_a_time(*"abcd"))
+
+
+@simulated
+async def test_start_returns_and_the_run_survives_while_its_queue_is_unavailable() -> None:
+    async with cluster(2) as c:
+        await c.ref(Export, 0).build("a")
+        [home] = [node for node in c.nodes if node.node._parts.durable.runs.run_queues.keepers()]
+        key = next(key for key in range(1, 100) if c.owner(c.ref(Export, key)) is not home)
+        await c.cut_store(home)
+        await start(using(c.ref(Export, key), timeout=3).build, "b")
+        await asyncio.sleep(45)  # longer than "release" is repeated
+        await c.kill(c.owner(c.ref(Export, key)))
+        await c.heal_store()
+        await c.until(lambda: events == one_at_a_time("a", "b"), 60, "the second run")
 
 
 @simulated(tls=True)
