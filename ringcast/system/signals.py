@@ -31,7 +31,7 @@ def handle(number: int, callback: Callable[[], object]) -> None:
 def exit_on_sigterm_as_init() -> None:
     """Let SIGTERM end the first process of a container, to which Linux delivers only signals that have a handler."""
     if os.getpid() == 1 and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+        signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(0))
 
 
 def reset(number: int) -> None:
