@@ -38,12 +38,7 @@ def application_node(up: Up, load: Callable[[], object]) -> Node:
     """
     discovery = _discovery(up)
     with _set(_variables(up, discovery)):
-        node = load()
-        if callable(node) and not isinstance(node, Node):
-            node = node()
-    if not isinstance(node, Node):
-        what = "it takes a Node, or a plain function that returns one"
-        raise ConfigError(f"--node {up.application} is a {type(node).__name__}: {what}")
+        node = loaded_node(str(up.application), load())
     options, log = node._options, get_logger("ringcast").bind(application=up.application)
     for option in _contradicted(up, options):
         raise ConfigError(f"{option} has no effect: the code of {up.application} sets it. Remove one of the two")
@@ -52,6 +47,15 @@ def application_node(up: Up, load: Callable[[], object]) -> Node:
     if missing := [one for one in sources_named(discovery or "none") if not _is_among(one, options.discovery)]:
         log.warning("the node's code sets its discovery, so --seed or --dns is used in addition", added=repr(missing))
         node._replace_run(options.with_sources(missing))
+    return node
+
+
+def loaded_node(path: str, found: object) -> Node:
+    """Return the node that ``--node PATH`` has named: `found` itself, or its result. Raise `ConfigError` if none."""
+    node = found() if callable(found) and not isinstance(found, Node) else found
+    if not isinstance(node, Node):
+        what = "it takes a Node, or a plain function that returns one"
+        raise ConfigError(f"--node {path} is a {type(node).__name__}: {what}")
     return node
 
 

@@ -18,6 +18,7 @@ import click
 import ringcast
 
 from .actors import actors
+from .check import check
 from .dashboard import dashboard
 from .doctor import doctor
 from .drain import dissolve, drain
@@ -68,6 +69,7 @@ cli.add_command(tree)
 cli.add_command(restart)
 cli.add_command(queue)
 cli.add_command(store)
+cli.add_command(check)
 
 
 @cli.command()

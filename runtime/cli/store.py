@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-import sys
 from collections.abc import Generator
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,8 +19,9 @@ from ..logs.printable import on_lines
 from ..node.store_init import initialize, unopened_store
 from ..stores.address import redis_url
 from ..stores.backup_file import BackupSource, BackupTarget
-from ..stores.transfer import RecordTally, Target, TransferSource, refusal, transfer
+from ..stores.transfer import Target, TransferSource, refusal, transfer
 from .options import AS_JSON, Option, cluster_option, print_json
+from .progress import ProgressLine
 from .tables import print_line
 
 if TYPE_CHECKING:
@@ -30,9 +30,6 @@ if TYPE_CHECKING:
     from ..stores.sqlite_transfer import SQLiteTransfer
 
 _SQLITE = "sqlite:///"
-
-_ON_TERMINAL, _IN_LOG = 0.1, 5.0
-"""Seconds between reports of progress."""
 
 _LENIENT = {"allow_extra_args": True}
 """Click would quote a surplus argument, which may hold a password. `_refusing` rejects it instead."""
@@ -167,7 +164,7 @@ def _run(source: TransferSource, target: Target, as_json: bool) -> bool:
     if _is_open(target):  # on a server, the change of the store's id stops such nodes
         raise refusal(target.name, "is in use, and nothing was written to it: stop its nodes, and name an empty store")
     began = monotonic()
-    with contextlib.closing(_ProgressLine()) as line:
+    with contextlib.closing(ProgressLine()) as line:
         copied, has_changed = asyncio.run(transfer(source, target, line.show))
     seconds = round(monotonic() - began, 3)
     if as_json:
@@ -176,23 +173,3 @@ def _run(source: TransferSource, target: Target, as_json: bool) -> bool:
     else:
         print_line(f"copied {source.name} to {target.name} and verified it in {seconds:.1f} s ({copied})")
     return has_changed
-
-
-class _ProgressLine:
-    """Progress on stderr: one line that is rewritten on a terminal, and a line now and then elsewhere."""
-
-    def __init__(self) -> None:
-        self._is_terminal = sys.stderr.isatty()
-        self._step = ""
-        self._next = 0.0
-
-    def show(self, step: str, done: RecordTally) -> None:
-        if step == self._step and monotonic() < self._next:
-            return
-        self._step, self._next = step, monotonic() + (_ON_TERMINAL if self._is_terminal else _IN_LOG)
-        text = f"{step} ({done})"
-        click.echo(f"\r{text}\x1b[K" if self._is_terminal else text, nl=not self._is_terminal, err=True)
-
-    def close(self) -> None:
-        if self._is_terminal and self._step:
-            click.echo("\r\x1b[K", nl=False, err=True)

@@ -126,6 +126,7 @@ class PostgreSQLStore:
         """
         place = PostgreSQLAddress(address)
         self.name = place.name
+        self._address = address
         self._server = PostgreSQLServer(place)
         self._most = connections if place.max_connections is None else place.max_connections - 1
         self._connections: ConnectionPool | None = None

@@ -61,9 +61,11 @@ end
 return cmsgpack.pack(found)"""
 
 
+ROW_FIELDS = ("payload", "ver", "lineage", "view", "owner", "op_id", "schema")
+
 _ROWS = _each(
     2,
-    f"""one = redis.call('HMGET', KEYS[at], 'payload', 'ver', 'lineage', 'view', 'owner', 'op_id', 'schema')
+    f"""one = redis.call('HMGET', KEYS[at], {", ".join(map(repr, ROW_FIELDS))})
   one[8] = redis.call('ZSCORE', KEYS[1], string.sub(KEYS[at], {len(STATE) + 1}))""",
 )
 """Read rows. `KEYS`: reminder index, and the rows."""
@@ -119,7 +121,7 @@ class RedisTransfer:
 
     async def read(self) -> AsyncGenerator[Batch]:
         """See `Source`."""
-        with self._refusing(), contextlib.closing(_Keys()) as keys:
+        with self._refusing(), contextlib.closing(RedisKeySet()) as keys:
             self._clock = await self._read_clock()
             await self._collect(keys)
             before = await self._sum_versions(keys)
@@ -155,24 +157,24 @@ class RedisTransfer:
             if page := [key for key in page if key != ID.encode() and not key.startswith(REGISTER.encode())]:
                 yield page
 
-    async def _collect(self, keys: _Keys) -> int:
+    async def _collect(self, keys: RedisKeySet) -> int:
         """Add the store's keys, and return how many were new."""
         return sum([keys.add(page) async for page in self._scan()])
 
-    async def _sum_versions(self, keys: _Keys) -> int:
+    async def _sum_versions(self, keys: RedisKeySet) -> int:
         total = 0
         for page in keys.pages(STATE):
             total += sum(int(ver or 0) for (ver,) in await self._run(_VERSIONS, page))
         return total
 
-    async def _rows(self, keys: _Keys) -> AsyncGenerator[Batch]:
+    async def _rows(self, keys: RedisKeySet) -> AsyncGenerator[Batch]:
         for page in keys.pages(STATE):
             while page:
                 found = await self._run(_ROWS, [DUE, *page])
-                yield Batch(Table.ROWS, [_row(key, *one) for key, one in zip(page, found, strict=False)])
+                yield Batch(Table.ROWS, [row_record(key, *one) for key, one in zip(page, found, strict=False)])
                 del page[: len(found)]
 
-    async def _replies(self, keys: _Keys) -> AsyncGenerator[Batch]:
+    async def _replies(self, keys: RedisKeySet) -> AsyncGenerator[Batch]:
         async for page in self._members(keys, REPLIES):
             while page:
                 found = await self._run(_REPLIES, [_EXPIRIES, *(reply_key(id, key) for id, key, _ in page)])
@@ -184,7 +186,7 @@ class RedisTransfer:
                 yield Batch(Table.REPLIES, records)
                 del page[: len(found)]
 
-    async def _items(self, keys: _Keys) -> AsyncGenerator[Batch]:
+    async def _items(self, keys: RedisKeySet) -> AsyncGenerator[Batch]:
         async for page in self._members(keys, ITEM_KEYS):
             while page:
                 found = await self._run(_ITEMS, [ITEMS + id for id, _, _ in page], *(key for _, key, _ in page))
@@ -192,7 +194,7 @@ class RedisTransfer:
                 yield Batch(Table.ITEMS, [(id, key, value) for (id, key, _), (value,) in pairs if value is not False])
                 del page[: len(found)]
 
-    async def _members(self, keys: _Keys, prefix: str) -> AsyncIterator[list[tuple[str, str, int]]]:
+    async def _members(self, keys: RedisKeySet, prefix: str) -> AsyncIterator[list[tuple[str, str, int]]]:
         """Yield pages of the row, member and score of all entries in the rows' sorted sets with this prefix."""
         for page in keys.pages(prefix):
             rank = 0
@@ -267,7 +269,7 @@ class RedisTransfer:
             raise refusal(self.name, f"needs room for a list of its keys in $TMPDIR: {error}") from error
 
 
-class _Keys:
+class RedisKeySet:
     """A set of Redis keys in a private temporary file."""
 
     def __init__(self) -> None:
@@ -291,7 +293,8 @@ class _Keys:
         self._file.close()
 
 
-def _row(key: str, *values: Any) -> Record:
+def row_record(key: str, *values: Any) -> Record:
+    """Return the record of a row, given its Redis key, the values of `ROW_FIELDS`, and its due time."""
     payload, ver, lineage, view, owner, op_id, schema, due = (None if one is False else one for one in values)
     claim = (lineage or b"").decode(), int(view or 0), (owner or b"").decode()
     return key.removeprefix(STATE), int(ver or 0), *claim, op_id, int(schema or 0), payload, due and float(due)

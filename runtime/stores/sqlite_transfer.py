@@ -18,7 +18,7 @@ from .sqlite_jobs import TABLES, guard_floor, store_id
 from .sqlite_mark import why_incomplete
 from .transfer import Batch, Table, in_batches, no_store, not_empty, refusal, taken_over
 
-__all__ = ["SQLiteTransfer"]
+__all__ = ["SQLiteReader", "SQLiteTransfer"]
 
 _BUSY = 10.0
 """Seconds to wait for other processes' transactions."""
@@ -55,8 +55,11 @@ class SQLiteTransfer:
     def _connect(self) -> None:
         if why := why_incomplete(self.path):
             raise refusal(self.name, why)
-        self._connection = sqlite3.connect(self.path, isolation_level=None, timeout=_BUSY)
+        self._connection = self._new_connection()
         self._cleanup.callback(self._connection.close)
+
+    def _new_connection(self) -> sqlite3.Connection:
+        return sqlite3.connect(self.path, isolation_level=None, timeout=_BUSY)
 
     def _tables(self) -> set[str]:
         return {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
@@ -137,3 +140,16 @@ class SQLiteTransfer:
             yield
         except (sqlite3.Error, OSError) as error:
             raise refusal(self.name, f"cannot be used: {advice(error, self.path)}") from error
+
+
+class SQLiteReader(SQLiteTransfer):
+    """A `Source` that leaves the file and its log as they are, and needs no right to write them."""
+
+    def _new_connection(self) -> sqlite3.Connection:
+        if Path(f"{self.path}-wal").exists():
+            option = "mode=ro"  # or the last connection to close would move the log into the file
+        elif os.access(self.path, os.W_OK) and os.access(self.path.parent, os.W_OK):
+            return super()._new_connection()  # a read-only connection would leave an empty log behind
+        else:
+            option = "immutable=1"  # no node has it open, and a log of this user's would lock the nodes out
+        return sqlite3.connect(f"{self.path.as_uri()}?{option}", uri=True, isolation_level=None, timeout=_BUSY)

@@ -58,6 +58,14 @@ def actor_of_row(id: str) -> tuple[str, Any] | None:
         return None
 
 
+def class_of_row(id: str) -> str:
+    """Return a row's class name, even if its key cannot be recovered. A malformed name is returned whole."""
+    try:
+        return str(json.loads(id)[0])
+    except (TypeError, ValueError, LookupError):
+        return id
+
+
 def tuple_key(text: str) -> Any:
     """Parse a tuple key as it is written in a row's name, or raise `ValueError`."""
     if not isinstance(parts := json.loads(text), list):

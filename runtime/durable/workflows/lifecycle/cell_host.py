@@ -19,11 +19,21 @@ from ....activation.turns import side_runner
 from ..actor_host import ActorHost, ErrorT, TurnT
 
 if TYPE_CHECKING:
+    from .....actors.actor import ActorType
     from .....actors.messages import Message
     from .....actors.supervision import Backoff
     from ....activation.messages.envelope import Envelope
     from ...reminders.alarms import Alarms
     from ...turn.cell import TransactionalCell
+
+
+def is_turn_method(actor_type: ActorType, actor: Any, function: object) -> bool:
+    """Return whether `function` is a method of `actor` that must run as a turn."""
+    if getattr(function, "__self__", None) is not actor:
+        return False
+    handler = own_message(actor_type, actor, function)
+    # Background handlers and workflows hold no turn. A method that is no handler at all does.
+    return handler is None or not (handler.options.background or handler.options.resumable)
 
 
 class CellHost(ActorHost):
@@ -82,12 +92,7 @@ class CellHost(ActorHost):
 
         A turn has the actor to itself, and its changes to the state are saved in one write with the step's outcome.
         """
-        cell = self._cell
-        if getattr(function, "__self__", None) is not cell.actor:
-            return False
-        handler = own_message(cell.kind.actor, cell.actor, function)
-        # Background handlers and workflows hold no turn. A method that is no handler at all does.
-        return handler is None or not (handler.options.background or handler.options.resumable)
+        return is_turn_method(self._cell.kind.actor, self._cell.actor, function)
 
     def error(self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
         """Return an error that names this actor, one of its handlers and its node."""

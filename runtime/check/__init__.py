@@ -1,0 +1,11 @@
+"""``ringcast check``: finds out whether the imported code can continue from what is stored.
+
+The check has no effects, because nothing in it is connected to anything that could have one:
+
+* `snapshot` copies the store into a temporary file, and closes it before any actor's code runs.
+* `inert_actor` and `inert_run` give the real workflow engine hosts that never let a step call anything, and that save
+  only to memory. The application's node is never started, so its refs and shared objects refuse every call.
+* `dry_replay` takes one run through its history on those hosts, and decides when it has come as far as it can.
+* `pending_calls` compares reminders and undelivered messages with their handlers.
+* `checker` goes through the rows, and `report` groups what it finds.
+"""

@@ -1,0 +1,239 @@
+"""`DryReplay`: takes one run through its history on the inert hosts, and says what a deployment would do to it.
+
+The engine makes all decisions, such as whether to block the run. This module only watches for the moment from which
+the run could not continue without a new outcome.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import RunCancelled
+
+from ...actors.actor import Actor
+from ..durable.turn.stored_errors import causes
+from ..durable.workflows.history.records import INTERNAL, StoredRun
+from ..durable.workflows.replay.active_step import HELD
+from ..durable.workflows.replay.execution import Execution
+from ..durable.workflows.replay.handler_task import start_handler
+from ..durable.workflows.replay.outline import HistoryOutline
+from ..durable.workflows.replay.run_host import LookAheadState
+from ..durable.workflows.replay.stall import REPLAY_TIMEOUT
+from .exceptions import problem_of
+from .inert_actor import InertCell, NeedsRunningNode, RecordingLog
+from .inert_run import InertActorHost, InertRunHost, InertWorkflowApi
+from .report import Problem, ProblemKind
+
+if TYPE_CHECKING:
+    from ..activation.messages.envelope import Envelope
+
+# The log events by which the engine announces what it infers. Like all log events, they keep their names.
+_INSERTS = "a new step runs in a run's past"
+_REVIVES = "a step runs after all, although an earlier pass has cancelled it: has a release changed that?"
+_SKIPS = "a run skips a record that its code no longer reaches"
+
+_ITERATIONS_BEFORE_PAUSE = 20
+"""Most replays end within this many iterations of the event loop, and so never wait for a timer."""
+
+_SHORTEST_PAUSE = 0.001
+_LONGEST_PAUSE = 0.25
+
+_CLEANUP_TIMEOUT = 1.0
+"""Seconds for the ``finally`` blocks of a handler whose replay is over."""
+
+_USE_PATCHED = "Put the change behind context.patched(), unless it is meant for runs that are past this place too."
+_KEEP_FITTING = "Keep the code able to continue these runs, or let them end before you deploy."
+
+
+def blocked(run: StoredRun, reason: str) -> Problem:
+    """Return the problem of a run that would be blocked."""
+    what = "a queued run" if run.metadata.is_queued else "a run"
+    return Problem(ProblemKind.BLOCKED, f"{what} of {run.header.method} would be blocked: {reason}", _KEEP_FITTING)
+
+
+class DryReplay:
+    """The replay of one run. It starts when it is created, and `close` must follow."""
+
+    def __init__(self, cell: InertCell, stored: StoredRun, decode_call: Callable[[], Envelope]) -> None:
+        """Each execution gets its own call from `decode_call`, because a handler may change its arguments."""
+        self._cell = cell
+        self._stored = stored
+        self._decode_call = decode_call
+        self._subject = f"a run of {stored.header.method}"
+        self._look_ahead = LookAheadState()
+        self._is_over = False
+        self._start_execution()
+
+    def _start_execution(self) -> None:
+        outline = HistoryOutline(self._stored.records.values())
+        self._inserted: list[str] = []
+        self._skipped: list[str] = []
+        self._actor = InertActorHost(self._cell, RecordingLog(self._on_log_event))
+        self._run = InertRunHost(self._stored, self._look_ahead)
+        self._execution = Execution(self._actor, self._run, self._decode_call(), outline)
+        self._run.execution = self._execution
+        self._api = InertWorkflowApi(self._execution)
+        self._last_progress = monotonic()
+        start_handler(self._execution, self._api)
+
+    def _on_log_event(self, event: object, fields: dict[str, Any]) -> None:
+        if event == _SKIPS:
+            self._skipped.append(fields["step"])
+        elif event == _REVIVES or (event == _INSERTS and not self._is_stored(fields["step"])):
+            self._inserted.append(fields["step"])
+
+    def _is_stored(self, name: str) -> bool:
+        """Return whether the stored history has a step. If it is inserted, an earlier deployment has done that."""
+        return name in self._stored.records or INTERNAL + name in self._stored.records
+
+    # ---- waiting for the end ----
+
+    async def wait(self, patience: float) -> bool:
+        """Return True when the replay is over, or False if it has made no progress for `patience` seconds."""
+        iterations = 0
+        while not self._is_over:
+            if self._run.wants_restart:
+                await self.close()
+                self._start_execution()
+            order = self._execution.scheduler.order
+            stalled_for = monotonic() - self._last_progress
+            position = order.position
+            if iterations < _ITERATIONS_BEFORE_PAUSE:
+                await asyncio.sleep(0)
+            elif stalled_for < patience:
+                await asyncio.sleep(min(max(stalled_for / 4, _SHORTEST_PAUSE), _LONGEST_PAUSE))
+            else:
+                return False
+            iterations += 1
+            # Only stored outcomes count as progress, or a loop of new timers would never time out.
+            if position < order.position <= self._stored.last_order:
+                self._last_progress = monotonic()
+                iterations = 0
+            self._is_over = self._has_come_to_end()
+        return True
+
+    def _has_come_to_end(self) -> bool:
+        """Return whether the run's fate is decided, or it needs a new outcome to get any further."""
+        execution = self._execution
+        scheduler = execution.scheduler
+        if self._run.has_ended or self._run.blocked_reason is not None:
+            return True
+        if execution.is_evicted or not scheduler.tasks.alive or self._run.unsaved_count or scheduler.locks_awaited:
+            return False  # The handler is just starting or ending, or the engine is about to continue.
+        has_waited_enough = monotonic() - self._last_progress > REPLAY_TIMEOUT
+        # A task that polls with `sleep(0)` keeps the queue busy for ever.
+        if scheduler.ready_queue.is_busy and not has_waited_enough:
+            return False
+        if scheduler.has_inserted_steps and not scheduler.is_verifying:
+            return True
+
+        # While the history holds anything back, the engine's own time limits lead to a decision.
+        has_held_step = any(step.phase is HELD for step in execution.steps.values())
+        if has_held_step or scheduler.holds or scheduler.is_verifying or not scheduler.order.is_empty:
+            return False
+
+        # All recorded outcomes are delivered. A task may still be on its way to a step, as through a thread.
+        is_on_its_way = scheduler.tasks.has_outside_wait
+        if execution.deviations.unreached_open_steps:
+            if any(timer.is_sleep for timer in scheduler.timers.new) and not execution.steps:
+                return False
+        elif execution.steps:
+            return True
+        return has_waited_enough or not is_on_its_way
+
+    async def close(self) -> None:
+        """Cancel the handler and its tasks, as when a run leaves memory."""
+        execution = self._execution
+        tasks = [task for task in execution.scheduler.tasks.by_task if isinstance(task, asyncio.Task)]
+        execution.evict(has_ended=True)
+        for task in tasks:
+            if not task.cancelling():
+                task.cancel()
+        if tasks:
+            await asyncio.wait(tasks, timeout=_CLEANUP_TIMEOUT)
+
+    # ---- the verdict ----
+
+    def problems(self) -> list[Problem]:
+        """Return what a deployment would do to the run. Call this after `wait`, and before `close`."""
+        run = self._run
+        condition_error = self._actor.waits.error
+        for error in (self._actor.handler_error, condition_error, *self._api.handled_errors.values()):
+            if error is not None and (missing := self._missing_in_check(error)):
+                return [missing]
+        if run.blocked_reason is not None:
+            return [blocked(self._stored, run.blocked_reason.replace(self._actor.name, "the actor"))]
+        if condition_error is not None:
+            return [self._raises("would raise in its condition:", condition_error)]
+        if run.error is not None and (self._unreached_steps() or not self._is_from_history(run.error)):
+            return [self._raises("would raise", run.error)]
+
+        problems = self._deviations()
+        if not self._is_over:
+            cause = f"the replay of {self._subject} has not ended, because its code waits for something that is no step"
+            problems.append(Problem(ProblemKind.UNDECIDED, cause, "Move that wait into a step, or raise --timeout."))
+        elif not problems and self._execution.scheduler.has_inserted_steps:
+            cause = f"{self._subject} was replayed only up to a step that an earlier deployment has inserted"
+            problems.append(Problem(ProblemKind.UNCHECKED, cause))
+        return problems
+
+    def _deviations(self) -> list[Problem]:
+        """Return the first step that would be inserted, and the first that would be skipped."""
+        execution = self._execution
+        inserted = self._inserted
+        skipped = self._skipped
+        # The engine announces nothing if the handler simply ends early, or never returns to a step that was open.
+        if self._is_over and not (inserted or execution.scheduler.has_inserted_steps):
+            unreached = self._unreached_steps()
+            if execution.deviations.unreached_open_steps and not self._run.has_ended:
+                inserted = [name for name in execution.steps if not self._is_stored(name)]
+            if not inserted:
+                skipped = skipped or unreached
+
+        for step, error in self._api.handled_errors.items():
+            if (inserted or skipped) and not self._is_from_history(error):
+                return [self._raises(f"would raise, and then take the step {step!r}:", error)]
+        problems: list[Problem] = []
+        if inserted:
+            cause = f"{self._subject} would have the step {inserted[0]!r} inserted into its past"
+            problems.append(Problem(ProblemKind.INSERTED, cause, _USE_PATCHED))
+        if skipped:
+            cause = f"{self._subject} would have its recorded step {skipped[0]!r} skipped"
+            problems.append(Problem(ProblemKind.SKIPPED, cause, _USE_PATCHED))
+        return problems
+
+    def _unreached_steps(self) -> list[str]:
+        """Return the stored steps that the handler has not come to, except those that the run has passed by before."""
+        extras = self._stored.extras
+        excused_until = max(extras.skipped_until, extras.rewound_until)
+        records = [
+            record
+            for record in self._stored.records.values()
+            if not record.is_internal and record.name not in self._execution.reached and record.order > excused_until
+        ]
+        return [record.name for record in sorted(records, key=lambda record: record.order)]
+
+    def _raises(self, what: str, error: BaseException) -> Problem:
+        return problem_of(ProblemKind.RAISES, f"{self._subject} {what}", error, _KEEP_FITTING)
+
+    def _is_from_history(self, error: BaseException) -> bool:
+        """Return whether an exception comes from a recorded failure, timeout or cancellation, and not from new code."""
+        is_cancellation = any(isinstance(cause, RunCancelled | asyncio.CancelledError) for cause in causes(error))
+        return is_cancellation or bool(self._execution.steps_behind(error))
+
+    def _missing_in_check(self, error: BaseException) -> Problem | None:
+        """If an exception only shows that a check is no running node, return that the run is unchecked."""
+        actor: Any = self._actor.instance
+        has_on_start = type(actor).on_start is not Actor.on_start
+        for cause in causes(error):
+            if isinstance(cause, NeedsRunningNode):
+                return Problem(ProblemKind.UNCHECKED, f"{self._subject} uses {cause}, which needs a running node")
+            # An attribute that `on_start` sets is missing here, or is still None.
+            if has_on_start and isinstance(cause, AttributeError) and (cause.obj is actor or cause.obj is None):
+                what = f"{self._subject} may need on_start, which a check does not run:"
+                remedy = "Set what a workflow uses between its steps in __init__, or declare it with provided()."
+                return problem_of(ProblemKind.UNCHECKED, what, cause, remedy)
+        return None

@@ -1,0 +1,34 @@
+"""Describes an exception of the application's code as a problem, so that those from the same line share a group."""
+
+from __future__ import annotations
+
+import traceback
+
+from ringcast.errors import RingcastError
+
+from ..durable.turn.stored_errors import leaves
+from .report import Problem, ProblemKind
+
+
+def problem_of(kind: ProblemKind, what: str, error: BaseException, remedy: str) -> Problem:
+    """Return a problem whose cause is `what`, followed by the exception and the line that has raised it."""
+    error = next(leaves(error))
+    text = str(error.args[0]) if isinstance(error, RingcastError) and error.args else f"{type(error).__name__}: {error}"
+    # ringcast wraps what `migrate` or a constructor raises in an error of its own.
+    origin = error.__cause__ if isinstance(error, RingcastError) and error.__cause__ is not None else error
+    location = _location_of(origin)
+    if location is None:
+        return Problem(kind, f"{what} {text}", remedy)
+    # The message may quote a stored value, and so differ for each actor.
+    signature = f"{what} {type(origin).__name__} {location}"
+    return Problem(kind, f"{what} {text:.600} ({location})", remedy, signature)
+
+
+def _location_of(error: BaseException) -> str | None:
+    """Return the innermost line of an exception's traceback that is not ringcast's own, if there is one."""
+    location = None
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if package not in ("ringcast", "contextlib"):
+            location = f"{frame.f_code.co_filename}, line {line}"
+    return location

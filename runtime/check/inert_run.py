@@ -1,0 +1,289 @@
+"""Implementations of `ActorHost` and `RunHost` on which the real engine can replay a run, but cannot act.
+
+Before a step calls anything, the engine waits for the node's lease. This host never has one. No alarm rings, and no
+wait ends. What the engine records stays in memory, and a new outcome of a step is never confirmed as saved, so the
+handler never gets one. The protocols document each member.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import sys
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import Context
+from typing import TYPE_CHECKING, Any, NoReturn, cast
+
+from ringcast.clock import unix_time
+
+from ..activation.context.conditions import Condition, evaluate_condition
+from ..durable.workflows.actor_host import ErrorT, TurnT
+from ..durable.workflows.history.records import StepRecord, StoredRun, step_id
+from ..durable.workflows.history.unsaved_steps import UnsavedSteps
+from ..durable.workflows.lifecycle.cell_host import is_turn_method
+from ..durable.workflows.steps.locks import RunLocks
+from ..durable.workflows.steps.workflow_api import WorkflowApi
+
+if TYPE_CHECKING:
+    from ringcast.errors import Certainty
+    from ringcast.logger import Logger
+
+    from ...actors.messages import Message
+    from ...actors.step_policy import StepPolicy
+    from ..activation.messages.envelope import Envelope
+    from ..durable.workflows.replay.execution import Execution
+    from ..durable.workflows.replay.run_host import Change, ExecutionProgress, LookAheadState
+    from .inert_actor import InertCell
+
+_JITTER = random.Random(0)
+
+
+def _unreachable() -> NoReturn:
+    raise AssertionError("only a step that executes needs this, and none does in a check")
+
+
+class InertWaits:
+    """Stands in for the node's alarms and the actor's conditions. It evaluates each condition once, and ends no wait.
+
+    Attributes:
+        error: The exception of a condition, if one has raised.
+    """
+
+    def __init__(self) -> None:
+        self.error: Exception | None = None
+
+    def add(self, condition: Condition) -> asyncio.Future[Any]:
+        try:
+            Context().run(evaluate_condition, condition)  # outside any turn, where the state may be read
+        except Exception as error:
+            self.error = error
+        return asyncio.get_running_loop().create_future()
+
+    def _ignore(self, *args: object) -> None:
+        pass
+
+    expire = remove = call_at = cancel = _ignore
+
+
+class InertActorHost:
+    """The `ActorHost` of one execution.
+
+    Attributes:
+        waits: Its alarms and conditions.
+        handler_error: The exception with which the handler has ended, if any.
+    """
+
+    epoch = 0
+    row_name = ""
+    is_serving = True
+    is_shutting_down = False
+    is_sound = True
+    has_failed = False
+    is_ready = False
+
+    def __init__(self, cell: InertCell, log: Logger) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.log = log
+        self.rng = _JITTER
+        self.waits = InertWaits()
+        self.store: Any = cell.host.store
+        self.alarms: Any = self.waits
+        self.name = cell.name
+        self.instance: object = cell.actor
+        self.node_id = cell.host.id
+        self.default_backoff = cell.kind.actor.options.supervision.backoff
+        self.handler_error: Exception | None = None
+        self._cell = cell
+
+    async def wait_for_lease(self) -> bool:
+        never: asyncio.Future[bool] = self.loop.create_future()
+        return await never
+
+    def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        work.close()
+        return self.loop.create_task(asyncio.sleep(0), context=Context())
+
+    def invoke(self, call: Envelope) -> Awaitable[Any]:
+        """Call the handler with its carried variables, but without middleware, which may have effects."""
+        carry = self._cell.host.carry
+        invoke = self._call_handler if carry is None else carry.around(self._call_handler)
+        return invoke(cast("Any", self._cell), call)
+
+    async def _call_handler(self, cell: object, call: Envelope, /) -> Any:
+        assert call.message.function is not None
+        try:
+            return await call.message.function(self.instance, *call.args, **(call.kwargs or {}))
+        except Exception as error:
+            self.handler_error = error
+            raise
+
+    def now(self) -> float:
+        return unix_time()
+
+    def is_turn_method(self, function: object) -> bool:
+        return is_turn_method(self._cell.kind.actor, self.instance, function)
+
+    def error(self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
+        return kind(text, certainty=certainty, actor=self.name, method=handler.name, node=self.node_id)
+
+    def new_turn(self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
+        return kind(self._cell, 0, envelope, *fields)
+
+    def conditions(self) -> Any:
+        return self.waits
+
+    def wake(self) -> None:
+        pass
+
+    def exclusive_turn(self) -> NoReturn:
+        _unreachable()
+
+    def begin_background_call(self, turn: object, task: object) -> NoReturn:
+        _unreachable()
+
+    def end_background_call(self, turn: object) -> NoReturn:
+        _unreachable()
+
+
+class InertRunHost:
+    """The `RunHost` of one execution.
+
+    Attributes:
+        execution: The execution that uses this host. It must be set before the handler starts.
+        unsaved_count: How many changes have yet to be applied to the history in memory.
+        wants_restart: Whether the engine has asked for a new execution, as it does after a look-ahead.
+        has_ended: Whether the handler has returned, raised or continued as new.
+        error: The exception with which the run would end, if any.
+        blocked_reason: Why the run would be blocked, if it would.
+    """
+
+    execution: Execution
+    may_continue = True
+    has_events = False
+    can_be_woken_by_child = False
+
+    def __init__(self, run: StoredRun, look_ahead: LookAheadState) -> None:
+        self.look_ahead = look_ahead
+        self.wants_restart = False
+        self.id = run.id
+        self.records = dict(run.records)
+        self.extras = run.extras
+        self.last_order = run.last_order
+        self.unsaved_steps = UnsavedSteps()
+        self.forces_replay = False
+        self.progress_before_replay: ExecutionProgress | None = None
+        self.unsaved_count = 0
+        self.has_ended = False
+        self.error: BaseException | None = None
+        self.blocked_reason: str | None = None
+
+    def save_soon(self, change: Change) -> None:
+        self.save(change)
+
+    def save(self, change: Change) -> asyncio.Future[None]:
+        loop = asyncio.get_running_loop()
+        saved: asyncio.Future[None] = loop.create_future()
+
+        def apply() -> None:
+            self.unsaved_count -= 1
+            change()
+            if not saved.done():
+                saved.set_result(None)
+
+        self.unsaved_count += 1
+        loop.call_soon(apply, context=Context())
+        return saved
+
+    def stage_record(self, record: StepRecord, order: float | None = None) -> None:
+        # The replay ends at a new outcome of a step. Timers, locks and notes may lie on its way through the history.
+        if not (record.is_open or record.is_internal):
+            return
+        if order is None:
+            self.last_order += 1
+            order = self.last_order
+        record = record.numbered(order)
+        self.records[record.name] = record
+        if not record.is_open:
+            self.execution.outcome_saved(record)
+
+    def stage_extras(self, *, need: str | None = None, **changes: Any) -> None:
+        self.extras = self.extras._replace(**changes)
+
+    def step_id(self, name: str) -> str:
+        return step_id(self.id, name, self.extras.round)
+
+    def record_key(self, name: str) -> str:
+        return self.step_id(name)
+
+    def finish(self, result: Any, error: BaseException | None) -> None:
+        self.has_ended = True
+        self.error = error
+
+    def continue_as_new(self, call: bytes, delivered_until: float, *, is_cancellation_pending: bool) -> None:
+        self.has_ended = True
+
+    def block(self, reason: str) -> None:
+        self.blocked_reason = reason
+        self.execution.evict()
+
+    def restart(self) -> None:
+        self.wants_restart = True
+
+    def is_first_warning(self, topic: str) -> bool:
+        return False
+
+    def began_waiting(self) -> None:
+        pass
+
+    def release_streams(self) -> None:
+        pass
+
+    def feed(self) -> NoReturn:
+        _unreachable()
+
+    def emitted_items(self, step: str) -> NoReturn:
+        _unreachable()
+
+    def child_wakeup(self, record_key: str) -> NoReturn:
+        _unreachable()
+
+
+class InertWorkflowApi(WorkflowApi):
+    """What the handler's code reaches in a check.
+
+    Attributes:
+        handled_errors: For each step without a record that was reached in an ``except`` or a ``finally``, the
+            exception that was being handled. So a saga that would start to compensate shows its reason.
+    """
+
+    def __init__(self, execution: Execution) -> None:
+        super().__init__(execution)
+        self.locks = _InertLocks(execution)
+        self.handled_errors: dict[str, BaseException] = {}
+
+    def step(self, name: str, call: Callable[[], Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:
+        error = sys.exception()
+        if isinstance(error, Exception) and not self.is_recorded(name):
+            self.handled_errors[name] = error
+        return super().step(name, call, policy)
+
+
+class _InertLocks(RunLocks):
+    """Grants each lock and limiter at once, without asking the cluster."""
+
+    async def pay(self, what: str, enter: object) -> None:
+        await super().pay(what, _do_nothing)
+
+    async def take(self, what: str, enter: object, *, is_lock: bool = True) -> int:
+        return await super().take(what, _first_fence, is_lock=is_lock)
+
+    async def release(self, what: str, leave: object, *, has_entered: bool = True) -> None:
+        await super().release(what, _do_nothing, has_entered=has_entered)
+
+
+async def _do_nothing() -> None:
+    pass
+
+
+async def _first_fence() -> int:
+    return 1

@@ -1,0 +1,75 @@
+"""Compares a stored reminder or message with the handler that it would be delivered to. Nothing is called."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from ...actors.signatures import why_not_bound
+from ..durable.outbox.batches import FROM_SQL
+from ..durable.outbox.from_sql import JsonReader, RejectedError, checked_call
+from ..durable.reminders.reminders import KEEP_RUNNING, SUBSCRIPTION
+from ..shared.topics.subscriptions import Terms
+from .report import Problem, ProblemKind
+
+if TYPE_CHECKING:
+    from ...actors.messages import Message
+    from ..activation.placement.hosted_classes import HostedClass
+    from ..codec.codec import Codec
+    from ..durable.outbox.message import OutboxMessage
+    from ..durable.rows.reminder_table import Reminder
+
+_KEEP_PARAMETERS = "Keep the handler's parameters and their classes, and give new parameters defaults."
+
+
+def check_reminder(reminder: Reminder, kind: HostedClass, codec: Codec) -> Problem | None:
+    """Return why a reminder of an actor of the class `kind` could not fire, or None if it could."""
+    if reminder.method == KEEP_RUNNING:
+        return None
+    if reminder.method == SUBSCRIPTION:
+        method = Terms.parse(reminder.args[0]).method
+        return None if method in kind.actor.messages else _gone(ProblemKind.REMINDER, "a subscription", method)
+    handler = kind.actor.messages.get(reminder.method)
+    if handler is None:
+        return _gone(ProblemKind.REMINDER, "a reminder", reminder.method)
+    if handler.options.read_only:
+        cause = f"the handler {handler.name} of a reminder is read_only"
+        return Problem(ProblemKind.REMINDER, cause, "Remove read_only=True, or forget the reminder first.")
+    try:
+        _require_bound(handler, codec.decoded_for(handler.function, reminder.args), {})
+    except Exception as error:  # whatever the constructor of an argument raises
+        cause = f"the arguments of a reminder do not fit its handler {handler.name}: {error}"
+        return Problem(ProblemKind.REMINDER, cause, _KEEP_PARAMETERS)
+    return None
+
+
+def check_message(message: OutboxMessage, kind: HostedClass, codec: Codec, read_json: JsonReader) -> Problem | None:
+    """Return why an actor of the class `kind` could not take a message, or None if it could."""
+    if message.method.startswith(FROM_SQL):
+        try:
+            checked_call(kind, message.method.removeprefix(FROM_SQL), message.packed, read_json)
+        except RejectedError as error:
+            return Problem(ProblemKind.MESSAGE, f"a message from SQL would be rejected: {error}", _KEEP_PARAMETERS)
+        return None
+    handler = kind.message(message.method)
+    if handler is None or handler.streams:
+        return _gone(ProblemKind.MESSAGE, "an undelivered message", message.method)
+    if message.method not in kind.actor.messages:
+        return None  # It is one of ringcast's own operations on a run, which does not take the handler's arguments.
+    try:
+        args, kwargs, _ = codec.unpack_stored(message.packed, spare=lambda parts: parts)
+        _require_bound(handler, *codec.decoded_for(handler.function, (args, kwargs), is_strict=True))
+    except Exception as error:  # whatever the constructor of an argument raises
+        cause = f"the arguments of an undelivered message do not fit its handler {handler.name}: {error}"
+        return Problem(ProblemKind.MESSAGE, cause, _KEEP_PARAMETERS)
+    return None
+
+
+def _require_bound(handler: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    mismatch = None if handler.function is None else why_not_bound(handler.function, len(args), *kwargs)
+    if mismatch:
+        raise TypeError(mismatch)
+
+
+def _gone(kind: ProblemKind, what: str, method: str) -> Problem:
+    remedy = f"Keep the handler. If it was renamed, add `{method} = new_name` to the body of the class."
+    return Problem(kind, f"the handler {method} of {what} is gone", remedy)

@@ -1,0 +1,158 @@
+"""`ringcast check`: says whether the imported code can continue from what is stored. It talks to no node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sqlite3
+import sys
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from ringcast.errors import ConfigError, StoreError
+
+from ..logs.printable import on_lines
+from ..node.options import store_option
+from ..reports.wording import counted
+from ..run import run_on_new_loop
+from ..stores.backup_file import BackupSource
+from .application import loaded_node
+from .options import AS_JSON, print_json
+from .progress import ProgressLine
+from .tables import print_line, print_sentence
+from .up import imported
+
+if TYPE_CHECKING:
+    from ..check.report import CheckReport, ProblemGroup
+    from ..node.node import Node
+    from ..stores.transfer import TransferSource
+
+
+class CheckFailed(click.ClickException):
+    """The check could not be made. Exit code 1 is reserved for findings."""
+
+    exit_code = 2
+
+
+@click.command(context_settings={"allow_extra_args": True})
+@click.option(
+    "--node",
+    "application",
+    metavar="MODULE:NAME",
+    required=True,
+    help="The application's Node, or a function that returns it. It is not started.",
+)
+@click.option("--store", "address", metavar="ADDRESS", help="Read this store instead of the node's own.")
+@click.option("--backup", metavar="FILE", help="Read a file of `ringcast store backup` instead of a store.")
+@click.option(
+    "--sample",
+    metavar="N",
+    type=click.IntRange(0, sys.maxsize),
+    help="Load only N states of each class. All runs, reminders and messages are still checked.",
+)
+@click.option(
+    "--timeout",
+    metavar="SECONDS",
+    type=click.FloatRange(0, min_open=True),
+    default=60,
+    show_default=True,
+    help="How long the replay of a run may make no progress.",
+)
+@AS_JSON
+def check(
+    application: str, address: str | None, backup: str | None, sample: int | None, timeout: float, as_json: bool
+) -> None:
+    """Check that this code can continue from what is stored.
+
+    Replays each open run up to its first new step, loads each state, and compares reminders and undelivered messages
+    with their handlers. Run it with the new code before a deployment, and with the old code before a rollback.
+
+    It joins no cluster, writes nothing, and runs no step, hook, middleware, reminder or delivery. Imports, providers,
+    constructors, migrations, conditions and the code between steps do run.
+
+    Exits with code 1 for a finding, with 0 for none, and with 2 if it could not check.
+    """
+    if click.get_current_context().args:  # click would quote the argument, which may hold a password
+        raise click.UsageError("too many arguments; name a store with --store")
+    if address is not None and backup is not None:
+        raise click.UsageError("give either --store or --backup")
+    try:
+        # What the application prints must not get into the result.
+        with contextlib.redirect_stdout(sys.stderr), contextlib.closing(ProgressLine()) as progress:
+            node = loaded_node(application, imported(application))
+            source = _source(node, address, backup)
+            report: CheckReport = run_on_new_loop(_check(node, source, sample, timeout, progress))
+    except (ConfigError, StoreError, click.ClickException) as error:
+        raise CheckFailed(on_lines(str(error.args[0]))) from None
+    except sqlite3.Error as error:
+        raise CheckFailed(f"the check needs room for a copy of the store in $TMPDIR: {error}") from None
+    except KeyboardInterrupt:
+        raise CheckFailed("the check was interrupted") from None
+    except (Exception, SystemExit):  # such as from the function that makes the node
+        raise CheckFailed(on_lines(f"the check has failed:\n{traceback.format_exc().rstrip()}")) from None
+
+    if as_json:
+        findings = [group.as_document() for group in report.findings]
+        unchecked = [group.as_document() for group in report.unchecked]
+        print_json({"source": source.name, "checked": report.checked, "findings": findings, "unchecked": unchecked})
+    else:
+        _print_report(report, source.name)
+    sys.exit(report.exit_code)
+
+
+def _source(node: Node, address: str | None, backup: str | None) -> TransferSource:
+    from ..check.sources import source_of
+
+    if backup is not None:
+        if "://" in backup:  # an error would quote it with its password
+            raise ConfigError("--backup takes the path of a file; name a store with --store")
+        return BackupSource(Path(backup))
+    store = node._options.store if address is None else store_option(address, node.cluster, is_local=True)
+    return source_of(store() if callable(store) else store)
+
+
+async def _check(
+    node: Node, source: TransferSource, sample: int | None, patience: float, progress: ProgressLine
+) -> CheckReport:
+    from ..check.checker import STALLED_MAX, Checker, CheckOptions
+    from ..check.report import CheckReport
+    from ..check.snapshot import StoreSnapshot
+
+    # A replay that had to queue for a thread would look to the engine like one that has lost its way.
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(STALLED_MAX + 1))
+    report = CheckReport()
+    with contextlib.closing(StoreSnapshot()) as snapshot:
+        await snapshot.fill(source, lambda count: progress.show("reading", counted(count, "record")))
+        options = CheckOptions(sample, patience, getattr(source, "unsettled_rows", ()))
+        checker = Checker(node, snapshot, options, report)
+        await checker.run(lambda count: progress.show("checking", f"{count:,} of {snapshot.row_count:,} rows"))
+    return report
+
+
+def _print_report(report: CheckReport, source_name: str) -> None:
+    _print_groups(report.findings, "")
+    _print_groups(report.unchecked, "Not checked: ")
+    *first, last = (counted(count, plural.removesuffix("s")) for plural, count in report.checked.items())
+    print_line(f"Checked {', '.join(first)} and {last} in {source_name}.")
+    verdicts = {0: "No findings.", 1: f"{counted(len(report.findings), 'finding')}.", 2: "The check is incomplete."}
+    print_line(verdicts[report.exit_code], bad=report.exit_code != 0)
+
+
+def _print_groups(groups: list[ProblemGroup], heading: str) -> None:
+    class_name = None
+    for group in groups:
+        if group.class_name != class_name:
+            class_name = group.class_name
+            print_sentence(heading + class_name, "bold")
+        lead = f"  {group.count:,} x "
+        indent = " " * len(lead)
+        print_sentence(group.cause, lead=lead)
+        keys = ", ".join(f"{key!r:.200}" for key in group.keys)
+        print_sentence(f"{'Keys' if group.count == len(group.keys) else 'Keys include'}: {keys}", lead=indent)
+        if group.remedy:
+            print_sentence(group.remedy, lead=indent)
+        click.echo()
