@@ -73,6 +73,17 @@ def field_types(cls: type) -> dict[str, Any]:
     return types | {name: annotated[types.get(name, Any), default] for name, default in defaults.items()}
 
 
+def declared_types(function: Any) -> dict[str, Any]:
+    """Return the types of a function's parameters and of its ``return``, with the metadata that marks them."""
+    function = inspect.unwrap(function)
+    module = getattr(sys.modules.get(function.__module__), "__dict__", {})
+    types: dict[str, Any] = {}
+    for name, written in _annotations_of(function).items():
+        with contextlib.suppress(Exception):  # an annotation is an expression, which can raise anything
+            types[name] = _evaluated(written, module)
+    return types
+
+
 def decorated_fields(cls: type) -> set[str]:
     """Return the fields that a class's own methods serialize; see also `ALL_FIELDS`."""
     return {field for field, _ in _decorated_serializers(cls)}
@@ -132,13 +143,12 @@ def _evaluated(annotation: Any, module: dict[str, Any]) -> Any:
             missing[error.name] = Any
 
 
-def _annotations_of(cls: type) -> dict[str, Any]:
+def _annotations_of(owner: Any) -> dict[str, Any]:
     if sys.version_info >= (3, 14):
         from annotationlib import Format, get_annotations
 
-        return get_annotations(cls, format=Format.FORWARDREF)
-    annotations: dict[str, Any] = vars(cls).get("__annotations__", {})
-    return annotations
+        return get_annotations(owner, format=Format.FORWARDREF)
+    return inspect.get_annotations(owner)
 
 
 def _descriptions(part: Any) -> Iterator[str]:

@@ -130,6 +130,8 @@ class NodeConfig:
         task_bytes: Size of a map's unread results at which it stops starting new tasks.
         tracing: Whether calls and turns get OpenTelemetry spans. None reads ``RINGCAST_TRACING`` (default off).
         trace_keys: Whether spans include actors' keys, which often identify people.
+        dashboard_values: Whether this node's dashboard shows the arguments, results and tracebacks of runs, which are
+            often personal data.
         takeover_after: How long the cluster's row in the store must stay unchanged before other nodes take over. With
             ``split_brain="store"``, this is also how long nodes keep serving without the store. With ``"continue"``, it
             is how long they wait for a majority. None means 5, or 20 with the wan profile. Valid values range from two
@@ -185,6 +187,7 @@ class NodeConfig:
     trace_keys: bool = False
     takeover_after: float | None = None
     ping_after: float = 0.02
+    dashboard_values: bool = False
 
     def __post_init__(self) -> None:
         """Validate the options.
@@ -197,7 +200,7 @@ class NodeConfig:
             raise ConfigError(f"NodeConfig(root={self.root!r}): {what}")
         for name in ("pickle", "tracing"):
             self._require(name, getattr(self, name) in (True, False, None), "True, False or None")
-        for name in ("trust_refused", "trace_keys"):
+        for name in ("trust_refused", "trace_keys", "dashboard_values"):
             self._require(name, getattr(self, name) in (True, False), "True or False")
         self._require("profile", self.profile in {*PROFILES, None}, f"{', '.join(map(repr, PROFILES))} or None")
         for name in _DURATIONS:

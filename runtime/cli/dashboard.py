@@ -28,17 +28,18 @@ from .up import HTTP_TOKEN, on_stop
 )
 @HTTP_TOKEN
 @click.option("--open", "opens", is_flag=True, help="Open the page in the browser.")
-def dashboard(options: QueryOptions, address: str, http_token: str | None, opens: bool) -> None:
+@click.option("--values", is_flag=True, help="Show the arguments, results and tracebacks of runs.")
+def dashboard(options: QueryOptions, address: str, http_token: str | None, opens: bool, values: bool) -> None:
     """Show the cluster in a browser.
 
     Prints the dashboard's URL, and serves it until you press Ctrl-C. The nodes do not need --http, and do not have to
     be reachable from the browser. Requires `pip install 'ringcast[http]'`.
     """
     with raised_as(click.UsageError, ConfigError):
-        run(_serve(options, address, http_token, opens))
+        run(_serve(options, address, http_token, opens, values))
 
 
-async def _serve(options: QueryOptions, address: str, token_file: str | None, opens: bool) -> None:
+async def _serve(options: QueryOptions, address: str, token_file: str | None, opens: bool, values: bool) -> None:
     from ..http.extras import require_extra
 
     require_extra("http", "ringcast dashboard")
@@ -61,7 +62,8 @@ async def _serve(options: QueryOptions, address: str, token_file: str | None, op
     access = DashboardAccess(token, is_public=not is_loopback(host))
     stopping = asyncio.Event()
     on_stop(stopping.set)
-    server = Server(Starlette(routes=dashboard_routes(ClusterObserver(inquiry), access)), listen(host, port))
+    observer = ClusterObserver(inquiry, shows_values=values)
+    server = Server(Starlette(routes=dashboard_routes(observer, access)), listen(host, port))
     try:
         url = f"http://{server.address}/"
         text = f"Dashboard of cluster {options.cluster}: {url}\nIt is {access.audience}. Ctrl-C stops it."

@@ -73,14 +73,14 @@ def _names_run(command: Callable[..., None]) -> Callable[..., None]:
 @query_options
 @_names_run
 def show_run(options: QueryOptions, id: str, wanted: str | None) -> None:
-    """Print a workflow's run with its steps and their times, without activating its actor.
+    """Print a workflow's run with its steps, values and traceback, without activating its actor.
 
     ID is the run's id, or the unique id that logs show. Exits with code 1 if no run or more than one has it.
     """
 
     async def ask() -> Row:
         search = RunSearch(options.inquiry())
-        return await search.shown(await search.with_id(id, wanted))
+        return await search.shown(await search.with_id(id, wanted), values=True, by=operator())
 
     found = run(ask())
     if options.as_json:
@@ -92,9 +92,33 @@ def show_run(options: QueryOptions, id: str, wanted: str | None) -> None:
     if len(found["steps"]) < found["step_count"]:
         print_line(f"{counted(found['step_count'], 'step')}, the last {len(found['steps'])} shown")
     if found["steps"]:
-        show(("after", "took", "step"), [(*_times(step, found), step_text(step)) for step in found["steps"]])
+        show(("after", "took", "step"), [(*_times(step, found), _step_line(step)) for step in found["steps"]])
     for approval in found.get("approvals", ()):  # a node of release 0.4 has none
         print_line(f"The approval {approval['name']!r} asks: {approval['request']}")
+    _print_values(found)
+
+
+def _step_line(step: Any) -> str:
+    """Describe a step with its child or its decision. Nodes before release 0.6 send neither."""
+    text = step_text(step)
+    if "child" in step:
+        return f"{text} ({_title(step['child'])})"
+    if "decision" in step:
+        return f"{text}, {step['decision']}" + ("" if step["by"] is None else f" by {step['by']!r}")
+    return text
+
+
+def _print_values(found: Row) -> None:
+    values = [("Arguments: ", found.get("arguments"))]
+    for step in found["steps"]:
+        name = step["name"]
+        if "decision" in step:  # The request of a waiting approval is printed already.
+            values.append((f"Request of {name!r}: ", step.get("request")))
+        values += [(f"Result of {name!r}: ", step.get("result")), (f"Traceback of {name!r}:\n", step.get("traceback"))]
+    values += [("Result: ", found.get("result")), ("Traceback:\n", found.get("traceback"))]
+    for label, text in values:
+        if text:
+            print_line(label + text)
 
 
 @runs.command()

@@ -10,9 +10,14 @@ let overview, stream, timer, typing, lookup, paused = false;
 
 // ---- Elements. Strings always become text nodes, because an actor's key is anybody's text.
 
+// A direction mark would mirror the text around it, so it is written out as the commands write it.
+const DIRECTION_MARKS = /[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;
+const escaped = child => typeof child !== "string" ? child
+  : child.replace(DIRECTION_MARKS, mark => `\\u${mark.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) if (value != null) element.setAttribute(name, value);
-  element.append(...children.flat(2).filter(Boolean));
+  element.append(...children.flat(2).filter(Boolean).map(escaped));
   return element;
 }
 const el = (tag, attributes, ...children) => fill(document.createElement(tag), attributes, children);
@@ -327,24 +332,40 @@ function search() {
 }
 
 function followHash() {
-  $("search").value = new URLSearchParams(location.hash.slice(1)).get("actor") ?? "";
-  [chosenRun, showsAllSteps] = [new URLSearchParams(location.hash.slice(1)).has("unique_id") && location.hash.slice(1), false];
+  const hash = new URLSearchParams(location.hash.slice(1));
+  $("search").value = hash.get("actor") ?? "";
+  chosenRun = hash.has("unique_id") && location.hash.slice(1);
+  showsAllSteps = false;
+  if (hash.has("id")) {
+    runSearch = { id: hash.get("id"), class: hash.get("class") ?? "" };
+    [runStatus, runPages] = ["all", []];
+  } else if (runSearch) {
+    [runSearch, runPages] = [null, []];
+  }
+  $("run-id").value = runSearch?.id ?? "";
   if (!overview) return;
   find();
   loadRuns();
-  if (chosenRun) $("workflows").scrollIntoView();
+  if (chosenRun || runSearch) $("workflows").scrollIntoView();
 }
 
 // ---- Runs
 
 const STATUSES = ["all", "queued", "running", "waiting", "blocked", "done", "failed", "cancelled"];
 const STEPS = 40; // shown of a run until the reader asks for all: the first and the latest
-let runStatus = "all", runPages = [], chosenRun, runLookup, showsAllSteps = false;
+let runStatus = "all", runPages = [], chosenRun, runLookup, showsAllSteps = false, runClass = "";
+let runSearch; // the id and the class that are searched for, and then also the answer as `list`
 
-const toneOf = status => ({ done: "good", running: "busy", failed: "bad", blocked: "bad", cancelled: "warn" })[status] ?? "soft";
+const toneOf = status => ({ done: "good", running: "busy", failed: "bad", blocked: "bad", cancelled: "warn",
+  approved: "good", denied: "bad", "timed out": "warn" })[status] ?? "soft";
 const statusPill = status => el("span", { class: `pill ${toneOf(status)}` }, status);
 const moment = at => new Date(at * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 const runQuery = run => String(new URLSearchParams({ class: run.class, row: run.row, unique_id: run.unique_id }));
+const searchHash = (id, className) => "#" + new URLSearchParams({ id, class: className });
+const valueLine = (label, text) => text && el("p", { class: "value" }, el("span", { class: "soft" }, label), " ", code(text));
+const traceback = text => text && el("pre", {}, text);
+/** An approval's step is "done" whatever the answer was, so its decision is shown instead. */
+const outcomeOf = step => step.status === "done" && step.decision || step.status;
 const runsButton = (action, value, label, isPressed) =>
   el("button", { "data-runs": action, "data-value": value, "aria-pressed": isPressed }, label);
 
@@ -361,7 +382,7 @@ function runTable({ runs, after }) {
     runs.length
       ? el("table", {}, el("thead", {}, el("tr", {}, head.map(([label, kind]) => el("th", { class: kind, scope: "col" }, label)))),
         el("tbody", {}, runs.map(row)))
-      : soft(runStatus === "all" ? "No run goes on or is kept." : `No run is ${runStatus}.`),
+      : soft(runSearch ? "No such run is open or kept." : runStatus === "all" ? "No run goes on or is kept." : `No run is ${runStatus}.`),
     (after || runPages.length) && el("p", { class: "field" },
       runPages.length && runsButton("newer", "", "Newer"), after && runsButton("older", after, "Older")),
   ];
@@ -374,10 +395,10 @@ function stepBars(step, run, end) {
     svg("rect", { width: `${Math.max(at(to) - at(from), 0.4)}%`, y: isWait ? 5 : 1, height: isWait ? 4 : 12, rx: 2 },
       svg("title", {}, `${title}: ${duration(to - from)}`)));
   const isWait = step.kind !== "step", last = step.times.length - 1, isOpen = /running|waiting/.test(step.status);
-  return svg("svg", { role: "img", "aria-label": step.status }, step.times.map(([from, to], index) => {
+  return svg("svg", { role: "img", "aria-label": outcomeOf(step) }, step.times.map(([from, to], index) => {
     const isFinal = index === last && (to == null || !isOpen), next = step.times[index + 1]?.[0] ?? (!isFinal && end);
     return [next && piece(to, next, "soft", true, "pause"),
-      piece(from, to ?? end, isFinal ? toneOf(step.status) : "bad", isWait, isWait ? "wait" : "try")];
+      piece(from, to ?? end, isFinal ? toneOf(outcomeOf(step)) : "bad", isWait, isWait ? "wait" : "try")];
   }));
 }
 
@@ -389,8 +410,13 @@ function stepRow(step, run, end) {
     el("span", {}, code(step.name), " ", el("span", { class: "soft" }, notes.filter(Boolean).join(", "))),
     stepBars(step, run, end),
     el("span", { class: "number" }, took ? millis(Math.round(1000 * (took - step.began))) : "–"),
-    statusPill(step.status),
-    step.error && el("p", { class: step.status === "failed" ? "bad" : "soft" }, step.error));
+    statusPill(outcomeOf(step)),
+    step.child && el("p", { class: "value" }, el("span", { class: "soft" }, "Child"), " ",
+      el("a", { href: searchHash(step.child.id, step.child.class) }, code(`${step.child.actor}.${step.child.method}`))),
+    step.decision && [valueLine("Request", step.request), valueLine(step.decision === "denied" ? "Denied by" : "Approved by", step.by)],
+    step.result !== "null" && valueLine(step.decision ? "Answer" : "Result", step.result),
+    step.error && el("p", { class: step.status === "failed" ? "bad" : "soft" }, step.error),
+    traceback(step.traceback));
 }
 
 function timeline(run) {
@@ -404,14 +430,20 @@ function timeline(run) {
   const omitted = run.step_count > run.steps.length ? `, the last ${count(run.steps.length)} shown` : "";
   return el("div", { class: "card" },
     el("p", { class: "title" }, el("strong", {}, code(run.id)), statusPill(run.status),
+      run.steps.some(step => step.decision === "denied") && el("span", { class: "pill bad" }, "approval denied"),
       el("span", {}, link(run.actor), code(`.${run.method}`)), el("a", { href: "#run" }, "Close")),
     soft(`Began ${moment(run.began)}. ${count(run.step_count)} ${run.step_count === 1 ? "step" : "steps"}${omitted}.`),
     run.failure && el("p", { class: "bad" }, run.failure),
+    valueLine("Arguments", run.arguments),
+    run.result !== "null" && valueLine("Result", run.result),
     ...(run.approvals ?? []).map(one => el("p", {}, "The approval ", code(one.name), " asks: ", code(one.request))),
     run.steps.length && el("ol", {},
       el("li", { class: "soft axis" }, el("span", {}, "step"), el("span", {}, el("span", {}, "0"), el("span", {}, duration(end - run.began))),
         el("span", { class: "number" }, "took")),
-      shown));
+      shown),
+    traceback(run.traceback),
+    run.arguments === null && soft("Its arguments and the results of its steps were not kept. The handler's keep= option keeps them."),
+    !("arguments" in run) && soft(["For its arguments, results and traceback, run ", code(`ringcast runs show ${run.unique_id}`), "."]));
 }
 
 async function loadRuns() {
@@ -420,17 +452,38 @@ async function loadRuns() {
   const load = query => fetch(`api/runs?${query}`, { signal })
     .then(response => response.json())
     .catch(() => ({ error: "The server does not answer." }));
-  const query = new URLSearchParams({ status: runStatus === "all" ? "" : runStatus, after: runPages.at(-1) ?? "" });
-  const [list, run] = await Promise.all([load(query), chosenRun && load(chosenRun)]);
+  const search = runSearch, className = search?.class ?? runClass;
+  const query = new URLSearchParams({
+    status: runStatus === "all" ? "" : runStatus, after: runPages.at(-1) ?? "", class: className, id: search?.id ?? "",
+  });
+  // A search reads a whole index, so it is not repeated with each refresh. Its only match is shown at once.
+  const list = search?.list ?? await load(query);
+  const shownRun = chosenRun || search && list.runs?.length === 1 && runQuery(list.runs[0]);
+  const run = shownRun && await load(shownRun);
   if (signal.aborted) return;
   runLookup = null;
-  if (list.classes) $("workflows").hidden = !list.classes.length;
+  if (search) search.list = list;
+  const listed = search && run && list.runs?.find(one => one.unique_id === run.unique_id);
+  if (listed) Object.assign(listed, { status: run.status, ended: run.ended, error: run.failure });
+  if (list.classes) {
+    $("workflows").hidden = !list.classes.length;
+    patch($("run-class"), ["", ...list.classes.sort()].map(value => el("option", { value }, value || "All classes")));
+    $("run-class").value = className;
+  }
   patch($("statuses"), STATUSES.map(status => runsButton("status", status, status, String(status === runStatus))));
   patch($("runs"), list.error ? soft(list.error) : runTable(list));
   patch($("run"), run && (run.error ? el("p", { role: "status", class: "soft" }, run.error) : timeline(run)));
 }
 
+function searchRuns() {
+  const id = $("run-id").value.trim();
+  [runClass, runPages] = [$("run-class").value, []];
+  history.pushState(null, "", id ? searchHash(id, runClass) : "#run");
+  followHash();
+}
+
 function changeRuns(action, value) {
+  if (runSearch && action !== "steps") runSearch.list = null;
   if (action === "status") [runStatus, runPages] = [value, []];
   if (action === "older") runPages.push(value);
   if (action === "newer") runPages.pop();
@@ -514,6 +567,8 @@ $("pause").onclick = () => {
 };
 $("login").onsubmit = event => { event.preventDefault(); signIn(); };
 $("find").onsubmit = event => { event.preventDefault(); search(); };
+$("find-run").onsubmit = event => { event.preventDefault(); searchRuns(); };
+$("run-class").onchange = searchRuns;
 $("search").oninput = () => { clearTimeout(typing); typing = setTimeout(search, TYPING_MS); };
 document.onclick = event => {
   const { actor, table, sort, runs, value } = event.target.closest("a, button")?.dataset ?? {};

@@ -285,6 +285,10 @@ class Control:
             ):
                 self._audit_refusal(asker, who, f"a limited node may not request {what}")
                 raise NotAllowed("a limited node may not ask for actors, nor steer nodes; use the cluster's secret")
+            case "run" if request.get("values"):
+                fields = {"by": request.get("by"), "row": request.get("row"), "run": request.get("unique_id")}
+                audit("run shown", node=self._node.id, who=who, address=asker, **fields)
+                return dict(await self._reports.answer("run", request))
             case what if what in REQUESTS:
                 return dict(await self._reports.answer(what, request))
             case what if what in AUDITED:

@@ -190,6 +190,8 @@ def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:
         kinds += [f"{counted(runs, 'run')} that cannot go on"] if runs else []
         what = f"Node {node} has put aside {', and '.join(kinds)}"
         detail = "`ringcast state unsent` lists them. Then run `ringcast state retry ID` or `ringcast state drop ID`."
+        if runs:
+            detail += " A blocked run needs a deployment instead, and dropping it loses its work."
         yield finding("put_aside", what, detail, node)
     if row := next((one for one in outbox["undelivered"] if not one["is_put_aside"]), None):
         what = f"{row['actor']} cannot deliver {row['method']} to {row['target']}: {row['error']}"

@@ -27,7 +27,9 @@ RUNS_LISTED = 20
 class ClusterObserver:
     """A view of a cluster: ``node._reports.observer`` inside a node, ``ClusterObserver(inquiry)`` in a command."""
 
-    def __init__(self, cluster: ReportSource) -> None:
+    def __init__(self, cluster: ReportSource, *, shows_values: bool = False) -> None:
+        """With `shows_values`, the description of a run has its arguments, results and tracebacks."""
+        self._shows_values = shows_values
         self._cluster = cluster
         self._overview = SharedResult(self._build)
         self._earlier: dict[tuple[str, int], deque[NodeReport]] = {}
@@ -48,12 +50,24 @@ class ClusterObserver:
         return await explain(self._cluster, name)
 
     async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:
-        """Return a page of runs by ``status`` and ``after``, or the run of a ``class``, ``row`` and ``unique_id``."""
+        """Return the run of a ``class``, ``row`` and ``unique_id``, or else a page of runs.
+
+        A page can be limited by ``class``, ``status`` and ``id``, and begins ``after`` a place.
+        """
         search = RunSearch(self._cluster)
         if "unique_id" in query:
-            return await search.shown({name: query.get(name, "") for name in ("class", "row", "unique_id", "node")})
+            run = {name: query.get(name, "") for name in ("class", "row", "unique_id", "node")}
+            return await search.shown(run, values=self._shows_values)
         hosts = await search.hosts()
-        found = await search.page(hosts, query.get("status") or None, query.get("after"), RUNS_LISTED + 1)
+        chosen = {name: member for name, member in hosts.items() if query.get("class") in (None, "", name)}
+        status = query.get("status") or None
+        if query.get("id"):
+            matches = sorted(await search.all_with_id(chosen, query["id"]), key=lambda row: row["place"])
+            found = [
+                row for row in matches if status in (None, row["status"]) and row["place"] > query.get("after", "")
+            ]
+        else:
+            found = await search.page(chosen, status, query.get("after"), RUNS_LISTED + 1)
         after = found[RUNS_LISTED - 1]["place"] if len(found) > RUNS_LISTED else None
         return {"classes": list(hosts), "runs": found[:RUNS_LISTED], "after": after}
 

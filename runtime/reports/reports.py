@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.placement.hosted_classes import HostedClass
     from ..checkpoints.service import CheckpointService
+    from ..config import NodeConfig
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
     from ..durable.workflows.operator_requests import OperatorRequests
@@ -100,6 +101,7 @@ class ReportedOptions(Protocol):
 class ReportedParts(Protocol):
     """The attributes of `Parts` that reports use."""
 
+    config: NodeConfig
     host: Host
     lifecycle: ActorLifecycle
     checkpoints: CheckpointService
@@ -130,6 +132,7 @@ class Reports:
         self.node, self.host, self.lifecycle, self.store = node, parts.host, parts.lifecycle, parts.store
         self.longest_stall, self.may_found = longest_stall, parts.options.may_found
         self.checkpoints = parts.checkpoints
+        self._shows_values = parts.config.dashboard_values
         self.lacks_listen = parts.options.lacks_listen
         self.tasks, self.shared, self.durable = parts.tasks, parts.shared, parts.durable
         self._system, self._trust, self._membership = parts.system, parts.trust, membership
@@ -158,7 +161,7 @@ class Reports:
         """The cluster as seen from this node, over its links."""
         from .observer import ClusterObserver
 
-        return ClusterObserver(self)
+        return ClusterObserver(self, shows_values=self._shows_values)
 
     def stop(self) -> None:
         """Stop measuring until the next request. A forked child must, because the meter's task does not run there."""

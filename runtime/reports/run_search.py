@@ -52,16 +52,21 @@ class RunSearch:
         rows: list[Row] = [row for answer in await asyncio.gather(*asked) for row in answer["runs"]]
         return sorted(rows, key=lambda row: row["place"])[:limit]
 
-    async def with_id(self, id: str, wanted: str | None) -> Row:
-        """Return the one run that has an id or a unique id. This reads the entries of all newer runs, or of all."""
+    async def all_with_id(self, hosts: Mapping[str, MemberRow], id: str) -> list[Row]:
+        """Return the runs of some classes that have an id or a unique id. This may read the entries of all runs."""
         found: list[Row] = []
-        for name, member in (await self.hosts(wanted)).items():
+        for name, member in hosts.items():
             after = ""
             while after is not None:
                 answer = await self._cluster.request(member, "runs", {"class": name, "id": id, "after": after})
                 found, after = found + answer["runs"], answer["after"]
                 if unique := [row for row in found if row["unique_id"] == id]:
-                    return dict(unique[0])
+                    return unique[:1]
+        return found
+
+    async def with_id(self, id: str, wanted: str | None) -> Row:
+        """Return the one run that has an id or a unique id."""
+        found = await self.all_with_id(await self.hosts(wanted), id)
         if len(found) == 1:
             return found[0]
         if not found:
@@ -80,7 +85,7 @@ class RunSearch:
         named = {name: run[name] for name in ("class", "row", "unique_id")}
         return dict(await self._cluster.request(hosts[0], what, named | details))
 
-    async def shown(self, run: Mapping[str, Any]) -> Row:
+    async def shown(self, run: Mapping[str, Any], **details: object) -> Row:
         """Describe a run with its steps, as its actor's node sees it."""
-        found = await self.ask_owner(run, "run")
-        return found if found["node"] in (None, run["node"]) else await self.ask_owner(found, "run")
+        found = await self.ask_owner(run, "run", **details)
+        return found if found["node"] in (None, run["node"]) else await self.ask_owner(found, "run", **details)

@@ -94,6 +94,7 @@ class ActiveStep:
         scope: Lets a cancellation of the run interrupt the step's work. None until that work starts.
         wait: Set while the step only waits.
         call: Makes its tries. None for a wait or a lock.
+        child_link: Once it has asked a child workflow, the note that names that. It is saved with the step's record.
         is_spared: Whether it is part of a compensation, which further cancellations of the run do not interrupt.
         calling: The number of the try that it is making, otherwise 0.
         is_outside: Whether its function is running outside any turn, or has just returned its result from there. Such
@@ -107,6 +108,7 @@ class ActiveStep:
         "call",
         "calling",
         "cancellation",
+        "child_link",
         "is_outside",
         "is_spared",
         "number",
@@ -135,6 +137,7 @@ class ActiveStep:
         self.cancellation: asyncio.CancelledError | None = None
         self.scope: Interruptible | None = None
         self.wait: StepWait | None = None
+        self.child_link: StepRecord | None = None
         self.calling = 0
         self.is_outside = False
         self.is_spared = False

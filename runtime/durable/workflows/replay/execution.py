@@ -424,6 +424,9 @@ class Execution:
             record = record.timed(unix_time(), is_over=True)
         # `order_for` gives None, which means the end, unless a deployment has added the step in the run's past.
         self.run.stage_record(record, self.scheduler.order_for(step))
+        link = step.child_link
+        if link is not None and self.run.records.get(link.name) != link:
+            self.run.stage_record(link, link.order)
 
     def outcome_saved(self, record: StepRecord) -> None:
         """Take an outcome that the store has just accepted, and queue it for delivery to the handler.

@@ -21,8 +21,10 @@ from .....actors.ref import display
 from .....actors.step_policy import StepPolicy
 from .....actors.turn import running_turn
 from .....actors.verbs import using
+from ...rows.printable import printable
 from ...turn.step_receipts import StepAsk, is_parking
 from ...turn.stored_errors import is_final
+from ..history.child_links import ChildLink, link_record
 from ..history.records import StepRecord, call_key
 from ..replay.active_step import ActiveStep, StepWait
 from ..replay.execution import Execution
@@ -53,6 +55,10 @@ async def ask_until_answered(execution: Execution, step: ActiveStep, target: Ste
     ask = partial(getattr(ref, handler.name), *call.args, **call.keywords)
     target_name = display(ref._type_name, ref._key)
     record_key = execution.run.record_key(step.record.name)
+    if target.is_child:
+        child_id = printable(key_of_ask(execution, target, step.record))
+        link = ChildLink(ref._type_name, printable(target_name), handler.name, child_id)
+        step.child_link = link_record(step.record.name, link)
 
     # The `timeout` of a workflow's handler does not limit its runs, so it does not count for a child.
     is_limited = target.own_timeout is not None or bool(handler.options.timeout and not target.is_child)
