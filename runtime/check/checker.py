@@ -171,7 +171,8 @@ class Checker:
         add = functools.partial(self._report.add, class_name, _key_text(key))
         try:
             extents = _extents_of(stored)
-            if stored.name in self._options.unsettled_rows and extents.pop(RUNS, None):
+            if stored.name in self._options.unsettled_rows and RUNS in extents:
+                del extents[RUNS]
                 cause = "its runs kept changing while they were read"
                 add(Problem(ProblemKind.UNDECIDED, cause, "Run the check again, or check a dump of the server."))
             # A message is judged by its target's class, whoever has sent it.
@@ -213,10 +214,10 @@ class Checker:
     def _load_actor(self, row: _CheckedRow) -> InertCell | str:
         """Load an actor's state and run its constructor. If that fails, return why its runs cannot be replayed."""
         self._report.checked["states"] += 1
-        cls = row.kind.actor.cls
+        cls: Any = row.kind.actor.cls
         payload = bare(row.stored.payload)
         what = "the state would not load:"
-        remedy = _MIGRATE
+        remedy = _MIGRATE if row.stored.schema <= cls.schema else "Keep the newer state class and its `schema`."
         try:
             cell = InertCell(self._node, row.kind, row.key)
             if payload is None:

@@ -226,14 +226,23 @@ class DryReplay:
 
     def _missing_in_check(self, error: BaseException) -> Problem | None:
         """If an exception only shows that a check is no running node, return that the run is unchecked."""
-        actor: Any = self._actor.instance
-        has_on_start = type(actor).on_start is not Actor.on_start
         for cause in causes(error):
             if isinstance(cause, NeedsRunningNode):
                 return Problem(ProblemKind.UNCHECKED, f"{self._subject} uses {cause}, which needs a running node")
-            # An attribute that `on_start` sets is missing here, or is still None.
-            if has_on_start and isinstance(cause, AttributeError) and (cause.obj is actor or cause.obj is None):
+            if isinstance(cause, AttributeError) and _may_need_on_start(self._actor.instance, cause):
                 what = f"{self._subject} may need on_start, which a check does not run:"
                 remedy = "Set what a workflow uses between its steps in __init__, or declare it with provided()."
                 return problem_of(ProblemKind.UNCHECKED, what, cause, remedy)
         return None
+
+
+def _may_need_on_start(actor: Any, error: AttributeError) -> bool:
+    """Return whether an error may come from an attribute that `on_start` sets, and that is missing or still None."""
+    cls: Any = actor.__class__
+    if cls.on_start is Actor.on_start:
+        return False
+    attributes: dict[str, object] = {**vars(cls), **vars(actor)}
+    has_unset = any(
+        value is None for name, value in attributes.items() if name != "state" and not name.startswith("__")
+    )
+    return error.obj is actor or (error.obj is None and has_unset)

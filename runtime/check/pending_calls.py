@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ...actors.concurrency import group_and_priority
+from ...actors.messages import concurrency_of
 from ...actors.signatures import why_not_bound
 from ..durable.outbox.batches import FROM_SQL
 from ..durable.outbox.from_sql import JsonReader, RejectedError, checked_call
@@ -65,9 +67,14 @@ def check_message(message: OutboxMessage, kind: HostedClass, codec: Codec, read_
 
 
 def _require_bound(handler: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-    mismatch = None if handler.function is None else why_not_bound(handler.function, len(args), *kwargs)
+    """Raise `TypeError` unless a handler takes these arguments, also as the group and priority of its queue."""
+    assert handler.function is not None, "its class is imported"
+    mismatch = why_not_bound(handler.function, len(args), *kwargs)
     if mismatch:
         raise TypeError(mismatch)
+    concurrency = concurrency_of(handler)
+    if concurrency is not None:
+        group_and_priority(concurrency, handler.function, args, kwargs)
 
 
 def _gone(kind: ProblemKind, what: str, method: str) -> Problem:

@@ -14,7 +14,7 @@ CAUSE_LENGTH = 1000
 CAUSES_MAX = 20
 """The most groups of one kind for one class. Further causes share one more group."""
 
-_WORD_WITH_DIGIT = re.compile(r"\b[^\W\d]*\d[\w-]*")
+_NUMBER_OR_ID = re.compile(r"\b(\d|[0-9a-f]{8})[\w-]*")
 
 
 class ProblemKind(enum.StrEnum):
@@ -84,7 +84,7 @@ class CheckReport:
         kind = problem.kind
         cause = problem.cause[:CAUSE_LENGTH]
         # The names of steps often hold an item's number or id, which makes no different cause.
-        signature = problem.signature or _WORD_WITH_DIGIT.sub("#", cause)
+        signature = problem.signature or _NUMBER_OR_ID.sub("#", cause)
         is_new = (class_name, kind, signature) not in self._groups
         if is_new and self._cause_counts[class_name, kind] >= CAUSES_MAX:
             signature = ""

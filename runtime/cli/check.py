@@ -138,7 +138,8 @@ def _print_report(report: CheckReport, source_name: str) -> None:
     _print_groups(report.unchecked, "Not checked: ")
     *first, last = (counted(count, plural.removesuffix("s")) for plural, count in report.checked.items())
     print_line(f"Checked {', '.join(first)} and {last} in {source_name}.")
-    verdicts = {0: "No findings.", 1: f"{counted(len(report.findings), 'finding')}.", 2: "The check is incomplete."}
+    clean = "No findings, but see above for what was not checked." if report.unchecked else "No findings."
+    verdicts = {0: clean, 1: f"{counted(len(report.findings), 'finding')}.", 2: "The check is incomplete."}
     print_line(verdicts[report.exit_code], bad=report.exit_code != 0)
 
 

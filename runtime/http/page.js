@@ -464,7 +464,7 @@ async function loadRuns() {
   runLookup = null;
   if (search) search.list = list;
   const listed = search && run && list.runs?.find(one => one.unique_id === run.unique_id);
-  if (listed) Object.assign(listed, { status: run.status, ended: run.ended, error: run.failure });
+  if (listed) Object.assign(listed, { status: run.status, ended: run.ended });
   if (list.classes) {
     $("workflows").hidden = !list.classes.length;
     patch($("run-class"), ["", ...list.classes.sort()].map(value => el("option", { value }, value || "All classes")));

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from ringcast import start
+from ringcast import RunHandle, start
 from ringcast.testing import cluster, simulated
 from tests.integration.agents.desks import Desk, deploy, world
 from tests.unit.runtime.check.in_memory import check
@@ -33,10 +33,10 @@ async def test_a_waiting_agent_is_predicted(library: str, change: str) -> None:
         assert (report.checked["runs"], report.unchecked) == (1, [])
 
         await c.start(0)
+        run = RunHandle(c.ref(Desk, "ann").answer, run.id)
         await run.status()
         await asyncio.sleep(60)
         is_blocked = await run.status() == "blocked"
-        print("RESULT", library, change, is_blocked)
         assert [group.kind for group in report.findings] == (["blocked"] if is_blocked else [])
         if change in ("", "no approvals"):
             assert is_blocked == bool(change)

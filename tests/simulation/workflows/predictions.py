@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import copy
 import os
 import sys
 from collections import Counter
@@ -21,6 +20,7 @@ from ringcast.testing import cluster, run
 from tests.simulation.workflows import actors, deployments
 from tests.simulation.workflows.deployments import Deployed, DeploymentTrial, workflows
 from tests.simulation.workflows.handles import Violation
+from tests.simulation.workflows.programs import Node
 from tests.unit.runtime.check.in_memory import check, contents
 
 WORKFLOWS = 8
@@ -38,12 +38,10 @@ class PredictionTrial(DeploymentTrial):
 
     async def play(self) -> list[Violation]:
         rng = self.rng
-        former = {name: copy.deepcopy(workflow.rounds) for name, workflow in workflows.items()}
         for name, workflow in workflows.items():
-            for _ in range(rng.choice([0, 1, 3])):
-                self._add_patch(name)
+            for _ in range(rng.choice([0, 2, 4])):
+                self.editors[name].put_in_front(workflow.rounds[0], "patched")
             await start(self._method(name), 0)
-            workflow.has_any_change = True
         await asyncio.sleep(rng.choice([0.001, 0.5, 1.001, 3, 7]))
         await RunHandle(self._method(rng.choice(list(workflows))), "k").cancel()
         await asyncio.sleep(rng.choice([0, 0.5, 3, 7]))
@@ -52,8 +50,8 @@ class PredictionTrial(DeploymentTrial):
 
         self.violations += [("finding-without-change", str(found)) for found in await self._check()]
         for name, workflow in workflows.items():
-            if rng.random() < 0.3:
-                workflow.rounds = former[name]
+            if rng.random() < 0.4:
+                self._remove_patches(workflow.rounds[0])
             else:
                 for program in workflow.rounds * rng.choice([1, 2, 3]):
                     self.editors[name].edit(program)
@@ -66,8 +64,12 @@ class PredictionTrial(DeploymentTrial):
         await self._compare(found)
         return self.violations
 
-    def _add_patch(self, name: str) -> None:
-        self.editors[name].put_in_front(workflows[name].rounds[0], "patched")
+    def _remove_patches(self, program: Node) -> None:
+        """Take out each call of `patched`. Its step is kept, removed, or replaced by the one from before the patch."""
+        for node in program.walk():
+            if node.kind == "patched":
+                node.kind, suffix = self.rng.choice([("added", ""), ("sequence", ""), ("added", " before")])
+                node.name += suffix
 
     async def _check(self) -> list[tuple[str, str, str]]:
         """Return the key, the kind and the cause of each problem."""
@@ -82,6 +84,7 @@ class PredictionTrial(DeploymentTrial):
     async def _compare(self, found: list[tuple[str, str, str]]) -> None:
         await self._run_until_quiet()
         blocked = {run.key async for run in self.c.runs(Deployed, status="blocked")}
+        predictions["blocked without strict"] += sum(int(name[1:]) % 2 for name in blocked)
         for name in workflows:
             kinds = {kind for key, kind, _ in found if key == name}
             events = [entry.event for entry in self.c.sim.log if f"Deployed['{name}']" in str(entry)]

@@ -55,6 +55,17 @@ class Wallet(DurableActor[Balance], name="wallet.v1"):
         await self.context.sleep(3600, name="nap")
 
 
+class Export(DurableActor[int], name="export.v1"):
+    @handler(resumable=True, concurrency=2)
+    async def build(self, tenant: str) -> None:
+        await self.context.sleep(3600, name="nap")
+
+
+class ExportWithFormat(DurableActor[int], name="export.v2"):
+    @handler(resumable=True, concurrency=2)
+    async def build(self, tenant: str, format: str) -> None: ...
+
+
 class Emptied(DurableActor[Renamed], name="wallet.v2"):
     entries = stored_list(Renamed)
 
@@ -77,15 +88,21 @@ class Migrating(DurableActor[Renamed], name="wallet.v4"):
         return Renamed({1: 0, 2: 2}[old["cents"]] * self.rate)
 
 
-async def checked_as(version: str, reminders: int = 1, sample: int | None = None, **options: Any) -> FullReport:
+async def check_renamed(store: Any, old: str, new: str, sample: int | None = None, **options: Any) -> FullReport:
     def renamed(value: object) -> object:
         if isinstance(value, bytes):
-            return value.replace(b"wallet.v1", version.encode())
-        return value.replace("wallet.v1", version) if isinstance(value, str) else value
+            return value.replace(old.encode(), new.encode())
+        return value.replace(old, new) if isinstance(value, str) else value
 
     async def renamed_contents(store: Any) -> list[Batch]:
         return [Batch(table, [tuple(map(renamed, one)) for one in records]) for table, records in await contents(store)]
 
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(in_memory, "contents", renamed_contents)
+        return await check(store, CheckOptions(sample), **options)
+
+
+async def checked_as(version: str, reminders: int = 1, **options: Any) -> FullReport:
     async with cluster(1, hosts=[__name__]) as c:
         for cents in range(1, 5):
             await c.ref(Wallet, cents).fill(cents)
@@ -95,9 +112,7 @@ async def checked_as(version: str, reminders: int = 1, sample: int | None = None
                 await start(c.ref(Wallet, 2).settle, 5)
         await asyncio.sleep(1)
         await c.kill(0)
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(in_memory, "contents", renamed_contents)
-            return await check(c.sim.store, CheckOptions(sample), **options)
+        return await check_renamed(c.sim.store, "wallet.v1", version, **options)
 
 
 def counts(report: CheckReport) -> list[tuple[str, int]]:
@@ -157,11 +172,26 @@ async def test_a_class_that_the_node_does_not_host_is_named(version: str, reason
 async def test_spawned_actors_and_unusual_keys_are_checked() -> None:
     async with cluster(1, hosts=[__name__]) as c:
         await c.ref(Wallet, '"' * 1000).fill(1)
-        for wallet in (await c[0].spawn(props(Wallet), "spawned"), c.ref(Wallet, (b"\0", 1)), c.ref(Wallet, "\ud800")):
+        for wallet in (
+            await c.nodes[0].spawn(props(Wallet), "spawned"),
+            c.ref(Wallet, (b"\0", 1)),
+            c.ref(Wallet, "\ud800"),
+        ):
             await start(wallet.settle, 1)
         await asyncio.sleep(1)
         report = await check(c.sim.store)
     assert (report.checked["states"], report.checked["runs"], report.problems) == (4, 3, [])
+
+
+@simulated
+async def test_runs_that_wait_for_a_slot_are_checked() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        for key in range(5):
+            await start(c.ref(Export, key).build, "acme")
+            assert (await check(c.sim.store)).problems == []
+        await asyncio.sleep(3)
+        report = await check_renamed(c.sim.store, "export.v1", "export.v2")
+    assert [(group.count, "queued" in group.cause) for group in report.findings] == [(3, True), (2, False)]
 
 
 def test_a_report_stays_small_whatever_the_causes() -> None:
