@@ -1,4 +1,4 @@
-"""`Checker`: goes through the rows of a snapshot, and tries the imported code on all that each of them holds."""
+"""`DeploymentChecker`: goes through the rows of a snapshot, and tries the imported code on what each holds."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from .dry_replay import DryReplay, blocked
 from .exceptions import problem_of
 from .inert_actor import InertCell, InertNode, NeedsRunningNode, RecordingLog
 from .pending_calls import check_message, check_reminder
-from .report import CheckReport, Problem, ProblemKind
+from .report import CheckProblem, CheckReport, ProblemKind
 
 if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
@@ -82,10 +82,10 @@ class _CheckedRow:
     kind: HostedClass
     key: Any
     extents: dict[str, Extent]
-    add: Callable[[Problem], None]
+    add: Callable[[CheckProblem], None]
 
 
-class Checker:
+class DeploymentChecker:
     """One check of a snapshot against the code of a node that has not been started."""
 
     def __init__(self, node: Node, snapshot: StoreSnapshot, options: CheckOptions, report: CheckReport) -> None:
@@ -144,17 +144,19 @@ class Checker:
 
     # ---- classes ----
 
-    def _find_class(self, name: str) -> HostedClass | Problem:
+    def _find_class(self, name: str) -> HostedClass | CheckProblem:
         """Return the class that has a stored name, or else why the node would not run it."""
         options = self._instance.options
         actor = imported_type(name) or by_value_class(name)
         if actor is None:
             remedy = f"Check it with a node that does. If the class was renamed or moved, give it name={name!r}."
-            return Problem(ProblemKind.UNCHECKED, "this node does not host the class, which is not imported", remedy)
+            return CheckProblem(
+                ProblemKind.UNCHECKED, "this node does not host the class, which is not imported", remedy
+            )
         if not actor.by_value and actor.name not in hosted(options.hosts, options.labels, options.provide):
             reason = lack(needs_of(actor.cls), options.provide) or "its hosts= or its labels exclude it"
             cause = f"this node does not host the class: {reason}"
-            return Problem(ProblemKind.UNCHECKED, cause, "Check it with a node that does.")
+            return CheckProblem(ProblemKind.UNCHECKED, cause, "Check it with a node that does.")
         return self._node.classes.of(actor)
 
     def _new_row_format(self, cls: Any) -> RowFormat:
@@ -174,7 +176,7 @@ class Checker:
             if stored.name in self._options.unsettled_rows and RUNS in extents:
                 del extents[RUNS]
                 cause = "its runs kept changing while they were read"
-                add(Problem(ProblemKind.UNDECIDED, cause, "Run the check again, or check a dump of the server."))
+                add(CheckProblem(ProblemKind.UNDECIDED, cause, "Run the check again, or check a dump of the server."))
             # A message is judged by its target's class, whoever has sent it.
             if OUTBOX in extents:
                 for item in self._snapshot.items_under(stored.name, extents[OUTBOX].prefix):
@@ -185,13 +187,13 @@ class Checker:
 
         if not traits_of(class_name).has_own_rows:
             if class_name in _SHARED_OBJECTS:
-                add(Problem(ProblemKind.UNCHECKED, f"the values in {_SHARED_OBJECTS[class_name]} are not loaded"))
+                add(CheckProblem(ProblemKind.UNCHECKED, f"the values in {_SHARED_OBJECTS[class_name]} are not loaded"))
             return
         kind = self._class_named(class_name)
-        if isinstance(kind, Problem):
+        if isinstance(kind, CheckProblem):
             add(kind)
         elif not kind.is_durable:
-            add(Problem(ProblemKind.STATE, "it has a stored state, but is not durable", "Keep it a DurableActor."))
+            add(CheckProblem(ProblemKind.STATE, "it has a stored state, but is not durable", "Keep it a DurableActor."))
         else:
             await self._check_actor(_CheckedRow(stored, kind, key, extents, add))
 
@@ -204,7 +206,7 @@ class Checker:
         if is_sampled:
             self._check_collections(row)
         elif RUNS not in row.extents:
-            row.add(Problem(ProblemKind.UNCHECKED, "the state is not in the sample", "Leave out --sample."))
+            row.add(CheckProblem(ProblemKind.UNCHECKED, "the state is not in the sample", "Leave out --sample."))
             return
 
         cell = self._load_actor(row)
@@ -232,7 +234,7 @@ class Checker:
             remedy = "Make the constructor work with the states that are stored."
             cell.construct()
         except NeedsRunningNode as error:
-            row.add(Problem(ProblemKind.UNCHECKED, f"its constructor uses {error}, which needs a running node"))
+            row.add(CheckProblem(ProblemKind.UNCHECKED, f"its constructor uses {error}, which needs a running node"))
         except (Exception, SystemExit) as error:  # whatever the application's code raises
             row.add(problem_of(ProblemKind.STATE, what, error, remedy))
         else:
@@ -246,11 +248,11 @@ class Checker:
             declared = declared_in(row.kind.actor.cls).get(name)
             if declared is None:
                 remedy = f"If its attribute was renamed, declare it with name={name!r}."
-                row.add(Problem(ProblemKind.UNCHECKED, f"the class does not declare the stored {name!r}", remedy))
+                row.add(CheckProblem(ProblemKind.UNCHECKED, f"the class does not declare the stored {name!r}", remedy))
                 continue
             if extent.is_list != (declared.key is None):
                 cause = f"{name!r} was stored as another kind of collection"
-                row.add(Problem(ProblemKind.COLLECTION, cause, "Declare it as before, or give it another name."))
+                row.add(CheckProblem(ProblemKind.COLLECTION, cause, "Declare it as before, or give it another name."))
                 continue
             form = self._value_format(declared)
             unpack = form.unpack_item if extent.is_list else form.unpack
@@ -294,11 +296,11 @@ class Checker:
         if not traits_of(class_name).has_own_rows:
             return  # The handlers of queues and topics are ringcast's own.
         kind = self._class_named(class_name)
-        problem: Problem | None
+        problem: CheckProblem | None
         if message.error is not None:
             remedy = "`ringcast state unsent` lists such messages."
-            problem = Problem(ProblemKind.UNCHECKED, "a message has already been put aside", remedy)
-        elif isinstance(kind, Problem):
+            problem = CheckProblem(ProblemKind.UNCHECKED, "a message has already been put aside", remedy)
+        elif isinstance(kind, CheckProblem):
             problem = kind._replace(cause=f"a message waits, but {kind.cause}")
         else:
             self._report.checked["messages"] += 1
@@ -326,7 +328,7 @@ class Checker:
         if run.header.is_cancelled and any(request.force for request in cancellations(run.records.values())):
             return  # It ends without its handler.
         if run.damage is None and run.header.error is not None:
-            row.add(Problem(ProblemKind.UNCHECKED, f"a run of {method} has already failed, and is not replayed"))
+            row.add(CheckProblem(ProblemKind.UNCHECKED, f"a run of {method} has already failed, and is not replayed"))
             return
         self._report.checked["runs"] += 1
         if run.damage is not None:
@@ -343,7 +345,7 @@ class Checker:
         if run.metadata.is_queued and all(record.is_internal for record in run.records.values()):
             return
         if isinstance(cell, str):
-            row.add(Problem(ProblemKind.UNCHECKED, f"a run of {method} is not replayed, because {cell}"))
+            row.add(CheckProblem(ProblemKind.UNCHECKED, f"a run of {method} is not replayed, because {cell}"))
             return
 
         replay = DryReplay(cell, run, decode_its_call)
@@ -353,7 +355,7 @@ class Checker:
             self._stalled.add(asyncio.create_task(self._finish(replay, row.add)))
             await self._wait_for_stalled(at_most=STALLED_MAX)
 
-    async def _finish(self, replay: DryReplay, add: Callable[[Problem], None]) -> None:
+    async def _finish(self, replay: DryReplay, add: Callable[[CheckProblem], None]) -> None:
         try:
             await replay.wait(self._options.timeout)
             for problem in replay.problems():

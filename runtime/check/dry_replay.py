@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
 from ringcast.errors import RunCancelled
@@ -25,7 +25,7 @@ from ..durable.workflows.replay.stall import REPLAY_TIMEOUT
 from .exceptions import problem_of
 from .inert_actor import InertCell, NeedsRunningNode, RecordingLog
 from .inert_run import InertActorHost, InertRunHost, InertWorkflowApi
-from .report import Problem, ProblemKind
+from .report import CheckProblem, ProblemKind
 
 if TYPE_CHECKING:
     from ..activation.messages.envelope import Envelope
@@ -48,10 +48,10 @@ _USE_PATCHED = "Put the change behind context.patched(), unless it is meant for 
 _KEEP_FITTING = "Keep the code able to continue these runs, or let them end before you deploy."
 
 
-def blocked(run: StoredRun, reason: str) -> Problem:
+def blocked(run: StoredRun, reason: str) -> CheckProblem:
     """Return the problem of a run that would be blocked."""
     what = "a queued run" if run.metadata.is_queued else "a run"
-    return Problem(ProblemKind.BLOCKED, f"{what} of {run.header.method} would be blocked: {reason}", _KEEP_FITTING)
+    return CheckProblem(ProblemKind.BLOCKED, f"{what} of {run.header.method} would be blocked: {reason}", _KEEP_FITTING)
 
 
 class DryReplay:
@@ -147,7 +147,7 @@ class DryReplay:
     async def close(self) -> None:
         """Cancel the handler and its tasks, as when a run leaves memory."""
         execution = self._execution
-        tasks = [task for task in execution.scheduler.tasks.by_task if isinstance(task, asyncio.Task)]
+        tasks = cast("list[asyncio.Task[Any]]", list(execution.scheduler.tasks.by_task))
         execution.evict(has_ended=True)
         for task in tasks:
             if not task.cancelling():
@@ -157,7 +157,7 @@ class DryReplay:
 
     # ---- the verdict ----
 
-    def problems(self) -> list[Problem]:
+    def problems(self) -> list[CheckProblem]:
         """Return what a deployment would do to the run. Call this after `wait`, and before `close`."""
         run = self._run
         condition_error = self._actor.waits.error
@@ -174,13 +174,15 @@ class DryReplay:
         problems = self._deviations()
         if not self._is_over:
             cause = f"the replay of {self._subject} has not ended, because its code waits for something that is no step"
-            problems.append(Problem(ProblemKind.UNDECIDED, cause, "Move that wait into a step, or raise --timeout."))
+            problems.append(
+                CheckProblem(ProblemKind.UNDECIDED, cause, "Move that wait into a step, or raise --timeout.")
+            )
         elif not problems and self._execution.scheduler.has_inserted_steps:
             cause = f"{self._subject} was replayed only up to a step that an earlier deployment has inserted"
-            problems.append(Problem(ProblemKind.UNCHECKED, cause))
+            problems.append(CheckProblem(ProblemKind.UNCHECKED, cause))
         return problems
 
-    def _deviations(self) -> list[Problem]:
+    def _deviations(self) -> list[CheckProblem]:
         """Return the first step that would be inserted, and the first that would be skipped."""
         execution = self._execution
         inserted = self._inserted
@@ -196,13 +198,13 @@ class DryReplay:
         for step, error in self._api.handled_errors.items():
             if (inserted or skipped) and not self._is_from_history(error):
                 return [self._raises(f"would raise, and then take the step {step!r}:", error)]
-        problems: list[Problem] = []
+        problems: list[CheckProblem] = []
         if inserted:
             cause = f"{self._subject} would have the step {inserted[0]!r} inserted into its past"
-            problems.append(Problem(ProblemKind.INSERTED, cause, _USE_PATCHED))
+            problems.append(CheckProblem(ProblemKind.INSERTED, cause, _USE_PATCHED))
         if skipped:
             cause = f"{self._subject} would have its recorded step {skipped[0]!r} skipped"
-            problems.append(Problem(ProblemKind.SKIPPED, cause, _USE_PATCHED))
+            problems.append(CheckProblem(ProblemKind.SKIPPED, cause, _USE_PATCHED))
         return problems
 
     def _unreached_steps(self) -> list[str]:
@@ -216,7 +218,7 @@ class DryReplay:
         ]
         return [record.name for record in sorted(records, key=lambda record: record.order)]
 
-    def _raises(self, what: str, error: BaseException) -> Problem:
+    def _raises(self, what: str, error: BaseException) -> CheckProblem:
         return problem_of(ProblemKind.RAISES, f"{self._subject} {what}", error, _KEEP_FITTING)
 
     def _is_from_history(self, error: BaseException) -> bool:
@@ -224,11 +226,11 @@ class DryReplay:
         is_cancellation = any(isinstance(cause, RunCancelled | asyncio.CancelledError) for cause in causes(error))
         return is_cancellation or bool(self._execution.steps_behind(error))
 
-    def _missing_in_check(self, error: BaseException) -> Problem | None:
+    def _missing_in_check(self, error: BaseException) -> CheckProblem | None:
         """If an exception only shows that a check is no running node, return that the run is unchecked."""
         for cause in causes(error):
             if isinstance(cause, NeedsRunningNode):
-                return Problem(ProblemKind.UNCHECKED, f"{self._subject} uses {cause}, which needs a running node")
+                return CheckProblem(ProblemKind.UNCHECKED, f"{self._subject} uses {cause}, which needs a running node")
             if isinstance(cause, AttributeError) and _may_need_on_start(self._actor.instance, cause):
                 what = f"{self._subject} may need on_start, which a check does not run:"
                 remedy = "Set what a workflow uses between its steps in __init__, or declare it with provided()."

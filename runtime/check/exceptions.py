@@ -7,10 +7,10 @@ import traceback
 from ringcast.errors import RingcastError
 
 from ..durable.turn.stored_errors import leaves
-from .report import Problem, ProblemKind
+from .report import CheckProblem, ProblemKind
 
 
-def problem_of(kind: ProblemKind, what: str, error: BaseException, remedy: str) -> Problem:
+def problem_of(kind: ProblemKind, what: str, error: BaseException, remedy: str) -> CheckProblem:
     """Return a problem whose cause is `what`, followed by the exception and the line that has raised it."""
     error = next(leaves(error))
     text = str(error.args[0]) if isinstance(error, RingcastError) and error.args else f"{type(error).__name__}: {error}"
@@ -18,10 +18,10 @@ def problem_of(kind: ProblemKind, what: str, error: BaseException, remedy: str) 
     origin = error.__cause__ if isinstance(error, RingcastError) and error.__cause__ is not None else error
     location = _location_of(origin)
     if location is None:
-        return Problem(kind, f"{what} {text}", remedy)
+        return CheckProblem(kind, f"{what} {text}", remedy)
     # The message may quote a stored value, and so differ for each actor.
     signature = f"{what} {type(origin).__name__} {location}"
-    return Problem(kind, f"{what} {text:.600} ({location})", remedy, signature)
+    return CheckProblem(kind, f"{what} {text:.600} ({location})", remedy, signature)
 
 
 def _location_of(error: BaseException) -> str | None:

@@ -11,7 +11,7 @@ from ..durable.outbox.batches import FROM_SQL
 from ..durable.outbox.from_sql import JsonReader, RejectedError, checked_call
 from ..durable.reminders.reminders import KEEP_RUNNING, SUBSCRIPTION
 from ..shared.topics.subscriptions import Terms
-from .report import Problem, ProblemKind
+from .report import CheckProblem, ProblemKind
 
 if TYPE_CHECKING:
     from ...actors.messages import Message
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _KEEP_PARAMETERS = "Keep the handler's parameters and their classes, and give new parameters defaults."
 
 
-def check_reminder(reminder: Reminder, kind: HostedClass, codec: Codec) -> Problem | None:
+def check_reminder(reminder: Reminder, kind: HostedClass, codec: Codec) -> CheckProblem | None:
     """Return why a reminder of an actor of the class `kind` could not fire, or None if it could."""
     if reminder.method == KEEP_RUNNING:
         return None
@@ -35,22 +35,24 @@ def check_reminder(reminder: Reminder, kind: HostedClass, codec: Codec) -> Probl
         return _gone(ProblemKind.REMINDER, "a reminder", reminder.method)
     if handler.options.read_only:
         cause = f"the handler {handler.name} of a reminder is read_only"
-        return Problem(ProblemKind.REMINDER, cause, "Remove read_only=True, or forget the reminder first.")
+        return CheckProblem(ProblemKind.REMINDER, cause, "Remove read_only=True, or forget the reminder first.")
     try:
         _require_bound(handler, codec.decoded_for(handler.function, reminder.args), {})
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of a reminder do not fit its handler {handler.name}: {error}"
-        return Problem(ProblemKind.REMINDER, cause, _KEEP_PARAMETERS)
+        return CheckProblem(ProblemKind.REMINDER, cause, _KEEP_PARAMETERS)
     return None
 
 
-def check_message(message: OutboxMessage, kind: HostedClass, codec: Codec, read_json: JsonReader) -> Problem | None:
+def check_message(
+    message: OutboxMessage, kind: HostedClass, codec: Codec, read_json: JsonReader
+) -> CheckProblem | None:
     """Return why an actor of the class `kind` could not take a message, or None if it could."""
     if message.method.startswith(FROM_SQL):
         try:
             checked_call(kind, message.method.removeprefix(FROM_SQL), message.packed, read_json)
         except RejectedError as error:
-            return Problem(ProblemKind.MESSAGE, f"a message from SQL would be rejected: {error}", _KEEP_PARAMETERS)
+            return CheckProblem(ProblemKind.MESSAGE, f"a message from SQL would be rejected: {error}", _KEEP_PARAMETERS)
         return None
     handler = kind.message(message.method)
     if handler is None or handler.streams:
@@ -62,7 +64,7 @@ def check_message(message: OutboxMessage, kind: HostedClass, codec: Codec, read_
         _require_bound(handler, *codec.decoded_for(handler.function, (args, kwargs), is_strict=True))
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of an undelivered message do not fit its handler {handler.name}: {error}"
-        return Problem(ProblemKind.MESSAGE, cause, _KEEP_PARAMETERS)
+        return CheckProblem(ProblemKind.MESSAGE, cause, _KEEP_PARAMETERS)
     return None
 
 
@@ -77,6 +79,6 @@ def _require_bound(handler: Message, args: tuple[Any, ...], kwargs: dict[str, An
         group_and_priority(concurrency, handler.function, args, kwargs)
 
 
-def _gone(kind: ProblemKind, what: str, method: str) -> Problem:
+def _gone(kind: ProblemKind, what: str, method: str) -> CheckProblem:
     remedy = f"Keep the handler. If it was renamed, add `{method} = new_name` to the body of the class."
-    return Problem(kind, f"the handler {method} of {what} is gone", remedy)
+    return CheckProblem(kind, f"the handler {method} of {what} is gone", remedy)

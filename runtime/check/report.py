@@ -34,7 +34,7 @@ class ProblemKind(enum.StrEnum):
     """Something that it does cover, but could not finish this time."""
 
 
-class Problem(NamedTuple):
+class CheckProblem(NamedTuple):
     """One thing that would go wrong, or that was not checked.
 
     Attributes:
@@ -79,7 +79,7 @@ class CheckReport:
         self._groups: dict[tuple[str, ProblemKind, str], ProblemGroup] = {}
         self._cause_counts: Counter[tuple[str, ProblemKind]] = Counter()
 
-    def add(self, class_name: str, key: str, problem: Problem) -> None:
+    def add(self, class_name: str, key: str, problem: CheckProblem) -> None:
         """Count a problem of the actor with this class and key."""
         kind = problem.kind
         cause = problem.cause[:CAUSE_LENGTH]

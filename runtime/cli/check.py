@@ -118,7 +118,7 @@ def _source(node: Node, address: str | None, backup: str | None) -> TransferSour
 async def _check(
     node: Node, source: TransferSource, sample: int | None, patience: float, progress: ProgressLine
 ) -> CheckReport:
-    from ..check.checker import STALLED_MAX, Checker, CheckOptions
+    from ..check.checker import STALLED_MAX, CheckOptions, DeploymentChecker
     from ..check.report import CheckReport
     from ..check.snapshot import StoreSnapshot
 
@@ -128,7 +128,7 @@ async def _check(
     with contextlib.closing(StoreSnapshot()) as snapshot:
         await snapshot.fill(source, lambda count: progress.show("reading", counted(count, "record")))
         options = CheckOptions(sample, patience, getattr(source, "unsettled_rows", ()))
-        checker = Checker(node, snapshot, options, report)
+        checker = DeploymentChecker(node, snapshot, options, report)
         await checker.run(lambda count: progress.show("checking", f"{count:,} of {snapshot.row_count:,} rows"))
     return report
 

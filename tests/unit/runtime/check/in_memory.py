@@ -7,8 +7,8 @@ from collections.abc import AsyncGenerator
 from typing import Any
 
 from ringcast import Node
-from ringcast.runtime.check.checker import Checker, CheckOptions
-from ringcast.runtime.check.report import CheckReport, Problem
+from ringcast.runtime.check.checker import CheckOptions, DeploymentChecker
+from ringcast.runtime.check.report import CheckProblem, CheckReport
 from ringcast.runtime.check.snapshot import StoreSnapshot
 from ringcast.runtime.stores.transfer import Batch, Table
 from ringcast.stores import MemoryStore
@@ -52,9 +52,9 @@ class FullReport(CheckReport):
 
     def __init__(self) -> None:
         super().__init__()
-        self.problems: list[tuple[str, Problem]] = []
+        self.problems: list[tuple[str, CheckProblem]] = []
 
-    def add(self, class_name: str, key: str, problem: Problem) -> None:
+    def add(self, class_name: str, key: str, problem: CheckProblem) -> None:
         super().add(class_name, key, problem)
         self.problems.append((key, problem))
 
@@ -64,5 +64,5 @@ async def check(store: MemoryStore, options: CheckOptions | None = None, **node_
     node = Node(store=store, discovery=[], **node_options)
     with contextlib.closing(StoreSnapshot()) as snapshot:
         await snapshot.fill(MemorySource(store), lambda count: None)
-        await Checker(node, snapshot, options or CheckOptions(), report).run()
+        await DeploymentChecker(node, snapshot, options or CheckOptions(), report).run()
     return report

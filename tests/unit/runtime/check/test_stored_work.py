@@ -13,7 +13,7 @@ import pytest
 
 from ringcast import After, DurableActor, handler, props, provided, start, stored_list
 from ringcast.runtime.check.checker import CheckOptions
-from ringcast.runtime.check.report import CAUSES_MAX, CheckReport, Problem, ProblemKind
+from ringcast.runtime.check.report import CAUSES_MAX, CheckProblem, CheckReport, ProblemKind
 from ringcast.runtime.stores.transfer import Batch
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.check import in_memory
@@ -197,6 +197,6 @@ async def test_runs_that_wait_for_a_slot_are_checked() -> None:
 def test_a_report_stays_small_whatever_the_causes() -> None:
     report = CheckReport()
     for number in range(500):
-        report.add("Order", str(number), Problem(ProblemKind.STATE, "x" * (number + 1)))
-        report.add("Order", str(number), Problem(ProblemKind.SKIPPED, f"the step 'item {number}'"))
+        report.add("Order", str(number), CheckProblem(ProblemKind.STATE, "x" * (number + 1)))
+        report.add("Order", str(number), CheckProblem(ProblemKind.SKIPPED, f"the step 'item {number}'"))
     assert [group.count for group in report.findings] == [500, 500 - CAUSES_MAX, *[1] * CAUSES_MAX]
