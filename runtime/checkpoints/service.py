@@ -109,7 +109,7 @@ class CheckpointService:
         try:
             return use.values.decode(None if entry is None else entry.value, default)
         except CodecError as error:
-            advice = "Checkpoints are not migrated: make the class fit, or catch this error and save a new value"
+            advice = "Checkpoints are not migrated: give a default whose class fits, or catch this and save a new value"
             raise _store_error(cell, f"cannot be read: {error}. {advice}") from error
 
     async def write(self, cell: Cell, value: object) -> None:

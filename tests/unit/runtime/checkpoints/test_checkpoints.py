@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import re
 from dataclasses import dataclass
 from datetime import date, timedelta
 from pathlib import Path
@@ -16,13 +17,16 @@ from ringcast import (
     TEMPORARY,
     Actor,
     CallError,
+    ChildSpec,
     CodecError,
     DurableActor,
     Labels,
     Local,
     NodeConfig,
     NotAllowed,
+    OneForAll,
     StoreError,
+    Supervisor,
     props,
 )
 from ringcast.runtime.checkpoints import table
@@ -286,3 +290,72 @@ async def test_a_limited_node_neither_receives_nor_supplies(tmp_path: Path, monk
             with pytest.raises(NotAllowed, match="is limited"):
                 await (await edge.spawn(props(Knob), on=Local())).load()
         assert (member.stats()["checkpoints"], edge.stats()["checkpoints"]) == (1, 1)
+
+
+class Rack(Supervisor, name="checkpoints.Rack", supervision=OneForAll(max_restarts=0)):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Amplifier), name=name) for name in ("left", "right")]
+
+
+@simulated
+async def test_an_overtaken_child_restarts_without_its_sibling() -> None:
+    async with cluster(3, split_brain="continue") as c:
+        await c.partition([0, 1], [2])
+        await asyncio.sleep(12)
+        rack, other_rack = await c.node(0).supervise(Rack), await c.node(2).supervise(Rack)
+        left, right = await rack.child("left"), await rack.child("right")
+        await right.save(1)
+        await (await other_rack.child("left")).save(2)
+        await c.heal()
+        await c.settled()
+        await asyncio.sleep(1)
+        assert (await left.started_with(), await right.started_with()) == (2, 0)
+
+
+@simulated
+async def test_nodes_that_leave_together_keep_what_on_stop_saves() -> None:
+    async with cluster(3, data_dir="/data") as c:
+        for key in range(9):
+            await c.ref(LastWords, key).save("running")
+        began = c.now
+        await asyncio.gather(*map(c.leave, c.nodes))
+        assert c.now - began < 15
+        await asyncio.gather(*map(c.start, c.nodes))
+        await c.settled()
+        assert {await c.ref(LastWords, key).load() for key in range(9)} <= {"leaving", "moved"}
+
+
+@pytest.mark.parametrize("mode", ["majority", "continue"])
+@simulated
+async def test_an_unfinished_write_from_a_fast_clock_loses_to_the_successors(mode: str) -> None:
+    async with cluster(3, split_brain=mode) as c:
+        first = c.owner(c.ref(Knob, 1))
+        others = [node for node in c.nodes if node is not first]
+        await c.step_date(1000, first)
+        await first.ref(Knob, 1).save("old")
+        await c.partition([first], others)
+        unfinished = asyncio.create_task(first.ref(Knob, 1).save("unfinished"))
+        await asyncio.sleep(12)
+        await others[0].ref(Knob, 1).save("new")
+        await c.heal()
+        await c.settled()
+        with pytest.raises(CallError):
+            await unfinished
+        assert await first.ref(Knob, 1).load() == "new"
+
+
+@pytest.mark.parametrize(("outdated", "why"), [(0, "has saved a later one"), (1, "was declared lost|has had no lease")])
+@simulated
+async def test_on_stop_cannot_overwrite_what_another_side_has_saved(outdated: int, why: str) -> None:
+    async with cluster(3, split_brain="continue") as c:
+        await c.partition([0, 2], [1])
+        await asyncio.sleep(12)
+        for number, value in (outdated, "earlier"), (1 - outdated, "later"):
+            actor = await c.node(number).spawn(props(LastWords), name="last")
+            await actor.save(value)
+            await asyncio.sleep(2)
+        await c.heal()
+        await c.settled()
+        await asyncio.sleep(1)
+        assert await actor.load() == "later"
+        assert any(re.search(why, str(entry)) for entry in c.sim.log if entry.event == "on_stop failed")

@@ -57,6 +57,13 @@ def test_each_loss_is_judged_by_who_decides(kinds: str, decides: str, survived: 
     assert bool(advised) == (len(survived) > 1 and not all(survived))
 
 
+def test_a_member_behind_a_firewall_is_not_taken_for_one_that_only_joins() -> None:
+    reached, other = answers("continue", "continue")
+    assert not any(one.todo for one in statements(decider_of([reached])))
+    other["standing"]["may_found"] = False
+    assert any("bootstrap='join'" in one.todo for one in statements(decider_of([reached, other])))
+
+
 def test_status_says_whether_both_sides_of_a_split_go_on() -> None:
     [all_have_it, *_] = statements(decider_of(answers("continue", "continue")))
     assert 'split_brain="continue"' in all_have_it.found
