@@ -117,10 +117,10 @@ class CallableDriver(TransactionDriver):
     """The driver of any session with async ``commit`` and ``close``. Only the memory store can use it."""
 
     def __init__(self, make_session: Callable[[], Any]) -> None:
+        self._make_session = make_session
         # Each use of a bound method or a partial makes a new object.
         self.pool = make_session.func if isinstance(make_session, partial) else make_session
         self.pool = getattr(self.pool, "__self__", self.pool)
-        self._make_session = make_session
         self._real_commit: Any = None
         self._may_commit = False
 
