@@ -7,6 +7,7 @@ import importlib
 PARTS = {
     "goodput": "overload.goodput",
     "backlog": "overload.backlog",
+    "web": "overload.web",
     "nodes": "growth.overload",
 }
 """For each part, the module whose `main` takes the rest of the command line."""
