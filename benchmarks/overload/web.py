@@ -5,6 +5,9 @@ Requests arrive at random times, whatever became of earlier ones: for 10 s at a 
 its core. The capacity is taken to be 100 a second; HTTP and the database make the real one lower. A request is good if
 it is answered within 2 s of its planned arrival. The last 4 s of each phase are counted, as in ``goodput``.
 
+The connections are open beforehand, as those of a proxy with keep-alive are. uvloop accepts only one in each iteration,
+so with ``--connections 0`` requests also wait in the kernel, where no timeout of the server sees them.
+
 * ``awaiting``: an actor makes a query, and then computes.
 * ``durable``: a durable actor computes, and saves its state.
 * ``plain``: the route itself makes the query and computes, under `asyncio.timeout`.
@@ -78,7 +81,7 @@ async def server(database: str, other_work: float) -> None:
     app.state.node = node
     app.state.pool = await open_pool(database)
     async with node:
-        with socket.create_server(("127.0.0.1", 0)) as listener:
+        with socket.create_server(("127.0.0.1", 0), backlog=2048) as listener:
             web = uvicorn.Server(uvicorn.Config(app, log_level="error", timeout_keep_alive=600))
             serving = asyncio.create_task(web.serve([listener]))
             ready(str(listener.getsockname()[1]))
@@ -95,6 +98,11 @@ class Proxy:
         self._port = port
         self._idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
 
+    async def connect(self, count: int) -> None:
+        """Open connections in advance."""
+        for _ in range(count):
+            self._idle.append(await asyncio.open_connection("127.0.0.1", self._port))
+
     async def get(self, path: str) -> bool:
         """Return whether a request has succeeded. The responses have no body."""
         reader, writer = self._idle.pop() if self._idle else await asyncio.open_connection("127.0.0.1", self._port)
@@ -108,7 +116,7 @@ class Proxy:
             writer.close()
 
 
-async def offer(port: int, route: str, load: float) -> Goodput:
+async def offer(port: int, route: str, load: float, connections: int) -> Goodput:
     """Offer one burst and the calm after it."""
     rng = random.Random(1)
     proxy = Proxy(port)
@@ -121,7 +129,8 @@ async def offer(port: int, route: str, load: float) -> Goodput:
             offered[phase_end] += 1
             good[phase_end] += has_succeeded and time.monotonic() <= due + TIMEOUT
 
-    await proxy.get(f"/{route}/0")
+    await proxy.connect(connections)
+    await proxy.get(f"/{route}/0")  # on the last connection, so the server has accepted all
     due = time.monotonic()
     burst_end = due + BURST
     calm_end = burst_end + CALM
@@ -140,6 +149,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("routes", nargs="*", metavar="ROUTE", help=f"any of {', '.join(ROUTES)}; default all")
     parser.add_argument("--other", type=numbers, default="0,5", help="milliseconds of other work (default 0,5)")
     parser.add_argument("--load", type=float, default=2.0, help="multiple of the capacity (default 2)")
+    parser.add_argument("--connections", type=int, default=800, help="opened in advance (default 800)")
     options = parser.parse_args(arguments)
     if unknown := set(options.routes) - set(ROUTES):
         parser.error(f"no such route: {', '.join(sorted(unknown))}; there are {', '.join(ROUTES)}")
@@ -149,7 +159,7 @@ def main(arguments: list[str]) -> int:
             for route in options.routes or ROUTES:
                 for other in options.other:
                     with Child("benchmarks.overload.web", database.address, str(other / 1000)) as child:
-                        goodput = run(offer(int(child.address), route, options.load))
+                        goodput = run(offer(int(child.address), route, options.load, options.connections))
                     print(f"{route:10}{other:5g} {goodput.burst:5.2f} {goodput.after:5.2f}", flush=True)
     except NoServer as error:
         print(f"Not measured: {error}")

@@ -32,12 +32,14 @@ from ringcast import (
     Unreachable,
 )
 from ringcast.discovery.agreement.broken_paths import BrokenPaths
+from ringcast.runtime.activation.overload.turn_queue import TurnQueue
 from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
 from ringcast.runtime.durable.outbox.sender_rows import SenderRows
 from ringcast.runtime.durable.transactions.application_transaction import ApplicationTransaction
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
 from ringcast.runtime.durable.workflows.run_queue.rules import QueueLimits, QueueUpdate
+from ringcast.runtime.flow.overload import Line
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.runtime.supervision.watches.backups import WatchBackups
@@ -664,6 +666,19 @@ async def tell_fails_its_actor(real: Method, actor: object, id: int, *args: Any)
 
 
 bug("checkpoint-lost", "checkpoints", around(Context, "checkpoint"))(nothing)
+
+
+@bug("collapse", "overload", around(TurnQueue, "_begin_overload"))
+def overload_goes_unnoticed(_: Method, *args: Any) -> None:
+    pass
+
+
+@bug("no-recovery", "overload", around(Line, "admits"))
+def refusals_never_end(real: Method, line: Line, *args: Any) -> bool:
+    return not line.is_refusing and real(line, *args)
+
+
+bug("backlog", "backlog", around(Context, "remind"))(nothing)
 bug("story", "asks partition", around(Cluster, "heal"))(nothing)
 
 

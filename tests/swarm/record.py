@@ -468,6 +468,12 @@ class Record:
         self.ready_nodes_asked = 0
         self.silent_keys: list[str] = []
         """What did not answer through a ready node while a fault lasted."""
+        self.burst_goodput: float | None = None
+        self.calls_after_surge: list[bool] = []
+        """Whether each call after a burst or a backlog was answered in time."""
+        self.backlog: list[str] = []
+        """The keys of the actors for which work was stored. Each has to write one of `backlog_rows`."""
+        self.backlog_rows: FakeTables[str] = FakeTables()
 
         self.calls: dict[int, Call] = {}
         self.refusals: dict[tuple[str, int], float] = {}

@@ -16,7 +16,7 @@ from .faults import STORE_DELAY, Faults, first_size
 from .lasting_faults import lasting_faults
 from .probes import probes
 from .record import record
-from .switches import LASTING
+from .switches import BACKLOG, LASTING, OVERLOAD, SURGES
 from .workload import (
     accounts,
     actors,
@@ -32,6 +32,7 @@ from .workload import (
     long_work,
     runs,
     supervision,
+    surges,
     tables,
     tallies,
     traces,
@@ -70,6 +71,8 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             await _start(c)
             await _load(c, seconds)
             await _rest(c)
+            if BACKLOG in on:
+                await c.running[0].run(surges.call_after_backlog)
             await survey(c)
             note(checks.at_rest())
 
@@ -87,6 +90,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
 def _hosts() -> list[str]:
     hosts = [*HOSTS, checkpoints.__name__] if "checkpoints" in record.on else HOSTS
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
+    hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 
 
@@ -134,6 +138,8 @@ async def _load(c: Cluster, seconds: float) -> None:
         await c.node(0).run(beacons.light)
     if "ballast" in record.on:
         await c.node(0).run(ballast.load)
+    if BACKLOG in record.on:
+        await c.node(0).run(surges.store_backlog)
     record.began = c.now
     for node in c.nodes:
         await node.run(start_load)
@@ -145,6 +151,8 @@ async def _load(c: Cluster, seconds: float) -> None:
         await client.run(start_load)
     await Faults(c, seconds).run()
     await lasting_faults(c)
+    if OVERLOAD in record.on:
+        await surges.burst(c)
     record.is_loading = False
 
 
@@ -161,7 +169,7 @@ async def _rest(c: Cluster) -> None:
     """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
     await jobs.wait_for_jobs()
     has_due_rows = {"reminders", "durable"} <= record.on or bool(
-        {"transfers", "enqueue", "tables", "kept", "runs", "ends"} & record.on
+        {BACKLOG, "transfers", "enqueue", "tables", "kept", "runs", "ends"} & record.on
     )
     end, quiet = c.now + REST_MAX, 11.0 if has_due_rows else 5.0
 

@@ -88,11 +88,15 @@ BROKEN_PATH, SLOW_LOOP = "broken_path", "slow_loop"
 LASTING = (BROKEN_PATH, SLOW_LOOP)
 """The faults that do not heal before the check; see `lasting_faults`."""
 
-SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER, *LASTING)
+OVERLOAD, BACKLOG = "overload", "backlog"
+SURGES = (OVERLOAD, BACKLOG)
+"""More calls, and more stored work, than a node can do at once; see `workload.surges`."""
+
+SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER, *SURGES, *LASTING)
 
 
 def drawn(seed: int) -> frozenset[str]:
     """Return the switches that a seed turns on."""
     harshness = Random(seed).choice([0.1, 0.2, 0.4])
-    chances = FEATURES | dict.fromkeys(HARSH, harshness) | dict.fromkeys(LASTING, 0.25)
+    chances = FEATURES | dict.fromkeys(HARSH, harshness) | dict.fromkeys((*LASTING, *SURGES), 0.25)
     return frozenset(name for name in SWITCHES if Random(f"{seed} {name}").random() < chances.get(name, 0.35))

@@ -12,7 +12,7 @@ from .__main__ import main
 from .planted import BUGS
 from .record import record
 from .story import play
-from .switches import LASTING, SWITCHES, drawn
+from .switches import LASTING, SURGES, SWITCHES, drawn
 
 
 def test_a_sound_run_passes(capsys: pytest.CaptureFixture[str]) -> None:
@@ -46,7 +46,7 @@ def test_a_seed_gives_the_same_run_each_time() -> None:
     assert len(digests) == 1
 
 
-ADDED_LATER = (*LASTING, "checkpoints", "jobs")
+ADDED_LATER = (*LASTING, *SURGES, "checkpoints", "jobs")
 """The switches without which the seeds below have failed."""
 
 FOUND = {
@@ -79,7 +79,7 @@ def test_a_stream_goes_on_whose_items_outrun_the_news_of_its_move() -> None:
 
 @pytest.mark.slow
 def test_the_retry_of_a_reminder_follows_the_clock_after_a_restart_in_an_outage() -> None:
-    assert main(["--first", "681001611", "--count", "1"]) == 0
+    assert main(["--first", "681001611", "--count", "1", "--off", ",".join(SURGES)]) == 0
 
 
 def test_every_switch_is_drawn_on_and_off() -> None:

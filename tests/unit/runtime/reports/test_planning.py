@@ -111,7 +111,10 @@ async def test_a_plan_allows_for_the_calls_that_become_remote(nodes: int) -> Non
         observed = await observe_replicas()
         await c.add()
         await c.settled()
-        real = make_plan(await observe_replicas(), 0, [], None, 0.7)
+        grown = await observe_replicas()
+        real = make_plan(grown, 0, [], None, 0.7)
+        [caveat] = make_plan(grown, 0, [c.node(0).id], None, 0.7)["caveats"]
+        assert "far less busy than predicted" in caveat
 
     plan = make_plan(observed, 1, [], None, 0.7)
     assert plan["remote"] == pytest.approx(1 - 1 / nodes, abs=0.01)

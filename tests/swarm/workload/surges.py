@@ -1,0 +1,143 @@
+"""More work than a node can do at once: a burst of calls, and a backlog of stored work."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+
+from ringcast import Actor, After, CallError, DurableActor, Node, handler, start, using
+from ringcast.testing import Cluster
+
+from ..record import Fault, record
+from .actors import TIRELESS
+
+TURN = 0.01
+TIMEOUT = 1.5
+BURST = 5.0
+CALM = 4.0
+KEYS = 300
+SOURCES = ("application", "send", "reminder", "workflow")
+
+
+def _compute(seconds: float) -> None:
+    time.sleep(seconds)
+
+
+class Counter(Actor, name="swarm.SurgeCounter"):
+    async def machine(self) -> str:
+        return record.cluster.here().name
+
+    async def serve(self, wait: float) -> None:
+        if wait:
+            await asyncio.sleep(wait)
+        _compute(TURN)
+
+    @handler(read_only=True)
+    async def read(self, wait: float) -> None:
+        await self.serve(wait)
+
+
+async def _offer(call: Callable[[int], Awaitable[None]], load: float, seconds: float) -> list[bool]:
+    """Make calls at a multiple of one node's capacity. Return which of the second half were answered in time."""
+    began = time.monotonic()
+
+    async def one(number: int) -> bool:
+        due = began + number * TURN / load
+        await asyncio.sleep(due - time.monotonic())
+        try:
+            await call(number)
+        except CallError:
+            return False
+        return time.monotonic() <= due + TIMEOUT
+
+    answers = await asyncio.gather(*map(one, range(int(seconds * load / TURN))))
+    return answers[len(answers) // 2 :]
+
+
+async def burst(c: Cluster) -> None:
+    """Overload one node with calls, perhaps while its loop has other work too, and then call it at a low rate."""
+    rng = record.random("overload")
+    caller = rng.choice(c.running)
+    method = rng.choice(["serve", "read"])
+    wait = rng.choice([0.0, 0.02])
+    other_work = rng.choice([0.0, 0.005, 0.01])
+    is_over = False
+
+    async def locate(node: Node) -> list[str]:
+        return await asyncio.gather(*(using(node.ref(Counter, key), timeout=30).machine() for key in range(KEYS)))
+
+    machines = await caller.run(locate)
+    keys = [key for key, machine in enumerate(machines) if machine == machines[0]]
+    host = next(node for node in c.running if node.name == machines[0])
+
+    async def do_other_work(node: Node) -> None:
+        while other_work and not is_over:
+            _compute(other_work)
+            await asyncio.sleep(0)
+
+    async def make_calls(node: Node) -> None:
+        async def call(number: int) -> None:
+            await getattr(using(node.ref(Counter, keys[number % len(keys)]), timeout=TIMEOUT), method)(wait)
+
+        record.burst_goodput = sum(await _offer(call, rng.choice([2, 4]), BURST)) / (BURST / 2 / TURN)
+        record.is_loading = False
+        record.calls_after_surge += await _offer(call, 0.3, CALM)
+
+    record.faults.append(Fault(c.now, "block", host.name, f"a burst of {method}({wait})", BURST + 2 * TIMEOUT + CALM))
+    working = asyncio.create_task(host.run(do_other_work))
+    await caller.run(make_calls)
+    is_over = True
+    await working
+
+
+class Chore(DurableActor[int], name="swarm.SurgeChore", idle_after=0.5, supervision=TIRELESS):
+    """Writes its key into a table, once for each piece of stored work."""
+
+    async def write(self) -> None:
+        record.worked()
+        session = await self.context.transaction(record.backlog_rows)
+        session.add(str(self.context.key))
+        self.state += 1
+        await asyncio.sleep(0.2)
+
+    async def send_to(self, keys: list[str]) -> None:
+        for key in keys:
+            await self.context.send(self.context.ref(Chore, key).write)
+
+    async def write_later(self, seconds: float) -> None:
+        await self.context.remind("write", After(seconds), self.write)
+
+    @handler(resumable=True)
+    async def write_in_a_run(self, seconds: float) -> None:
+        await self.context.sleep(seconds, name="wait")
+        await self.context.step("write", self.write, tries=100)
+
+    async def ping(self) -> None: ...
+
+
+async def store_backlog(node: Node) -> None:
+    """Store much work from two of the sources, which becomes due at once while the faults happen."""
+    rng = record.random("backlog")
+    delay = rng.uniform(1, 6)
+    for source in rng.sample(SOURCES, 2):
+        keys = [f"{source} {number}" for number in range(rng.choice([100, 400]))]
+        chores = [using(node.ref(Chore, key), timeout=60) for key in keys]
+        record.backlog += keys
+        if source == "application":
+            session = record.backlog_rows()
+            for key in keys:
+                await node.send(session, node.ref(Chore, key).write)
+            await session.commit()
+            await session.close()
+        elif source == "send":
+            await chores[0].send_to(keys)
+        elif source == "reminder":
+            await asyncio.gather(*(chore.write_later(delay) for chore in chores))
+        else:
+            await asyncio.gather(*(start(chore.write_in_a_run, delay) for chore in chores))
+
+
+async def call_after_backlog(node: Node) -> None:
+    """Call new actors of the backlog's class. A call to one that has work would hide that the work was forgotten."""
+    record.calls_after_surge += await _offer(lambda number: node.ref(Chore, number).ping(), 0.2, 1.0)
