@@ -86,7 +86,8 @@ class Cell(CellState):
             or not self.life.is_serving
             or (self.side is not None and self.side.blocking)  # readers are running
             or runners.depth >= INLINE_DEPTH
-            or (host.turn_queue.line is not None and not envelope.chain)  # the node is overloaded: actors take turns
+            # The node is overloaded, and actors take turns.
+            or (host.turn_queue.line is not None and not envelope.chain and envelope is not host.turn_queue.exempt)
             or boot_time() >= host.gate.until  # the node's lease has expired
             or (self.actor is None and not starting.can_create_inline(self))
         ):

@@ -65,6 +65,7 @@ class IdleSweep:
             self._rescheduled.clear()
             timeouts = self._timeouts()
             self.shortest_timeout = min([SWEEPS_PER_TIMEOUT * MAX_INTERVAL, *timeouts.values()])
+            self._host.kinds.forget_refs()
             await run_to_end(self._sweep(timeouts))
 
             cells = sum(len(kind.cells) for kind in timeouts)

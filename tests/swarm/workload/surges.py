@@ -34,7 +34,7 @@ class Counter(Actor, name="swarm.SurgeCounter"):
         _compute(TURN)
 
     @handler(read_only=True)
-    async def read(self, wait: float) -> None:
+    async def look(self, wait: float) -> None:
         await self.serve(wait)
 
 
@@ -59,7 +59,7 @@ async def burst(c: Cluster) -> None:
     """Overload one node with calls, perhaps while its loop has other work too, and then call it at a low rate."""
     rng = record.random("overload")
     caller = rng.choice(c.running)
-    method = rng.choice(["serve", "read"])
+    method = rng.choice(["serve", "look"])
     wait = rng.choice([0.0, 0.02])
     other_work = rng.choice([0.0, 0.005, 0.01])
     is_over = False

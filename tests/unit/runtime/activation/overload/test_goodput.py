@@ -73,6 +73,20 @@ async def test_the_log_and_the_status_name_the_overload_and_its_handler() -> Non
         assert (await overview(c.node(0)))["attention"] == []
 
 
+@simulated
+async def test_calls_that_cost_less_than_queueing_are_answered_at_once() -> None:
+    async def calls(node: Node) -> None:
+        overloading = asyncio.create_task(overload(node))
+        await asyncio.sleep(3)
+        began = asyncio.get_running_loop().time()
+        await asyncio.gather(*(using(node.ref(Desk, -key), timeout=1).read(0, 0.00001) for key in range(1, 2000)))
+        assert asyncio.get_running_loop().time() - began < 0.2
+        await overloading
+
+    async with cluster(1) as c:
+        await c.node(0).run(calls)
+
+
 @pytest.mark.parametrize("idle", [0.5, 10])
 @simulated
 async def test_quick_calls_are_not_judged_by_an_earlier_overload(idle: float) -> None:

@@ -17,6 +17,7 @@ class Loop:
         self.length = 0.0
         self.actors = 0
         self.wait = 0.0
+        self.pressure = 0.0
         self.pause = 0
 
     def cycle(self, turn: float, other_work: float = 0.0, after_await: float = 0.0) -> None:
@@ -28,7 +29,7 @@ class Loop:
         while self.actors < pacing.actors_to_wake and pacing.admit_actor(self.now):
             self.actors += 1
             self.now += turn
-            pacing.expect(after_await)
+            self.pressure += pacing.expect(after_await, self.timeout)
         self.wait = pacing.end_round(self.now)
         self.now += self.wait
         self.pause = 0
@@ -64,6 +65,16 @@ def test_work_after_an_await_is_paid_for_once_and_is_no_other_work() -> None:
     loop.pacing.spent_after_await(0.024, loop.now)  # of which 0.014 were during the wait
     loop.cycle(0.0, after_await=0.006)
     assert (loop.length, loop.wait) == (ROUND, pytest.approx(0.014))
+
+
+def test_rounds_slow_down_while_started_turns_pile_up() -> None:
+    loop = Loop(timeout=1.0)
+    for _ in range(20):
+        loop.cycle(0.0, after_await=0.03)
+    assert loop.wait == pytest.approx(0.09)
+    loop.pacing.turn_ended(loop.pressure)
+    loop.cycle(0.0, after_await=0.03)
+    assert loop.wait == pytest.approx(0.03)
 
 
 def test_neither_one_stall_nor_an_idle_time_makes_a_long_round() -> None:
