@@ -5,7 +5,7 @@ Requests arrive at random times, whatever became of earlier ones: for 10 s at a 
 its core. The capacity is taken to be 100 a second; HTTP and the database make the real one lower. A request is good if
 it is answered within 2 s of its planned arrival. The last 4 s of each phase are counted, as in ``goodput``.
 
-The connections are open beforehand, as those of a proxy with keep-alive are. uvloop accepts only one in each iteration,
+The connections are open beforehand, as those of a proxy with keep-alive are. uvloop accepts one in each iteration,
 so with ``--connections 0`` requests also wait in the kernel, where no timeout of the server sees them.
 
 * ``awaiting``: an actor makes a query, and then computes.

@@ -91,6 +91,9 @@ class MailboxBacklog(Line):
         if self.starts(handler, envelope.deadline - now, cell.waiting - 1, self._newest_deadline - now, now):
             self._handler = handler
             return False
+        turn_queue = cell.host.turn_queue
+        if turn_queue.line is None or not turn_queue.line.is_refusing:  # otherwise the cause is the whole node
+            turn_queue.diagnosis.warn_of_actor(cell.name, handler, cell.waiting)
         drop_head(cell, now, dropped_from_mailbox(cell, envelope.message, len(queue) - 1))
         return True
 

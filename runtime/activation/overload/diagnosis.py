@@ -77,6 +77,12 @@ class OverloadDiagnosis:
             fields = {name: value for name, value in report.items() if name != "age"}
             repeated_lines.offer(self._node_id, what, lambda _: self._log.warning(what, **fields), burst=1)
 
+    def warn_of_actor(self, actor: str, method: str, waiting: int) -> None:
+        """Log that one actor rejects messages, although its node keeps up."""
+        what = "an actor is overloaded: messages arrive faster than it can handle them; some are rejected"
+        fields = {"actor": actor, "method": method, "waiting": waiting}
+        repeated_lines.offer(self._node_id, what, lambda _: self._log.warning(what, **fields), burst=1)
+
     def report(self, now: float) -> OverloadReport | None:
         """Return the latest findings, unless they are old."""
         age = now - self._latest_at

@@ -21,7 +21,7 @@ from ....actors.turn import Turn, set_turn
 from ..messages.call_errors import classify_error, report_cancelled_by_actor
 from ..messages.envelope import Envelope
 from ..messages.mailbox import uncharge
-from ..tasks.runner import INLINE_DEPTH
+from ..tasks.runner import INLINE_DEPTH, PROBE_EVERY
 from .side_turns import SideTurn, SideTurns
 from .streams import stream_turn
 
@@ -88,7 +88,7 @@ async def run(
             if turn_queue.line is not None:
                 timed = turn_queue.costs.time_turn if begun is None else turn_queue.costs.time_part
                 running = timed(cell, envelope, turn, running)
-            elif not turn_queue.is_probing:
+            elif not number % PROBE_EVERY:
                 turn_queue.probe(envelope)
             value = await running
             if sink is not None:

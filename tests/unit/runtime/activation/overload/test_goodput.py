@@ -51,10 +51,10 @@ def test_no_drawn_workload_collapses(seed: int) -> None:
     assert goodput.after >= 0.99, (trial, goodput)
 
 
-async def overload(node: Node) -> None:
+async def overload(node: Node, keys: int = 400) -> None:
     async def call(key: int) -> None:
         await asyncio.sleep(key * 0.01)
-        await using(node.ref(Desk, key), timeout=1).serve(0.02, 0.02)
+        await using(node.ref(Desk, key % keys), timeout=1).serve(0.02, 0.02)
 
     await asyncio.gather(*map(call, range(400)), return_exceptions=True)
 
@@ -71,6 +71,15 @@ async def test_the_log_and_the_status_name_the_overload_and_its_handler() -> Non
         assert all("node is overloaded" in line and "overload.Desk.serve" in line for line in warnings)
         await asyncio.sleep(65)
         assert (await overview(c.node(0)))["attention"] == []
+
+
+@simulated
+async def test_the_log_names_a_hot_actor() -> None:
+    async with cluster(1) as c:
+        await c.node(0).run(lambda node: overload(node, keys=1))
+        (warning,) = [str(entry) for entry in c.sim.log if entry.level == "warning"]
+        assert "an actor is overloaded" in warning
+        assert "overload.Desk[0]" in warning
 
 
 @simulated

@@ -69,7 +69,7 @@ def test_work_after_an_await_is_paid_for_once_and_is_no_other_work() -> None:
 
 def test_rounds_slow_down_while_started_turns_pile_up() -> None:
     loop = Loop(timeout=1.0)
-    for _ in range(20):
+    for _ in range(30):
         loop.cycle(0.0, after_await=0.03)
     assert loop.wait == pytest.approx(0.09)
     loop.pacing.turn_ended(loop.pressure)
