@@ -21,7 +21,9 @@ def _label(value: float) -> str:
     return f"{value:.3g}"
 
 
-def curves(title: str, across: str, up: str, lines: Mapping[str, Sequence[tuple[float, float]]]) -> str:
+def curves(
+    title: str, across: str, up: str, lines: Mapping[str, Sequence[tuple[float, float]]], top: float = 0.0
+) -> str:
     """Return a line chart with a logarithmic x axis, and a y axis from 0.
 
     Args:
@@ -29,9 +31,10 @@ def curves(title: str, across: str, up: str, lines: Mapping[str, Sequence[tuple[
         across: The x axis's label. All x values must be positive.
         up: The y axis's label.
         lines: The points of each line, by name.
+        top: The value of the highest grid line. By default, a little more than the highest point.
     """
     xs = sorted({x for points in lines.values() for x, _ in points})
-    top = max(y for points in lines.values() for _, y in points) * 1.1 or 1.0
+    top = top or max(y for points in lines.values() for _, y in points) * 1.1 or 1.0
     low, high = math.log10(xs[0]), math.log10(xs[-1])
 
     def at(x: float, y: float) -> tuple[float, float]:
@@ -49,7 +52,7 @@ def curves(title: str, across: str, up: str, lines: Mapping[str, Sequence[tuple[
         height = at(xs[0], y)[1]
         made.append(f'<path d="M{LEFT} {height:.1f}H{WIDTH - RIGHT}" stroke="{GREY}" stroke-opacity=".3"/>')
         made.append(text(LEFT - 6, height + 4, _label(y), "end"))
-    made.append(text(LEFT, TOP - 6, up))
+    made.append(text(LEFT, TOP - 14, up))
     made += [text(at(x, 0)[0], HEIGHT - BOTTOM + 18, _label(x)) for x in xs]
     for number, (name, points) in enumerate(lines.items()):
         colour = COLOURS[number % len(COLOURS)]

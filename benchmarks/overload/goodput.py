@@ -227,7 +227,9 @@ def plot() -> str:
         for load in (0.25, 0.5, 1.0, 1.5, 2.0, 5.0, 10.0):
             goodput = run(Trial(ROWS[row], load, other_work).measure)
             lines[label].append((load, goodput.burst * min(load, 1.0) / TURN))
-    return curves("Calls answered in time", "offered load, as a multiple of the capacity", "per second", lines)
+    return curves(
+        "Calls answered in time", "offered load, as a multiple of the capacity", "per second", lines, top=1 / TURN
+    )
 
 
 def numbers(text: str) -> list[float]:
