@@ -60,7 +60,7 @@ class OverloadDiagnosis:
         if not (is_busy or has_rejected):
             return
 
-        report = OverloadReport(
+        report: OverloadReport = OverloadReport(
             age=0.0,
             waiting=waiting,
             rejected=self.rejected,

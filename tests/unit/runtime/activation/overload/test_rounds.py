@@ -42,6 +42,7 @@ class Loop:
 @pytest.mark.parametrize("other_work", [0.0, 0.001, 0.01, 0.019, 0.021, 0.5])
 def test_turns_get_half_of_the_loop_whatever_else_runs(turn: float, other_work: float) -> None:
     loop = Loop()
+    began = 0.0
     for _ in range(8):
         began = loop.now
         loop.cycle(turn, other_work)
