@@ -201,6 +201,7 @@ async def test_a_stop_closes_the_interrupt_of_a_long_stream(
     run = await begin(node, story_of("pydantic_ai", client, True))
     provider.replayed = []
     async for event in ag_ui.follow(run):
+        TypeAdapter[Any](Event).validate_python(event)
         provider.replayed.append(event)
         if "outcome" in event:
             await run.cancel()
