@@ -33,14 +33,19 @@ def has_unordered_set(value: object) -> bool:
     return False
 
 
-def _parts(value: Any) -> Iterable[object]:
-    """Return the items of a container, or the fields of a dataclass, a struct or a pydantic model."""
-    cls = cast("Any", type(value))
+def _parts(value: object) -> Iterable[object]:
+    """Return the items of a container, or the fields of a record."""
     if isinstance(value, dict):
         return cast("dict[object, object]", value).values()
     if isinstance(value, list | tuple):
         return cast("list[object]", value)
+    return (field for _, field in fields_of(value))
+
+
+def fields_of(value: object) -> Iterable[tuple[str, Any]]:
+    """Return the names and values of the fields of a dataclass, a struct or a pydantic model. Others have none."""
+    cls = type(value)
     if hasattr(cls, "__pydantic_validator__") and hasattr(value, "__dict__"):
-        return cast("dict[str, object]", value.__dict__).values()  # Reading a deprecated field would warn.
+        return vars(value).items()  # Reading a deprecated field would warn.
     fields = getattr(cls, "__dataclass_fields__", None) or getattr(cls, "__struct_fields__", ())
-    return (getattr(value, name, None) for name in fields)
+    return ((name, getattr(value, name, None)) for name in fields)

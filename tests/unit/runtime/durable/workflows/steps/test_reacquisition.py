@@ -3,14 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
+import msgspec
+import pydantic
 import pytest
 
 from ringcast import RunCancelled, RunHandle, start, using
 from ringcast.testing import Cluster, cluster, simulated
-from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, use
+from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, log_entries, use
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    fence: int
+
+
+class WriteModel(pydantic.BaseModel, frozen=True):
+    fence: int
+
+
+class WriteStruct(msgspec.Struct, frozen=True):
+    fence: int
+
+
+class WriteTuple(NamedTuple):
+    fence: int
 
 
 async def begin(c: Cluster, key: int) -> None:
@@ -47,6 +67,9 @@ async def test_only_the_block_waits_and_its_steps_get_the_new_fence(has_sibling:
     is_taken = asyncio.Event()
     is_taken.set()
 
+    def write(request: Any) -> None:
+        fences.append(request.fence)
+
     async def sibling(trip: Trip) -> None:
         await trip._wait("go on")
         await trip._do("sibling")
@@ -58,10 +81,15 @@ async def test_only_the_block_waits_and_its_steps_get_the_new_fence(has_sibling:
         async with trip.context.semaphore("s", 1) as fence:
             await trip._do("first")
             await trip._wait("go")
+            headers = {"fence": fence}
             await asyncio.gather(
                 step("argument", fences.append, fence),
                 step("nested", partial(fences.extend, [fence])),
                 step("closure", lambda: fences.append(fence)),
+                step("enclosed", lambda: fences.append(headers["fence"])),
+                step("default", lambda bound=fence: fences.append(bound)),
+                step("text", len, f"fence={fence}"),
+                *[step(cls.__name__, write, cls(fence=fence)) for cls in (Write, WriteModel, WriteStruct, WriteTuple)],
             )
         await asyncio.gather(*others)
 
@@ -82,7 +110,8 @@ async def test_only_the_block_waits_and_its_steps_get_the_new_fence(has_sibling:
                 await handle(c, 1).result(5)
         rivals_fence = await rival
         await asyncio.sleep(1)
-        assert [fence > rivals_fence for fence in fences] == ([] if is_cancelled else [True] * 3)
+        assert [fence > rivals_fence for fence in fences] == ([] if is_cancelled else [True] * 9)
+        assert bool(log_entries(c, "a step gets a string with a fence")) == (has_sibling and not is_cancelled)
         assert await lock_waits(c, 1) == []
 
 
