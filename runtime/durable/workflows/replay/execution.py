@@ -33,6 +33,7 @@ from .child_cancellations import ChildCancellations
 from .deviations import Deviations
 from .idleness import IdleTracker
 from .interruption import Interrupted
+from .literals import literals_of
 from .lock_blocks import LockBlocks
 from .outline import HistoryOutline
 from .own_primitives import is_reachable
@@ -111,7 +112,10 @@ class Execution:
         self.deviations = Deviations(actor, run, envelope.message, outline, self.reached)
         self.scheduler = ReplayScheduler(actor.loop, self, run.id, run.records, outline, self.reached, self.deviations)
         if outline.taken_patches and not self.deviations.is_strict:
-            self.scheduler.rollback_guard = RollbackGuard(run, outline.taken_patches, self.reached, self.evict)
+            literals = partial(literals_of, self.message.function, type(actor.instance))
+            self.scheduler.rollback_guard = RollbackGuard(
+                run, outline.taken_patches, self.reached, self.evict, literals
+            )
         self.lock_blocks = LockBlocks()
         self.idle_tracker = IdleTracker(
             actor, run, self.scheduler, self.steps, self.lock_blocks, outline.open_steps.values()

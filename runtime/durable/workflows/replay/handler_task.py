@@ -32,6 +32,8 @@ async def _run_handler(execution: Execution) -> None:
     """Call the handler through the node's middleware, and finish the run with its result or its exception."""
     call = execution.envelope.copy()
     call.message = _as_workflow(call.message)
+    if execution.scheduler.rollback_guard is not None:
+        call.message = replace(call.message, function=partial(_hide_look_ahead, execution, call.message.function))
     result = None
     error: BaseException | None = None
     try:
@@ -52,8 +54,8 @@ async def _run_handler(execution: Execution) -> None:
     if execution.is_evicted:
         return  # the handler has caught its eviction, so this is not the run's real outcome
     execution.task = None  # or the eviction below would cancel this very task
-    if execution.scheduler.look_ahead is not None:
-        execution.scheduler.look_ahead.conclude(is_complete=error is None)
+    if execution.scheduler.look_ahead is not None:  # A middleware or the end of the activation has cut it short.
+        execution.scheduler.look_ahead.conclude(is_complete=False)
         return
     # In a test with `cluster(replay=True)`, the execution may be replaced by a replay, which then ends the run.
     if execution.run.forces_replay and force_replay(execution):
@@ -73,6 +75,19 @@ async def _run_handler(execution: Execution) -> None:
         if execution.actor.is_shutting_down:
             return
     execution.run.finish(result, error)
+
+
+async def _hide_look_ahead(execution: Execution, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+    """Call the handler. Middleware sees a look-ahead end as an eviction, since its result or exception is not real."""
+    is_complete = False
+    try:
+        result = await function(*args, **kwargs)
+        is_complete = True
+        return result
+    finally:
+        if execution.scheduler.look_ahead is not None and not execution.is_shutting_down:
+            execution.scheduler.look_ahead.conclude(is_complete=is_complete)
+            await execution.wait_for_eviction()
 
 
 @lru_cache(256)

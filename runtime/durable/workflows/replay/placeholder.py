@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from typing import Any
 
 
 class Placeholder:
     """Tolerates what handlers usually do with a result, so that the handler gets to its next step."""
 
-    __slots__ = ("_guess",)
+    __slots__ = ("_count_use", "_guess")
 
-    def __init__(self, guess: Callable[[], bool]) -> None:
-        """`guess` is called whenever the handler's path may depend on the value, and returns the truth to assume."""
+    def __init__(self, guess: Callable[[], bool], count_use: Callable[[], None]) -> None:
+        """`guess` is called whenever the handler's path may depend on the value, and returns the truth to assume.
+
+        `count_use` is called for other uses. Either may raise, to end a loop that only a real result would end.
+        """
         self._guess = guess
+        self._count_use = count_use
 
     def _derive(self, *args: object, **kwargs: object) -> Placeholder:
+        self._count_use()
         return self
 
-    __call__ = __getitem__ = __neg__ = __round__ = _derive
+    __call__ = __getitem__ = __setitem__ = __neg__ = __abs__ = __round__ = __mod__ = __or__ = __ror__ = _derive
     __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = _derive
     __truediv__ = __rtruediv__ = __floordiv__ = __rfloordiv__ = _derive
 
@@ -31,11 +37,11 @@ class Placeholder:
 
     __hash__ = __len__ = __index__ = _count
 
-    def __getattr__(self, name: str) -> Placeholder:
+    def __getattribute__(self, name: str) -> Any:
         """Have every public attribute. Libraries probe for private ones to find out what an object is."""
-        if name.startswith("_"):
-            raise AttributeError(name)
-        return self
+        if name == "__class__":
+            self._guess()  # `isinstance` and `match` read this, and a real result might pass their test.
+        return object.__getattribute__(self, name) if name.startswith("_") else self._derive()
 
     def __iter__(self) -> Iterator[Placeholder]:
         """Yield one item or none."""

@@ -8,8 +8,8 @@ When the replay arrives at the new step, that looks the same as a harmless deplo
 becomes a *look-ahead*: it runs and records nothing, and each new step returns a `Placeholder`. Then the run is either
 blocked, or replayed again in the ordinary way.
 
-A look-ahead is inconclusive if the handler branches on a placeholder, or raises. The run is then blocked only if the
-new step stands exactly where the patch was asked for.
+A placeholder can send the handler down another path than the real result would. So there are up to three look-aheads,
+in which the results are true, false and None. If none reaches the recorded step, `_rolled_back_patch` decides.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import bisect
 from collections.abc import Callable, Container, Iterable
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from ..history.format import TakenPatch
@@ -44,13 +45,37 @@ class Replacement(NamedTuple):
     previous: float
 
 
+@dataclass(slots=True)
+class Suspect:
+    """What the look-aheads have found out about a recorded step that they have not reached.
+
+    Attributes:
+        replacement: That step, and the new one.
+        is_passed: Whether one has reached a later step of the same task.
+        is_conclusive: Whether the first has ended without raising, and without a visible decision on a placeholder.
+    """
+
+    replacement: Replacement
+    is_passed: bool = False
+    is_conclusive: bool = False
+
+
 class RollbackGuard:
     """Watches one execution of a run that has taken patches."""
 
     def __init__(
-        self, run: RunHost, patches: Iterable[TakenPatch], reached: Container[str], evict: Callable[[], None]
+        self,
+        run: RunHost,
+        patches: Iterable[TakenPatch],
+        reached: Container[str],
+        evict: Callable[[], None],
+        literals: Callable[[], set[str]],
     ) -> None:
-        """`reached` will hold the names of the steps that the handler reaches. `evict` ends the execution."""
+        """`reached` will hold the names of the steps that the handler reaches. `evict` ends the execution.
+
+        `literals` returns the strings in the handler's code.
+        """
+        self._literals = literals
         self._run = run
         self._reached = reached
         self._evict = evict
@@ -110,15 +135,15 @@ class RollbackGuard:
 
     # ---- the look-ahead ----
 
-    def placeholder(self) -> Placeholder:
+    def placeholder(self) -> Placeholder | None:
         """Return the result of a new step."""
         self._count_use()
-        return Placeholder(self._guess)
+        return None if self._run.look_ahead.guess is None else Placeholder(self._guess, self._count_use)
 
     def _guess(self) -> bool:
         self._has_guessed = True
         self._count_use()
-        return self._run.look_ahead.guess
+        return bool(self._run.look_ahead.guess)
 
     def _count_use(self) -> None:
         self._uses_left -= 1
@@ -142,21 +167,56 @@ class RollbackGuard:
             return
         self._has_concluded = True
         state = self._run.look_ahead
-        suspects = list(filter(self._is_open, self._replacements.values()))
-        if suspects and self._has_guessed and state.guess:
-            state.guess = False  # The other branch may lead to the recorded step.
+        self._add_findings(is_conclusive=is_complete and state.guess is True and not self._has_guessed)
+        suspects = [
+            suspect
+            for name, suspect in state.suspects.items()
+            if name not in state.reached and self._is_open(suspect.replacement)
+        ]
+        if suspects and state.guess is not None:
+            # Another branch may lead to the recorded step. A placeholder cannot notice a test with `is None`.
+            state.guess = False if state.guess and self._has_guessed else None
         else:
-            for replacement in suspects:
-                patch = self._patch_at(replacement)
-                if patch is None and is_complete and not self._has_guessed:
-                    patch = self._patch_before(replacement)
-                if patch is not None:
-                    self._run.block(_reason(patch, replacement))
-                    return
             state.guess = True
+            state.suspects.clear()
+            state.reached.clear()
+            state.asked.clear()
+            literals = self._literals() if suspects else set[str]()
+            for suspect in suspects:
+                patch = self._rolled_back_patch(suspect, literals)
+                if patch is not None:
+                    self._run.block(_reason(patch, suspect.replacement))
+                    return
             state.checked_until = self._last_suspect
         self._evict()
         self._run.restart()
+
+    def _add_findings(self, *, is_conclusive: bool) -> None:
+        """Combine what this look-ahead has seen with what the earlier ones have."""
+        state = self._run.look_ahead
+        state.asked |= self._asked
+        for name in state.asked:
+            self.patch_asked(name)
+        reached = [record for name, record in self._run.records.items() if name in self._reached]
+        reached.sort(key=lambda record: record.order)
+        state.reached.update(record.name for record in reached)
+        last_of_task = {record.task: record.order for record in reached}
+        for name, replacement in self._replacements.items():
+            suspect = state.suspects.setdefault(name, Suspect(replacement, is_conclusive=is_conclusive))
+            suspect.is_passed |= last_of_task.get(replacement.recorded.task, 0.0) > replacement.recorded.order
+
+    def _rolled_back_patch(self, suspect: Suspect, literals: set[str]) -> TakenPatch | None:
+        """Return the patch to block the run for, or None if a real result may still lead to the recorded step."""
+        adjacent = self._patch_at(suspect.replacement)
+        patch = adjacent or self._patch_before(suspect.replacement)
+        assert patch is not None, "the suspect is open"
+        names_patch = patch.name in literals
+        if not names_patch and suspect.replacement.recorded.name in literals:
+            # This is how code looks once an old call of `patched` has been removed.
+            return patch if suspect.is_passed and suspect.is_conclusive else None
+        if suspect.is_passed or suspect.is_conclusive:
+            return patch
+        return None if names_patch else adjacent
 
 
 def _reason(patch: TakenPatch, replacement: Replacement) -> str:

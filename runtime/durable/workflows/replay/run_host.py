@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from ..history.event_feed import EventFeed
     from ..history.records import RunExtras, StepRecord
     from ..history.unsaved_steps import UnsavedSteps
+    from .rollbacks import Suspect
 
 Change = Callable[[], object]
 """A function that adds something to the actor's open transaction. After a failed write it is called again."""
@@ -29,11 +30,17 @@ class LookAheadState:
     """What the look-aheads of `rollbacks` pass on to the next execution. It holds only for the deployed code.
 
     Attributes:
-        guess: The truth that the next look-ahead assumes for the results of new steps.
+        guess: The truth that the next look-ahead assumes for the results of new steps, or None if they return None.
+        suspects: The recorded steps that new ones may replace, by name.
+        reached: The recorded steps that any of the look-aheads has reached.
+        asked: The patches that any of them has asked for.
         checked_until: New steps may run in front of the records up to this order.
     """
 
-    guess: bool = True
+    guess: bool | None = True
+    suspects: dict[str, Suspect] = field(default_factory=dict[str, "Suspect"])
+    reached: set[str] = field(default_factory=set[str])
+    asked: set[str] = field(default_factory=set[str])
     checked_until: float = 0.0
 
 

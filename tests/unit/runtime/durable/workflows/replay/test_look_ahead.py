@@ -1,0 +1,128 @@
+"""A look-ahead tells an added step from a rollback, whatever the handler does with that step's result."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from ringcast import start
+from ringcast.testing import cluster, simulated
+from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, use
+
+
+def walk(node: Any) -> bool:
+    while node is not None:
+        node = node["parent"]
+    return True
+
+
+def unpack(pair: Any) -> bool:
+    first, second = pair
+    return first < second
+
+
+def assign(order: Any) -> bool:
+    order["total"] = abs(order["total"]) % 100
+    return True
+
+
+USES: dict[str, tuple[object, Callable[[Any], object]]] = {
+    "none": (None, lambda problem: problem is None),
+    "class": (1, lambda number: isinstance(number, int)),
+    "parse": ("[1]", json.loads),
+    "unpack": ([1, 2], unpack),
+    "assign": ({"total": 1}, assign),
+    "truth": ({"ok": True}, lambda reply: reply["ok"]),
+    "mixed": ({"ok": True, "fraud": False}, lambda reply: reply["ok"] and not reply["fraud"]),
+    "walk": ({"parent": None}, walk),
+}
+"""The result of a step, and the test by which the handler continues after it."""
+
+
+async def is_accepted(trip: Trip, how: str) -> bool:
+    result, test = USES[how]
+    return bool(test(await trip.context.step("other", lambda: acts.append("other") or result)))
+
+
+async def patched(trip: Trip) -> None:
+    await trip.context.patched("provider")
+    await tidied(trip)
+
+
+async def tidied(trip: Trip) -> None:
+    await trip._do("charge")
+    await trip._wait("end")
+
+
+async def outcome_of(first: Script, second: Script, **options: Any) -> tuple[list[str], list[str]]:
+    """Deploy `second` under a run of `first`, and return its status and the steps that have run since."""
+    use(first)
+    async with cluster(1, hosts=[MODULE], **options) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(5)
+        acts.clear()
+        await deploy(c, second)
+        return [found.status async for found in c.runs(Trip)], list(acts)
+
+
+@pytest.mark.parametrize("how", USES)
+@pytest.mark.parametrize("rest", [tidied, patched])
+@simulated()
+async def test_a_step_may_be_added_just_before_a_patch(how: str, rest: Script) -> None:
+    async def script(trip: Trip) -> None:
+        if await is_accepted(trip, how):
+            await rest(trip)
+
+    assert await outcome_of(patched, script) == (["waiting"], ["other"])
+
+
+@pytest.mark.parametrize("how", USES)
+@simulated()
+async def test_a_rollback_is_blocked(how: str) -> None:
+    async def script(trip: Trip) -> None:
+        if await is_accepted(trip, how):
+            await trip._wait("end")
+
+    assert await outcome_of(patched, script) == (["blocked"], [])
+
+
+@pytest.mark.parametrize("how", ["none", "assign", "truth", "walk"])
+@simulated()
+async def test_a_rollback_is_blocked_some_steps_after_the_patch(how: str) -> None:
+    async def first(trip: Trip) -> None:
+        await trip.context.patched("provider")
+        await trip._do("reserve")
+        await tidied(trip)
+
+    async def second(trip: Trip) -> None:
+        await trip._do("reserve")
+        if await is_accepted(trip, how):
+            await trip._wait("end")
+
+    assert await outcome_of(first, second) == (["blocked"], [])
+
+
+@pytest.mark.parametrize("how", ["none", "parse"])
+@simulated()
+async def test_middleware_sees_no_result_or_exception_of_a_look_ahead(how: str) -> None:
+    seen: list[object] = []
+
+    async def audit(call: Any, proceed: Any) -> Any:
+        try:
+            result = await proceed()
+        except Exception as error:
+            seen.append(error)
+            raise
+        seen.append(result)
+        return result
+
+    async def script(trip: Trip) -> str | None:
+        return await tidied(trip) if await is_accepted(trip, how) else "refused"
+
+    assert await outcome_of(patched, script, middleware=[audit]) == (["waiting"], ["other"])
+    assert seen
+    assert not [one for one in seen if one == "refused" or isinstance(one, TypeError)]
