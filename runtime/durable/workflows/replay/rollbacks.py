@@ -17,8 +17,6 @@ from __future__ import annotations
 import asyncio
 import bisect
 from collections.abc import Callable, Container, Iterable
-from dataclasses import dataclass
-from typing import NamedTuple
 
 from ..history.format import TakenPatch
 from ..history.records import StepRecord
@@ -26,38 +24,10 @@ from .active_step import ActiveStep
 from .deviations import describe
 from .placeholder import Placeholder
 from .run_host import RunHost
+from .suspects import Replacement, Suspect
 
 PLACEHOLDER_USES_MAX = 10_000
 """Ends a look-ahead in a loop that only a real result would end. Each recorded step allows some more."""
-
-
-class Replacement(NamedTuple):
-    """A new step at which the handler has arrived, where the history has another step.
-
-    Attributes:
-        recorded: The step in the history.
-        new: The new step.
-        previous: The order of the last recorded step that the new step's task has passed, or 0.
-    """
-
-    recorded: StepRecord
-    new: StepRecord
-    previous: float
-
-
-@dataclass(slots=True)
-class Suspect:
-    """What the look-aheads have found out about a recorded step that they have not reached.
-
-    Attributes:
-        replacement: That step, and the new one.
-        is_passed: Whether one has reached a later step of the same task.
-        is_conclusive: Whether the first has ended without raising, and without a visible decision on a placeholder.
-    """
-
-    replacement: Replacement
-    is_passed: bool = False
-    is_conclusive: bool = False
 
 
 class RollbackGuard:

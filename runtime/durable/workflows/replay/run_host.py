@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from ..history.event_feed import EventFeed
     from ..history.records import RunExtras, StepRecord
     from ..history.unsaved_steps import UnsavedSteps
-    from .rollbacks import Suspect
+    from .suspects import Suspect
 
 Change = Callable[[], object]
 """A function that adds something to the actor's open transaction. After a failed write it is called again."""

@@ -56,12 +56,12 @@ class FenceRenewal:
             if function is not value.func or args is not value.args:
                 return partial(function, *args, **keywords)
         elif cls is list or cls is dict:
-            for key, item in self._changes(value.items() if cls is dict else enumerate(value)).items():
+            for key, item in self._changes(value.items() if cls is dict else enumerate[Any](value)).items():
                 value[key] = item
         elif cls is FunctionType:
             self._renew_function(value)
         elif cls is tuple or (issubclass(cls, tuple) and hasattr(value, "_make")):
-            if changes := self._changes(enumerate(value)):
+            if changes := self._changes(enumerate[Any](value)):
                 make = getattr(value, "_make", tuple[Any, ...])
                 return make(changes.get(index, item) for index, item in enumerate(value))
         elif changes := self._changes(fields_of(value)):
