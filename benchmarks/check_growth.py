@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -21,6 +22,8 @@ from ringcast import DurableActor, Node, NodeConfig, handler, start
 
 SIZES = (1, 2000, 20_000)
 """The numbers of runs. The first measures the start of the process, which is subtracted from the others."""
+
+ROUNDS = 3
 
 _TEMPLATE = '["growth.Order",0]'
 
@@ -75,14 +78,17 @@ def _check(path: Path, count: int) -> tuple[float, int]:
 
 def main() -> None:
     with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "store.db"
-        asyncio.run(_store_template(path))
-        results: list[tuple[float, int]] = []
-        for count in SIZES:
+        template = Path(folder) / "template.db"
+        asyncio.run(_store_template(template))
+        paths = {count: Path(shutil.copy(template, f"{folder}/{count}.db")) for count in SIZES}
+        for count, path in paths.items():
             _grow(path, count)
-            seconds, memory = _check(path, count)
-            results.append((seconds, memory))
-            print(f"{count:>7,} runs: {seconds:.2f} CPU seconds, peak memory {memory:,}")
+        # The sizes alternate, so that a change in the machine's load affects them alike.
+        rounds = [{count: _check(path, count) for count, path in paths.items()} for _ in range(ROUNDS)]
+    results = [sorted(one[count] for one in rounds)[ROUNDS // 2] for count in SIZES]
+    for count, (seconds, memory) in zip(SIZES, results, strict=True):
+        each = ", ".join(f"{one[count][0]:.2f}" for one in rounds)
+        print(f"{count:>7,} runs: {seconds:.2f} CPU seconds (the median of {each}), peak memory {memory:,}")
     (startup, _), (small, small_memory), (large, large_memory) = results
     print(f"ten times the runs: {(large - startup) / (small - startup):.1f} x the time (at most 12)")
     print(f"and {large_memory / small_memory:.2f} x the memory")

@@ -133,7 +133,8 @@ class DeploymentChecker:
             await instance.providers.close(instance.options.config.drain_timeout)
 
     async def _check_all(self, progress: Callable[[int], None]) -> None:
-        for count, row in enumerate(self._snapshot.rows(), 1):
+        rows = self._snapshot.shuffled_rows() if self._options.sample else self._snapshot.rows()
+        for count, row in enumerate(rows, 1):
             await self._check_row(row)
             progress(count)
             if count % _ROWS_PER_ITERATION == 0:

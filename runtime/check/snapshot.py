@@ -74,6 +74,10 @@ class StoreSnapshot:
             self._file.executemany("INSERT INTO items VALUES (?, ?, ?)", items)
 
     def rows(self) -> Iterator[SnapshotRow]:
+        """Return all rows in the order of the file, which is the fastest to read."""
+        return map(SnapshotRow._make, self._file.execute("SELECT * FROM rows"))
+
+    def shuffled_rows(self) -> Iterator[SnapshotRow]:
         """Yield all rows in the order of a hash of their names, so that the first of each class are a fair sample."""
         self._file.create_function("crc32", 1, zlib.crc32)
         for (number,) in self._file.execute("SELECT rowid FROM rows ORDER BY crc32(CAST(id AS BLOB))"):
