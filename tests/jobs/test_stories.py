@@ -7,6 +7,6 @@ import pytest
 from .story import play
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 20))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (*range(1, 20), 960051))])
 def test_exactly_the_runs_of_the_model_start(seed: int) -> None:
     play(seed)

@@ -415,6 +415,9 @@ class WorkflowRunner(TurnParticipant):
     @property
     def _all_may_leave(self) -> bool:
         """Whether each run that is not failed or blocked is saved as waiting, and needs nothing in memory."""
+        # That the row is due is not enough for such a run, because polls skip an idle actor that has a failed run.
+        if self.slots.is_enqueuing:
+            return False
         return all(
             (run.header.is_suspended or run.metadata.is_queued) and run.idleness.may_leave
             for run in self.table

@@ -298,16 +298,21 @@ async def test_a_client_starts_runs_that_are_replayed_after_each_step() -> None:
         assert (await runs[-1].result(), events) == ("d", one_at_a_time(*"abcd"))
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
 @simulated
-async def test_start_returns_and_the_run_survives_while_its_queue_is_unavailable() -> None:
+async def test_start_returns_and_the_run_survives_while_its_queue_is_unavailable(is_killed: bool) -> None:
     async with cluster(2) as c:
         await c.ref(Export, 0).build("a")
         [home] = [node for node in c.nodes if node.node._parts.durable.runs.run_queues.keepers()]
         key = next(key for key in range(1, 100) if c.owner(c.ref(Export, key)) is not home)
+        broken.add("+failed")  # Polls skip an idle actor that has a failed run.
+        await start(c.ref(Export, key).build, "failed")
+        await asyncio.sleep(0.5)
         await c.cut_store(home)
         await start(using(c.ref(Export, key), timeout=3).build, "b")
-        await asyncio.sleep(45)  # longer than "release" is repeated
-        await c.kill(c.owner(c.ref(Export, key)))
+        await asyncio.sleep(20)
+        if is_killed:
+            await c.kill(c.owner(c.ref(Export, key)))
         await c.heal_store()
         await c.until(lambda: events == one_at_a_time("a", "b"), 60, "the second run")
 
