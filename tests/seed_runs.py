@@ -23,8 +23,9 @@ def run_seeds(check: Callable[[int], object], description: str | None) -> int:
         except Exception as error:
             failed.append(seed)
             print(f"seed {seed}:", *traceback.format_exception(error, limit=-2), flush=True)
-        if seed == options.first:
-            gc.freeze()  # each simulation collects garbage, and need not look at the imported modules again
+        # Each simulation collects garbage, and need not look again at the modules, or at what earlier seeds have left.
+        gc.collect()
+        gc.freeze()
         if (done := seed + 1 - options.first) % 25 == 0 or done == options.count:
             print(f"{done - len(failed)} of {done} seeds are clean, in {time.process_time():.0f} s", flush=True)
     print(*(["failed:", *failed] if failed else []))

@@ -61,8 +61,8 @@ class CheckpointValues:
 
     def encode(self, value: object) -> bytes:
         """Return a value's stored form, or raise `TypeError` or `CodecError`."""
-        cls: type = type(value)
-        if not issubclass(cls, self._required_class):
+        cls: Any = type(value)
+        if not isinstance(value, self._required_class):
             raise TypeError(
                 f"this checkpoint is read with a {self._required_class.__qualname__} as its default, so it cannot be "
                 f"{value!r:.100}; for values of several types, read it with the default None"

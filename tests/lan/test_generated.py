@@ -28,6 +28,18 @@ def test_all_that_should_run_does_so_once_after_each_healing(seed: int) -> None:
     check(seed)
 
 
+def _do_nothing(*args: Any, **options: Any) -> None:
+    pass
+
+
+def _find_nothing(*args: Any) -> dict[str, Any]:
+    return {}
+
+
+def _ignore_other_clocks(clock: CheckpointClock, time_us: int, uptime_us: int) -> int:
+    return time_us
+
+
 async def _restore_nothing(*args: Any, **options: Any) -> None:
     pass
 
@@ -35,8 +47,8 @@ async def _restore_nothing(*args: Any, **options: Any) -> None:
 @pytest.mark.parametrize(
     ("owner", "method", "bug", "finding"),
     [
-        (StopLog, "cancels", lambda *args, **options: False, "stopped"),
-        (AlwaysOnActors, "revive", lambda *args: None, "sampler should be running"),
+        (StopLog, "cancels", _do_nothing, "stopped"),
+        (AlwaysOnActors, "revive", _do_nothing, "sampler should be running"),
         (TreeChanges, "restore", _restore_nothing, "tree/"),
     ],
 )
@@ -62,10 +74,10 @@ def test_devices_keep_their_checkpoints_and_timers(seed: int) -> None:
     ("owner", "name", "bug", "finding"),
     [
         (timers, "TimerTick", Envelope, "has not fired"),
-        (FencedActors, "add", lambda *args: None, "overlap"),
-        (CheckpointFiles, "_write_files", lambda *args: {}, "has lost a checkpoint"),
-        (CheckpointService, "_restart_overtaken", lambda *args: None, "has lost a checkpoint"),
-        (CheckpointClock, "observe", lambda clock, time_us, uptime_us: time_us, "has lost a checkpoint"),
+        (FencedActors, "add", _do_nothing, "overlap"),
+        (CheckpointFiles, "_read_files", _find_nothing, "has lost a checkpoint"),
+        (CheckpointService, "_restart_overtaken", _do_nothing, "has lost a checkpoint"),
+        (CheckpointClock, "observe", _ignore_other_clocks, "has lost a checkpoint"),
     ],
 )
 def test_a_bug_that_is_planted_among_the_devices_is_found(

@@ -113,10 +113,8 @@ async def test_values_outlast_idling_and_stops_until_they_are_cleared() -> None:
         await keyed.save_at_once(20)
         await asyncio.sleep(12)
         found = await why(c.node(0), "checkpoints.Knob[('hall', 1)]")
-        assert (found["state"], dict(map(tuple, found["lines"]))["checkpoint"]) == (
-            "inactive",
-            "4 bytes, saved 12 s ago",
-        )
+        assert found["state"] == "inactive"
+        assert ["checkpoint", "4 bytes, saved 12 s ago"] in found["lines"]
         assert await keyed.load() == 19
         await keyed.clear()
         assert (await keyed.load(7), sizes(c)) == (7, [0, 0])
@@ -277,7 +275,11 @@ async def test_the_checkpoint_of_an_unnamed_actor_moves_and_ends_with_it() -> No
 
 async def test_a_limited_node_neither_receives_nor_supplies(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     features = Parts._features
-    monkeypatch.setattr(Parts, "_features", lambda parts: features(parts) | {rpc.CHECKPOINTS: rpc.HOLDER})
+
+    def claim_to_be_a_holder(parts: Parts) -> dict[str, str]:
+        return features(parts) | {rpc.CHECKPOINTS: rpc.HOLDER}
+
+    monkeypatch.setattr(Parts, "_features", claim_to_be_a_holder)
     name = new_cluster()
     async with a_node(name, data_dir=tmp_path / "data") as earlier:
         await (await earlier.spawn(props(Knob), name="planted")).save("from the limited node's disk")
