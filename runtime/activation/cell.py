@@ -134,6 +134,30 @@ class Cell(CellState):
             runner.give(partial(self.drain, remainder))
         return SUSPENDED
 
+    def run_if_cheap(self, envelope: Envelope) -> Any:
+        """Do what `run_now` does although the node is overloaded, if the handler's recent turns were very cheap.
+
+        To queue or to reject a call takes longer than a handler that only looks something up. Under a flood of such
+        calls, a node that queued them would spend all its time on the queue.
+        """
+        turn_queue = self.host.turn_queue
+        handler = turn_queue.costs.handlers[self.kind.name, envelope.message.name]
+        began = monotonic()
+        if not handler.is_cheap or envelope.chain or not turn_queue.has_time_for_cheap_turn(envelope, began):
+            return NOT_NOW
+
+        turn_queue.exempt = envelope
+        try:
+            value = self.run_now(envelope, began)
+        finally:
+            turn_queue.exempt = None
+        if value is not NOT_NOW:
+            seconds = monotonic() - began
+            turn_queue.cheap_seconds += seconds
+            handler.total += seconds
+            handler.judge(seconds, has_suspended=value is SUSPENDED)
+        return value
+
     def release(self) -> None:
         """Free the actor after an inline turn, and start on the work that has arrived during it."""
         self.task = None
