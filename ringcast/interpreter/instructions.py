@@ -54,15 +54,25 @@ def attributes_assigned_by(function: object) -> Iterator[str]:
         yield from (constant for constant in code.co_consts if isinstance(constant, str))
 
 
-def first_use_of_attribute(function: object, attribute: str) -> Literal["read", "write"] | None:
-    """Return whether a method first assigns an attribute of ``self``, or may first read it. None if it does neither."""
+def first_use_of_attribute(
+    function: object, attribute: str, methods: dict[str, object] | None = None
+) -> Literal["read", "write"] | None:
+    """Return whether a method first assigns an attribute of ``self``, or may first read it. None if it does neither.
+
+    A read in one of the `methods` that it names counts too. Each is removed once it has been searched.
+    """
     if not isinstance(function, FunctionType) or function.__code__.co_argcount == 0:
         return None
     parameter = function.__code__.co_varnames[0]
+    reads_by_name = not {"getattr", "hasattr", "vars", "__dict__"}.isdisjoint(function.__code__.co_names)
     for previous, instruction in pairwise(dis.get_instructions(function)):
+        if methods and instruction.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+            method = methods.pop(instruction.argval, None)
+            if first_use_of_attribute(method, attribute, methods) == "read":
+                return "read"
         if instruction.argval != attribute:
             continue
-        if instruction.opname in ("LOAD_ATTR", "LOAD_CONST"):  # a constant may be the argument of `getattr`
+        if instruction.opname == "LOAD_ATTR" or (instruction.opname == "LOAD_CONST" and reads_by_name):
             return "read"
         # From Python 3.13 on, one instruction may name two variables.
         owner = previous.argval[-1] if previous.argval.__class__ is tuple and previous.argval else previous.argval

@@ -37,7 +37,9 @@ def check_first_state(cell: Cell, actor: Actor, loaded_state: object) -> None:
 
 def _constructor_discards_state(cls: type, *, is_replaced: bool) -> bool:
     """Return whether ``__init__`` assigns the state without having read it."""
-    uses = [first_use_of_attribute(vars(base).get("__init__"), "state") for base in cls.__mro__]
+    methods = {name: method for base in reversed(cls.__mro__) for name, method in vars(base).items()}
+    del methods["__init__"]  # each class's constructor is judged separately
+    uses = [first_use_of_attribute(vars(base).get("__init__"), "state", dict(methods)) for base in cls.__mro__]
     # Only the code shows `self.state = 0` in a new actor, whose state is that very object already.
     if "write" in uses:
         return True

@@ -47,6 +47,27 @@ class DerivesFromTheStored(Plain):
         self.state = max(self.state, 10)
 
 
+class DerivesInAMethod(Plain):
+    def __init__(self) -> None:
+        self._upgrade()
+
+    def _upgrade(self) -> None:
+        self.state = self._upgraded()
+
+    def _upgraded(self) -> int:
+        return max(self.state, 10)
+
+
+class AssignsWhatAMethodDerives(DerivesInAMethod):
+    def __init__(self) -> None:
+        self.state = self._upgraded()
+
+
+class HasTheWordAsAKey(Plain):
+    def __init__(self) -> None:
+        self.state = len({"state": "new"})
+
+
 class AssignsElsewhere(Plain):
     def __init__(self) -> None:
         self.lamp = SimpleNamespace()
@@ -73,8 +94,10 @@ async def test_only_the_mistakes_get_a_warning_and_all_classes_still_run() -> No
         AssignsInAMethod: 6,
         AssignsWithWorkflow: 1,
         HasAttribute: 1,
+        HasTheWordAsAKey: 2,
     }
     correct = {Plain: 1, DerivesFromTheStored: 11, AssignsElsewhere: 1, UsesItsAttribute: 101, HasWorkflow: 1}
+    correct |= {DerivesInAMethod: 11, AssignsWhatAMethodDerives: 11}
     async with cluster(1) as c:
         for cls, result in (mistaken | correct).items():
             assert [await c.ref(cls, key).add() for key in (1, 2)] == [result, result]
