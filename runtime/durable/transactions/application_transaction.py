@@ -357,6 +357,7 @@ class ApplicationTransaction(WriteCarrier):
             is_pool_timeout=sources.is_pool_timeout(error),
             is_past_idle_limit=held >= self._ask_timeout and not self._watch.has_cut,
             is_past_time_limit=age >= self._time_limit and not (self._has_cut or self._watch.has_cut),
+            closing_sqlstate=sources.sqlstate_of_disconnection(error),
         )
 
     def _undone(self, why: str) -> StoreError:

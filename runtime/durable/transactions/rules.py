@@ -61,6 +61,7 @@ class Symptoms:
         is_pool_timeout: Whether a pool had no connection in time.
         is_past_idle_limit: Whether the handler has held the transaction for longer than the server lets it be idle.
         is_past_time_limit: Whether the transaction is older than the server's ``transaction_timeout``.
+        closing_sqlstate: The code with which the server has hung up, if the driver reports it apart from `sqlstate`.
     """
 
     sqlstate: str = ""
@@ -68,6 +69,7 @@ class Symptoms:
     is_pool_timeout: bool = False
     is_past_idle_limit: bool = False
     is_past_time_limit: bool = False
+    closing_sqlstate: str = ""
 
 
 _TRANSACTION_TIMEOUT = "25P04"
@@ -110,7 +112,7 @@ def judge(phase: Phase, symptoms: Symptoms) -> Verdict:
     if symptoms.sqlstate in _CONFLICTS or symptoms.is_pool_timeout:
         return Verdict.INTERRUPTED
     # A transaction that times out before its handler has got it was only delayed by this node.
-    if symptoms.sqlstate == _TRANSACTION_TIMEOUT:
+    if _TRANSACTION_TIMEOUT in (symptoms.sqlstate, symptoms.closing_sqlstate):
         return Verdict.INTERRUPTED if phase is Phase.OPENING else Verdict.TIMED_OUT
     if symptoms.is_connection_lost or symptoms.sqlstate in _DISCONNECTIONS:
         # asyncpg and poolers hide why the server has hung up, so the time decides. A transaction that got as far as

@@ -80,3 +80,12 @@ def original(error: BaseException) -> BaseException:
 def sqlstate_of(error: BaseException) -> str:
     """Return the server's code for an error, or an empty string."""
     return getattr(original(error), "sqlstate", None) or ""
+
+
+def sqlstate_of_disconnection(error: BaseException) -> str:
+    """Return the code with which the server has hung up, if asyncpg has kept it as the cause of an error."""
+    error = original(error)
+    for candidate in (error, error.__cause__):  # SQLAlchemy wraps the errors of asyncpg twice.
+        if candidate is not None and _is_instance(candidate, "asyncpg", "ConnectionDoesNotExistError"):
+            return getattr(candidate.__cause__, "sqlstate", None) or ""
+    return ""

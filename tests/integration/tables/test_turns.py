@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
 import psycopg_pool
 import pytest
+from packaging.version import Version
 from psycopg.rows import dict_row
 from sqlalchemy import event
 from sqlalchemy.exc import IntegrityError, InvalidRequestError
@@ -522,12 +524,15 @@ async def test_sources_and_stores_that_cannot_commit_together_are_refused(
 @pytest.mark.parametrize("where", ["in a statement", "between statements"])
 @pytest.mark.parametrize("set_by", ["database", "handler"])
 async def test_exceeding_the_transaction_timeout_uses_a_try(
-    library: str, where: str, set_by: str, database: Database
+    library: str, where: str, set_by: str, database: Database, request: pytest.FixtureRequest
 ) -> None:
     if database.connection.get_server_version().major < 17:
         pytest.skip("transaction_timeout needs PostgreSQL 17: put the folder of its programs into TESTS_POSTGRESQL_BIN")
     if set_by == "handler" and library.endswith("asyncpg"):
-        pytest.skip("asyncpg does not say why the server has hung up, which the manual lists as a limit")
+        is_recent = Version(version("asyncpg")) >= Version("0.32")
+        if where == "between statements" or not is_recent:
+            reason = "asyncpg discards the server's last error, which the manual lists as a limit"
+            request.applymarker(pytest.mark.xfail(reason=reason, raises=pytest.fail.Exception, strict=is_recent))
     attempts: list[None] = []
 
     async def dawdle(ledger: Ledger, session: Any) -> None:
@@ -544,7 +549,7 @@ async def test_exceeding_the_transaction_timeout_uses_a_try(
         await database.connection.execute(f"ALTER DATABASE {name} SET transaction_timeout = '1s'")
     async with shop(library, database) as node:
         ledger = using(node.ref(Ledger, "ann"), timeout=30)
-        scripts[:] = [dawdle]
+        scripts[:] = [dawdle, NOTHING]
         with pytest.raises(StoreError, match="transaction_timeout") as raised:
             await ledger.book_in_a_step(1)
         assert (len(attempts), raised.value.is_transient) == (1, False)
