@@ -6,10 +6,13 @@ that has asked it, because only that class can be held back.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
+
+from ringcast.clock import monotonic
 
 from ...actors.turn import STEP_ASK, running_turn
 from ..activation.messages.delivery import DeliveryAttempt, WorkflowSink
@@ -36,6 +39,7 @@ def stored_turn(cell: DurableCell) -> StoredTurn | None:
         return None
     intakes = cell.services.intakes
     asker: ClassIntake | None = None
+    timeout: float | None = None
     if isinstance(turn.envelope.sink, WorkflowSink):
         ask = next(_asks_of_runs(cell), None)
         if ask is not None and not is_step_ask(ask):
@@ -49,8 +53,21 @@ def stored_turn(cell: DurableCell) -> StoredTurn | None:
         asker = _intake_of_stored_asker(cell, cell.current)
         if asker is None:
             return None
+        timeout = _longest_wait(cell, cell.current)
     own = intakes.of(cell.kind)
-    return StoredTurn((own,) if asker is None or asker is own else (own, asker), partial(_has_caller, cell))
+    return StoredTurn((own,) if asker is None or asker is own else (own, asker), partial(_has_caller, cell), timeout)
+
+
+def _longest_wait(cell: DurableCell, ask: Envelope) -> float | None:
+    """Return the seconds for which a plain ask from stored work may wait for a connection.
+
+    Unlike a step's ask, it has no receipt. If it waited on after its asker had timed out and asked again, both asks
+    would write their rows. An ask with a long timeout stops waiting while its handler still has time to run.
+    """
+    if ask.deadline == math.inf:
+        return None
+    ask_timeout = cell.host.router.ask_timeout
+    return max(ask_timeout, ask.deadline - monotonic() - ask_timeout)
 
 
 def _is_stored(cell: Cell, envelope: Envelope) -> bool:

@@ -42,11 +42,13 @@ class StoredTurn:
     Attributes:
         intakes: Those of the classes to whose load it counts while it waits.
         is_urgent: Returns whether a caller is waiting for it to end.
+        timeout: The most seconds for its whole wait. Only a turn whose asker will give up has one.
         has_slot: Set when it may ask the pool.
     """
 
     intakes: tuple[ClassIntake, ...]
     is_urgent: Callable[[], bool]
+    timeout: float | None = None
     has_slot: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -136,12 +138,14 @@ class PoolQueues:
             queue = self._queues[id(pool)] = _PoolQueue()
         queue.join(turn)
         try:
-            with contextlib.ExitStack() as load:
+            async with contextlib.AsyncExitStack() as waiting:
                 if turn is not None:
+                    if turn.timeout is not None:
+                        await waiting.enter_async_context(asyncio.timeout(turn.timeout))
                     for intake in turn.intakes:
-                        load.enter_context(intake)
+                        waiting.enter_context(intake)
                         intake.at_pool[turn] = monotonic()
-                        load.callback(intake.at_pool.pop, turn)
+                        waiting.callback(intake.at_pool.pop, turn)
                     await turn.has_slot.wait()
                 yield
         finally:

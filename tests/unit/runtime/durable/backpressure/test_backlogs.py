@@ -20,7 +20,7 @@ import pytest
 from ringcast import At, CallTimeout, DurableActor, Every, NodeConfig, handler, provided, using
 from ringcast.clock import monotonic
 from ringcast.runtime.reports.attention import of_node
-from ringcast.testing import Cluster, cluster, simulated
+from ringcast.testing import Cluster, cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeSession, FakeTables
 
 CONNECTIONS = 2
@@ -51,6 +51,7 @@ class Shop:
     is_stalled: bool = False
     activated: set[Any] = field(default_factory=set[Any])
     timeouts: int = 0
+    asks: int = 0
 
 
 shop = Shop()
@@ -128,6 +129,21 @@ class Order(Ledger, name="backlogs.Order", idle_after=1):
 
     async def ask(self) -> None:
         await using(self.context.ref(Ledger, self.context.key), idempotency_key="ask").book()
+
+    async def ask_without_key(self) -> None:
+        await self.context.ref(Ledger, self.context.key).book()
+
+    async def ask_patiently(self) -> None:
+        shop.asks += 1
+        await using(self.context.ref(Ledger, self.context.key), timeout=100).book()
+
+    @handler(resumable=True)
+    async def ask_with_one_try(self) -> None:
+        await self.context.step("write", self.ask_without_key)
+
+    @handler(resumable=True, concurrency=20)
+    async def place_as_job(self) -> None:
+        await self._step(self.book)
 
     @handler(resumable=True)
     async def place_twice(self) -> None:
@@ -331,6 +347,30 @@ async def test_the_timeout_of_a_step_holds_while_it_waits() -> None:
         await c.until(lambda: len(shop.activated) == 7, 1, "the start of the runs")
         await c.until(lambda: not shop.activated, 2, "their timeouts")
         await queries
+
+
+@pytest.mark.parametrize("shape", ["ask_without_key", "ask_with_one_try", "ask_patiently"])
+@simulated
+async def test_a_plain_ask_does_not_outwait_its_asker(shape: str) -> None:
+    """The pool is busy for longer than `ask_timeout`, but no row is written twice and no run fails."""
+    async with open_shop() as c:
+        queries = asyncio.gather(*(using(c.ref(Ledger, -n - 2), timeout=60).query(15) for n in range(CONNECTIONS)))
+        await asyncio.sleep(0.2)
+        await c.ref(Ledger, -1).send_all(list(range(7)), shape)
+        await queries
+        await wait_for_sent_work(c)
+        assert booked() == list(range(7))
+        if shape == "ask_patiently":  # Only those in the pool's own queue have timed out.
+            assert shop.asks == 7 + shop.timeouts
+
+
+@pytest.mark.parametrize(("source", "shape"), [("send", "place_as_job"), ("reminders", "place")])
+@simulated
+async def test_waiting_for_sent_work_covers_held_and_queued_work(source: str, shape: str) -> None:
+    async with open_shop() as c:
+        await create_backlog(c, source, shape, 40)
+        await wait_for_sent_work(c)
+        assert booked() == list(range(40))
 
 
 @simulated
