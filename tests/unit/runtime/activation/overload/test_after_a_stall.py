@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 import traceback
 from contextvars import ContextVar
@@ -102,6 +103,24 @@ async def test_timed_turns_keep_their_order_context_cancellation_and_errors() ->
         with pytest.raises(WrongArguments):
             await diary.write()  # pyright: ignore[reportCallIssue]
         assert await diary.read() == ["told", "cancelled"] * 2
+
+    async with cluster(1) as c:
+        await c.node(0).run(calls)
+
+
+@simulated
+async def test_uneven_calls_at_nine_tenths_of_the_capacity_are_all_answered() -> None:
+    async def call(node: Node, key: int, arrival: float, cost: float) -> None:
+        await asyncio.sleep(arrival)
+        await using(node.ref(Desk, key), timeout=1).serve(0.1, cost)
+
+    async def calls(node: Node) -> None:
+        rng = random.Random(1)
+        arrival = 0.0
+        async with asyncio.TaskGroup() as callers:
+            for key in range(1000):
+                arrival += rng.expovariate(90)
+                callers.create_task(call(node, key, arrival, cost=rng.expovariate(100)))
 
     async with cluster(1) as c:
         await c.node(0).run(calls)
