@@ -19,7 +19,7 @@ CHAPTERS = {
     "Nodes and clients": [""],
     "Membership": ["discovery"],
     "Durable state": ["actors.durable", "actors.stored", "actors.indexes", "actors.reminders"],
-    "Workflows": ["actors.resumable", "actors.run_handle", "actors.approvals"],
+    "Workflows": ["actors.resumable", "actors.run_handle", "actors.approvals", "actors.concurrency"],
     "Tasks": ["runtime.tasks", "runtime.node.executor"],
     "Shared objects": ["actors.dicts", "actors.pools", "actors.queues", "actors.topics"],
     "Security": ["security", "runtime.links.authorization"],

@@ -1,7 +1,7 @@
 """`TopicEndpoint`: the actor through which clients use exposed topics, and put into exposed queues.
 
 Every node has its own endpoints, keyed by the topic's name and a token of the client. Clients call them like any
-exposed actor, so all limits for clients apply. `Guard` authorizes each message as ``<topic>.publish``,
+exposed actor, so all limits for clients apply. `AuthorizationGuard` checks each message as ``<topic>.publish``,
 ``<topic>.subscribe`` or ``<queue>.put``, by the last word of the handler's name.
 """
 
