@@ -51,7 +51,7 @@ METRICS = {
     "enqueued_messages": "Messages that applications have sent in their own transactions, and that wait.",
     "enqueued_oldest_seconds": "For how long the oldest of those has waited.",
     "run_queue_running": "Runs that hold a slot of a handler with concurrency=, for the queues that this node owns.",
-    "run_queue_blocked": "Blocked runs that hold a slot.",
+    "run_queue_blocked": "Runs that hold a slot, but are blocked or cannot be started.",
     "run_queue_queued": "Runs that wait for a slot.",
     "run_queue_oldest_wait_seconds": "For how long the oldest queued run has waited for a slot.",
     "queue_items": "Items of the work queues that this node owns, by queue and state.",

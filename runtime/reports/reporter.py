@@ -223,7 +223,7 @@ class Reporter:
                 "name": ".".join(queue.name),
                 "limit": queue.summary.limit,
                 "running": queue.summary.running,
-                "blocked": len(queue.blocked),
+                "blocked": len(queue.blocked | queue.unreachable),
                 "queued": queue.summary.queued,
                 "oldest_wait_seconds": round(queue.oldest_wait, 3),
             }

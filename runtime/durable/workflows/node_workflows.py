@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import NOT_SENT, CallError, CodecError
 
+from ....actors.actor import Actor
 from ....actors.keys import plain_key
 from ....actors.ref import display
 from ..rows.row_items import RUNS
@@ -20,6 +21,7 @@ from .history.unsaved_steps import UnsavedSteps
 from .lifecycle.parent_wakeups import ParentWakeups
 from .run_queue.node_queues import NodeRunQueues
 from .run_queue.rules import QueuedRun
+from .run_queue.stored_tickets import TicketStatus, read_ticket
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -151,12 +153,14 @@ class NodeWorkflows(DurableFeature):
     async def start_queued_run(
         self, class_name: str, key: Any, class_blob: bytes | None, entry: list[Any], is_limited: bool
     ) -> bool:
-        """Answer a queue's "start", and return whether the run now holds its slot. Raise `CallError` on failure."""
+        """Answer a queue's "start", and return whether the run now holds its slot, or raise `RingcastError`."""
         queued = QueuedRun.of(entry)
         kind = self._host.kinds.learn(class_name, class_blob)
         why_not_saved: str | None
         if not kind.is_durable:
             why_not_saved = "its class is not durable there"
+        elif await self._would_revive(kind, key, queued):
+            return False
         elif self._store.row_of(kind.actor, key) in self._store.held_rows:
             why_not_saved = "it may be being erased"  # An activation would wait for that, and then create it again.
         else:
@@ -172,6 +176,14 @@ class NodeWorkflows(DurableFeature):
             if why_not_saved is None:
                 return holds_slot
         raise CallError(f"{display(class_name, key)} could not start a run: {why_not_saved}", certainty=NOT_SENT)
+
+    async def _would_revive(self, kind: HostedClass, key: Any, queued: QueuedRun) -> bool:
+        """Return whether "start" would run an actor's hooks for a run that is gone, which could undo an erasure."""
+        cls = kind.actor.cls
+        has_hooks = cls.on_start is not Actor.on_start or cls.on_stop is not Actor.on_stop
+        if not has_hooks or key in kind.cells:
+            return False  # Without hooks an activation saves nothing, so most jobs are spared this read.
+        return await read_ticket(self._store, queued) is TicketStatus.GONE
 
     def _typed_key(self, key: Any, encoded: bytes) -> Any:
         """Return a plain key with the type that its caller had used, such as an enum, if that still exists."""

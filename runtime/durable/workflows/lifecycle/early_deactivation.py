@@ -12,10 +12,14 @@ from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
 
+from .....actors.actor import ClassOptions
+
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
     from ..run_queue.node_queues import NodeRunQueues
     from .run_table import RunTable
+
+DEFAULT_IDLE_AFTER = ClassOptions().idle_after
 
 QUIET_SECONDS = 1.0
 """For how long the actor must have had no turn."""
@@ -55,6 +59,9 @@ class EarlyDeactivation:
         has_started_run = any(not run.metadata.is_queued and run.stop_reason is None for run in self._table)
         if has_started_run or cell.life.is_ending or cell.is_always_on or cell.children or cell.timers:
             return
+        has_queued_run = any(run.stop_reason is None for run in self._table)
+        if not has_queued_run and cell.kind.actor.options.idle_after != DEFAULT_IDLE_AFTER:
+            return  # The class has chosen how long its actors keep their caches and connections between jobs.
         if cell.is_idle and not cell.tasks and monotonic() - cell.last_used >= self._quiet_seconds:
             cell.host.retire_now(cell, "idle")
             self._queues.count_deactivation()

@@ -113,6 +113,7 @@ class QueueKeeper(TurnParticipant):
         name: The class and the handler.
         summary: The limits and the counts, as of the last write.
         blocked: The tickets of the holders that were blocked when they were last read.
+        unreachable: The tickets of the holders whose "start" keeps failing, for example because `on_start` raises.
         is_serving: Whether the row is loaded, and the activation has not ended.
     """
 
@@ -120,6 +121,7 @@ class QueueKeeper(TurnParticipant):
         self.name = QueueName(*cell.key)
         self.summary = QueueSummary()
         self.blocked: set[str] = set()
+        self.unreachable: set[str] = set()
         self.is_serving = False
         self._cell = cell
         self._host = cell.host
@@ -236,6 +238,7 @@ class QueueKeeper(TurnParticipant):
         self.summary = update.summary
         self._holders = update.holders
         self.blocked.intersection_update(update.holders)
+        self.unreachable.intersection_update(update.holders)
         if self._oldest_ticket is None or TICKETS + self._oldest_ticket in update.changes:
             self._oldest_is_outdated.set()
         for run in started:
@@ -279,9 +282,11 @@ class QueueKeeper(TurnParticipant):
                 reason = str(error)
             failures += 1
             if failures % FAILURES_PER_WARNING == 0:
+                self.unreachable.add(run.ticket)
                 host.log.warning("a run has a slot, but cannot be started", row=run.row, id=run.run_id, error=reason)
             await host.wait_for_view(next(pauses))
         self._starting.discard(run.ticket)
+        self.unreachable.discard(run.ticket)
 
     # ---- checks ----
 

@@ -72,6 +72,14 @@ class Export(DurableActor[None], name="concurrency.Export", expose=True):
         await self.context.remind("build", At.after(1), self.build, "reminded")
 
 
+class Hooked(Export, name="concurrency.Hooked", idle_after=100):
+    async def on_start(self) -> None:
+        note(f"start {self.context.key}")
+
+    async def on_stop(self, reason: str) -> None:
+        note(f"{reason} {self.context.key}")
+
+
 @pytest.fixture(autouse=True)
 def reset() -> None:
     events.clear()
@@ -328,3 +336,55 @@ async def test_a_class_that_is_sent_by_value() -> None:
         began = c.now
         await asyncio.gather(*(c.ref(Local, key).work() for key in range(5)))
         assert c.now - began == pytest.approx(10, abs=0.5)
+
+
+@simulated
+async def test_a_chosen_idle_after_applies_between_jobs_but_not_in_the_queue() -> None:
+    async with cluster(1) as c:
+        for name in "ab":
+            await start(c.ref(Hooked, name).build, name, 10)
+        await asyncio.sleep(90)
+        assert [event for event in events if event.startswith("idle")] == ["idle b"]
+        await c.until(lambda: "idle a" in events, 100, "the usual deactivation")
+
+
+@simulated
+async def test_an_entry_that_outlives_an_erasure_does_not_activate_the_actor() -> None:
+    async with cluster(2) as c:
+        await start(c.ref(Hooked, "a").build, "a", 100)
+        [home] = [node for node in c.nodes if node.node._parts.durable.runs.run_queues.keepers()]
+        key = next(key for key in range(100) if c.owner(c.ref(Hooked, key)) is not home)
+        await start(c.ref(Hooked, key).build, "erased")
+        await c.cut_store(home)
+        await c.owner(c.ref(Hooked, key)).run(lambda node: node.erase(node.ref(Hooked, key)))
+        for node in c.nodes:
+            await c.kill(node)
+        await c.heal_store()
+        events.clear()
+        deploy(Hooked, "build", concurrency=2)  # The entry gets a slot before any check has read its row.
+        try:
+            for node in c.nodes:
+                await c.start(node)
+            await asyncio.sleep(30)
+        finally:
+            deploy(Hooked, "build", concurrency=1)
+        assert f"start {key}" not in events
+        assert counts(c) == (1, 0)
+
+
+@simulated
+async def test_a_slot_whose_actor_cannot_start_is_reported_as_blocked() -> None:
+    async with cluster(1) as c:
+
+        async def blocked() -> int:
+            report = await c.node(0).run(lambda node: node._run.reports.answer("report", {}))
+            return sum(queue["blocked"] for queue in report["run_queues"])
+
+        for name in "ab":
+            await start(c.ref(Hooked, name).build, name, 10)
+        broken.add("start b")
+        await asyncio.sleep(70)
+        assert await blocked() == 1
+        broken.clear()
+        await c.until(lambda: "+b" in events, 90, "the second run")
+        assert await blocked() == 0
