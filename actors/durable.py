@@ -37,13 +37,13 @@ class DurableActor(Actor, Generic[S]):
     Asks are sent immediately and are not rolled back. Data that grows belongs in a `stored_list` or `stored_dict`, and
     a message that must survive a crash is sent with `Context.send`; both are saved with the state.
 
-    A method with ``@handler(resumable=True)`` is a workflow, which goes on after a crash; see `Context.step`.
+    A method with ``@handler(resumable=True)`` is a workflow, which resumes after a crash; see `Context.step`.
 
-    Beside the class keywords of `Actor`, ``shares_commit=True`` gives that option of `handler` to all that save.
-    ``expire_after=``, in seconds or as a `timedelta`, deletes the state of a keyed actor that has saved nothing for
-    that long, and has no reminder, run or unsent message. Subclasses inherit it; ``None`` turns it off.
+    In addition to the class keywords of `Actor`, ``shares_commit=True`` sets that `handler` option for every handler
+    that saves. ``expire_after=``, in seconds or as a `timedelta`, deletes the state of a keyed actor that has saved
+    nothing for that long, and has no reminder, run or unsent message. Subclasses inherit it; ``None`` turns it off.
     ``sql_view=`` names a read-only view in PostgreSQL or SQLite, with each actor's ``key`` and ``state`` as JSON. A
-    subclass has other rows, and so does not inherit it.
+    subclass has its own rows, and so does not inherit it.
 
     Attributes:
         state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value. Its first value belongs in

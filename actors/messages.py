@@ -222,19 +222,19 @@ def handler(
     Args:
         function: The method, when the decorator is used without parentheses.
         timeout: Seconds the handler may run before it is cancelled; also the default timeout of an ask. For a
-            stream, the seconds that it may be quiet between items; `math.inf` suits a feed of rare events.
+            stream, the seconds that it may wait between items; `math.inf` suits a feed of rare events.
         read_only: Declare that the handler changes nothing. It may then interleave with other read-only handlers, and
             the call is retried when a node is lost. A read-only stream does not block other messages.
         background: Start in mailbox order, and then hold no turn: the actor handles other messages meanwhile, and does
             not go idle. Change its state inside `Context.turn`. At most ``mailbox`` such calls run at one actor; the
             next one waits, with the messages behind it.
         resumable: Make the handler of a durable actor a workflow, which other systems call durable execution. Each
-            call is saved, and runs in the background until it has ended: after a crash or a move it starts again, and
+            call is saved, and runs in the background until it has ended: after a crash or a move it is replayed, and
             its recorded steps return their outcomes; see `Context.step`. Its `timeout` cancels nothing. It is the
-            default of an ask, and makes a move wait for a running step.
+            default timeout of an ask, and makes a move wait for a running step.
         shares_commit: In a durable actor, promise that the handler changes nothing but its own actor: the state,
-            collections, sent messages, tells and reminders. Such messages that wait then run one after the other, and
-            are written once. Defaults to the ``shares_commit`` keyword of the class.
+            collections, sent messages, tells and reminders. Waiting messages of this kind then run one after the other,
+            and are saved in one write. Defaults to the ``shares_commit`` keyword of the class.
         reentrant: Allow a call chain that returns to this waiting actor to run the handler, instead of raising
             `CallCycle`.
         cancellable: Cancel the running handler when the call is cancelled.
@@ -242,15 +242,15 @@ def handler(
             False unless set.
         from_sql: Whether the PostgreSQL function ``ringcast_send`` may reach the handler. Its JSON is validated against
             the handler's type hints, which needs ``ringcast[gateway]``.
-        overlap: For a call of a workflow while the actor has a run of it. With ``"allow"`` they go side by
-            side, and with ``"queue"`` one at a time, in order. ``"replace"`` cancels that run, and begins when it has
-            ended. ``"skip"`` joins it, and begins none.
-        keep: For how long an ended run stays, with its outcome, steps and events; see `RunHandle`.
+        overlap: What a call of a workflow does if the actor already has a run of it. With ``"allow"`` the runs execute
+            concurrently, and with ``"queue"`` one at a time, in order. ``"replace"`` cancels that run, and begins when
+            it has ended. ``"skip"`` joins the existing run instead of starting one.
+        keep: How long an ended run is retained, with its outcome, steps and events; see `RunHandle`.
         strict: Block a run of this workflow, before it starts any step, if a deployment has changed the part of the
             code that it has passed. By default new steps are inserted there, and removed ones are skipped. See
             `Context.patched` for making such a change.
-        concurrency: The most runs of this workflow that have started and not ended, across all actors and nodes. The
-            others are ``queued``, and wait in the store. A `Concurrency` adds groups and priorities.
+        concurrency: The maximum number of runs of this workflow that have started and not ended, across all actors and
+            nodes. The others are ``queued``, and wait in the store. A `Concurrency` adds groups and priorities.
 
     Raises:
         TypeError: If `timeout` is not a positive number, `expose` is not a bool, the target is not a function, or a

@@ -1,4 +1,4 @@
-"""Checks the resumable handlers of a class, keeps their code between steps from the state, and finds the run."""
+"""Validates resumable handlers, prevents access to the state between steps, and provides `current_run`."""
 
 from __future__ import annotations
 
@@ -27,10 +27,11 @@ class CurrentRun:
     """The run of a workflow that the calling code belongs to; see `current_run`.
 
     Attributes:
-        id: That of its `RunHandle`: the idempotency key of its call, or else a random text.
-        step_id: Inside a step, an id that is the same in each try, and so serves as an idempotency key. Else None.
-        try_number: Inside a step, the number of its try, from 1. Else None.
-        context: That of the run's actor, for refs to other actors.
+        id: The id of its `RunHandle`: the idempotency key of its call, or else a random string.
+        step_id: Inside a step, an id that is the same in each attempt, and so serves as an idempotency key. Otherwise
+            None.
+        try_number: Inside a step, the number of the current attempt, starting at 1. Otherwise None.
+        context: The context of the run's actor, for refs to other actors.
     """
 
     id: str
@@ -51,7 +52,7 @@ class CurrentRun:
     def self_contained(self) -> Generator[None]:
         """Declare between steps that the events and queues which the run's tasks wait for are the run's own.
 
-        While the block lasts, such a wait keeps no run in memory. Use it around a library's loop of several tasks.
+        Inside the block, such a wait does not keep the run in memory. Use it around a library's loop of several tasks.
         """
         tasks = running_workflow("self_contained()").scheduler.tasks
         tasks.self_contained_blocks += 1
@@ -106,7 +107,7 @@ class CurrentRun:
         return cast("Coroutine[Any, Any, Decision]", waiting)
 
     def emit(self, item: object) -> None:
-        """Give an item to the run's followers, inside a step; see `Context.emit`."""
+        """Send an item to the run's followers, inside a step; see `Context.emit`."""
         emit(item)
 
 
@@ -118,7 +119,7 @@ def running_workflow(what: str) -> Any:
 
 
 def current_run() -> CurrentRun | None:
-    """Return the workflow's run that the calling code belongs to, or None. It is for code that has no ``self``."""
+    """Return the workflow run that the calling code belongs to, or None. It is for code that has no ``self``."""
     if (turn := running_turn()) is None or getattr(sink := turn.envelope.sink, "run_id", None) is None:
         return None
     step_id, context = None if sink.try_number is None else sink.message_id, getattr(turn.cell.actor, "context", None)

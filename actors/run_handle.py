@@ -1,7 +1,8 @@
-"""`start` and `RunHandle`: begin a run of a workflow (a resumable handler) now, and ask about it later.
+"""`start` and `RunHandle`: start a run of a workflow (a resumable handler) now, and query it later.
 
 A handle is a ref, a handler's name and an id, and holds nothing in the cluster. Its operations are messages to the
-actor (see `run_operations`), each of which may be repeated. So the handle outlasts moves and crashes by asking again.
+actor (see `run_operations`), each of which may be repeated. The handle therefore survives moves and crashes by
+retrying.
 """
 
 from __future__ import annotations
@@ -76,13 +77,13 @@ _AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
 
 @dataclass(frozen=True, slots=True)
 class RunEvent:
-    """An item that a step has emitted, or the news that a step begins again.
+    """An item that a step has emitted, or a notification that a step has restarted.
 
     Attributes:
-        position: Pass it as ``after=`` to go on behind this event. It is ASCII text that fits ``Last-Event-ID``.
+        position: Pass it as ``after=`` to resume after this event. It is ASCII text that is valid as ``Last-Event-ID``.
         step: The name of the step.
         item: The item; None for a restart.
-        is_restart: Whether the step begins again, so that its earlier items no longer count.
+        is_restart: Whether the step has restarted, so that its earlier items should be discarded.
     """
 
     position: str
@@ -93,7 +94,7 @@ class RunEvent:
 
 @dataclass(frozen=True, slots=True)
 class RunStep:
-    """The record of one step of a workflow. Times are Unix seconds, and None where release 0.3 has made the record.
+    """The record of one step of a workflow. Times are Unix seconds, and None in records written by release 0.3.
 
     Attributes:
         name: Its name.
@@ -101,12 +102,12 @@ class RunStep:
             a lock, a semaphore or a limiter has the kind ``lock``, and is listed only while it lasts.
         status: ``running``, ``waiting``, ``done``, ``failed``, ``cancelled``, or ``abandoned`` if the handler has
             cancelled it.
-        tries: How often it was called.
+        tries: The number of attempts.
         began: When it began.
         ended: When it ended, if it has.
-        due: When its wait, or its pause before the next try, is over.
-        error: The exception of its last try.
-        times: The beginning and the end of its first try and of its latest ones. One that goes on has no end.
+        due: When its wait, or the delay before its next attempt, ends.
+        error: The exception from its last attempt.
+        times: The start and end times of its first attempt and of its latest ones. A running attempt has no end time.
     """
 
     name: str
@@ -123,10 +124,10 @@ class RunStep:
 @named("ringcast.RunHandle")
 @dataclass(frozen=True, init=False, repr=False)
 class RunHandle(Generic[Result_co]):
-    """One run of a workflow, which is a resumable handler. `start` gives one, and it can be stored and sent like a ref.
+    """A handle to one run of a workflow. `start` returns one, and it can be stored and sent like a ref.
 
     Attributes:
-        id: The idempotency key of the run's call, or else a random text.
+        id: The idempotency key of the run's call, or else a random string.
     """
 
     id: str
@@ -136,11 +137,11 @@ class RunHandle(Generic[Result_co]):
     """Finds the run also for a caller whose keys are apart from those of the one that has started it."""
 
     def __init__(self, method: Callable[..., Awaitable[Result_co]], id: str) -> None:
-        """Name a run, without asking whether it exists: ``RunHandle(chat.answer, "q-17")``.
+        """Create a handle without checking that the run exists: ``RunHandle(chat.answer, "q-17")``.
 
         Raises:
-            TypeError: If `method` is no resumable handler of a ref.
-            ConfigError: If `id` is no text of at most 1,024 characters.
+            TypeError: If `method` is not a resumable handler of a ref.
+            ConfigError: If `id` is not a string of at most 1,024 characters.
         """
         ref, message = _resumable(method, "RunHandle")
         if not isinstance(id, str) or len(id) > ID_MAX:
@@ -153,18 +154,18 @@ class RunHandle(Generic[Result_co]):
         return f"<run {self.id!r} of {self._name}>"
 
     async def status(self) -> RunStatus | None:
-        """Return where the run stands; None if there is no such run, or if it is not kept any more."""
+        """Return the run's status, or None if there is no such run, or if it is no longer kept."""
         return cast("RunStatus | None", await self._ask("status"))
 
     async def result(self, timeout: float | timedelta | None = None) -> Result_co:  # noqa: ASYNC109
-        """Wait for the run's end, through moves and crashes, and return its result or raise its exception.
+        """Wait for the run to end, across moves and crashes, and return its result or raise its exception.
 
         With ``timeout=0`` it does that only if the run has ended already.
 
         Raises:
-            UnknownRun: If there is no such run, or if it is not kept any more.
+            UnknownRun: If there is no such run, or if it is no longer kept.
             RunCancelled: If it was cancelled.
-            CallTimeout: If it has not ended within `timeout`. The run goes on.
+            CallTimeout: If it has not ended within `timeout`. The run continues.
         """
         seconds = None if timeout is None else in_seconds(timeout)
         if seconds is not None and (not isinstance(seconds, int | float) or not seconds >= 0):
@@ -186,10 +187,10 @@ class RunHandle(Generic[Result_co]):
         raise CallTimeout(what, certainty=MAYBE_EXECUTED)
 
     async def follow(self, after: str | None = None) -> AsyncGenerator[RunEvent, None]:
-        """Yield what the run's steps emit, from its beginning or behind the position `after`, until the run ends.
+        """Yield what the run's steps emit, from its beginning or from the position `after`, until the run ends.
 
         Raises:
-            UnknownRun: If there is no such run, or if it is not kept any more.
+            UnknownRun: If there is no such run, or if it is no longer kept.
             WrongArguments: If `after` is not the position of one of this run's events.
         """
         async with aclosing(self._follow_to_status(after)) as events:
@@ -219,14 +220,14 @@ class RunHandle(Generic[Result_co]):
         """Cancel this run. Each of its tasks gets a `RunCancelled`, and may compensate; see `Context.cancel`.
 
         Args:
-            children: Also cancel the runs that it has called as steps, and theirs. They may compensate too.
-            force: End this run at once, in any status, without compensation. Only a full member may do that.
+            children: Also cancel the runs that it has called as steps, recursively. They may compensate too.
+            force: End this run immediately, in any status, without compensation. Only a full member may do that.
 
         Returns:
             True once the cancellation is saved, or False if the run had ended. `result` waits for the end.
 
         Raises:
-            UnknownRun: If there is no such run, or if it is not kept any more.
+            UnknownRun: If there is no such run, or if it is no longer kept.
             NotAllowed: If a client or a limited node asks for `force`.
         """
         token = os.urandom(8).hex()
@@ -258,20 +259,20 @@ class RunHandle(Generic[Result_co]):
 
         Args:
             name: The approval's name.
-            value: What the workflow gets as `Decision.value`. It may take 64 KiB.
+            value: What the workflow gets as `Decision.value`. It is limited to 64 KiB.
             by: Who has decided. Unless the caller is a full member, its authenticated name is used instead.
             asked: The `PendingApproval.asked` of the approval that was shown. The answer then cannot reach a later one
-                of the same name, after ``continue_as_new``. `PendingApproval.run` passes it by itself.
+                of the same name, after ``continue_as_new``. `PendingApproval.run` passes it automatically.
 
         Raises:
-            ApprovalClosed: If it was answered otherwise, has timed out or does not wait. That includes a run which was
-                cancelled or erased, and an approval without ``expose=True`` if the caller is no full member.
+            ApprovalClosed: If it was answered differently, has timed out or is not pending. That includes a run which
+                was cancelled or erased, and an approval without ``expose=True`` if the caller is not a full member.
             WrongArguments: If `value` cannot be stored, or is too large.
         """
         await self._answer("approve", name, value, by, asked)
 
     async def deny(self, name: str, value: object = None, *, by: str | None = None, asked: float | None = None) -> None:
-        """Deny an approval of the run; see `approve`. An agent tells its model a `value` that is text as the reason."""
+        """Deny an approval of the run; see `approve`. An agent passes a string `value` to its model as the reason."""
         await self._answer("deny", name, value, by, asked)
 
     async def _answer(self, operation: RunVerb, name: str, value: object, by: str | None, asked: float | None) -> None:
@@ -324,11 +325,11 @@ class RunHandle(Generic[Result_co]):
 async def start(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
     """Start a run of a workflow, and return once it is saved: ``run = await start(chat.answer, "Why?")``.
 
-    If the ref has an idempotency key, that is the run's id, and a second start with it gives the same run.
+    If the ref has an idempotency key, that is the run's id, and a second start with it returns the same run.
 
     Raises:
-        TypeError: If `method` is no resumable handler of a ref.
-        CallError: As an ask does. With an idempotency key, it is safe to try again.
+        TypeError: If `method` is not a resumable handler of a ref.
+        CallError: In the same cases as an ask. With an idempotency key, it is safe to retry.
     """
     ref, message = _resumable(method, "start")
     id, unique_id = await getattr(ref, operation_name(message.name, "start"))(*args, **kwargs)

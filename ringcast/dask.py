@@ -29,12 +29,13 @@ _securities: dict[str, Any] = {}
 async def cluster(node: Node, slots: int | None = None) -> AsyncIterator[str]:
     """Run a Dask scheduler on this node and a Dask worker on each node, and yield the scheduler's address.
 
-    Nodes that join get a worker too. A process that dies is started again, and all end with the block or with this
-    node. Connections use mutual TLS; a `distributed.Client` in this process finds the certificate by itself.
+    Nodes that join get a worker too. A process that dies is restarted, and all end with the block or with this
+    node. Connections use mutual TLS; a `distributed.Client` in this process finds the certificate automatically.
 
     Args:
         node: A running member.
-        slots: The most slots to take from each node's tasks; by default all. A worker has one thread for each.
+        slots: The maximum number of slots to take from each node's tasks; by default all. A worker has one thread for
+            each.
 
     Raises:
         ConfigError: If `slots` is invalid.

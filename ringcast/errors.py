@@ -12,9 +12,9 @@ are kept when an error is pickled or sent to another node.
     │   ├── CallCycle             a call chain returned to an actor that waits for it
     │   ├── WrongArguments        the arguments do not match the handler (also a TypeError)
     │   ├── RunCancelled          the actor has cancelled the run of a workflow
-    │   ├── StepInterrupted       a step with once=True was cut off, and does not run again
-    │   ├── ApprovalClosed        an approval does not take this answer
-    │   ├── UnknownRun            a handle's run does not exist, or is not kept any more
+    │   ├── StepInterrupted       a step with once=True was interrupted, and does not run again
+    │   ├── ApprovalClosed        an approval does not accept this answer
+    │   ├── UnknownRun            a handle's run does not exist, or is no longer kept
     │   ├── WorkerLost            a task's worker process died (also a BrokenExecutor)
     │   └── NodeStopped           this node has left, or was never started
     ├── LockLost                  a held lock was lost with the node's lease
@@ -155,23 +155,23 @@ class CallCycle(CallError):
 
 
 class WrongArguments(CallError, TypeError):
-    """The handler has not run: the arguments do not fit its signature, or an earlier use of the idempotency key."""
+    """The handler has not run: the arguments do not match its signature, or an earlier use of the idempotency key."""
 
 
 class RunCancelled(CallError):
-    """A workflow's run was cancelled. Its waiting step raises this, and later steps still work, to compensate."""
+    """A workflow run was cancelled. Its current step raises this, and later steps still work, for compensation."""
 
 
 class StepInterrupted(CallError):
-    """A workflow's step with ``once=True`` was cut off. It may have taken effect, and does not run again."""
+    """A workflow's step with ``once=True`` was interrupted. It may have taken effect, and does not run again."""
 
 
 class ApprovalClosed(CallError):
-    """An approval takes no answer: it was answered otherwise, has timed out, or its run does not wait for it."""
+    """An approval rejected an answer: it was already answered differently, has timed out, or is not pending."""
 
 
 class UnknownRun(CallError):
-    """The actor has no run with the id of a `RunHandle`: it never began, or it has ended and is not kept any more."""
+    """The actor has no run with the id of a `RunHandle`: it never began, or it has ended and is no longer kept."""
 
 
 class WorkerLost(CallError, BrokenExecutor):
@@ -183,7 +183,7 @@ class NodeStopped(CallError):
 
 
 class LockLost(RingcastError):
-    """A lock or a place of a semaphore was lost during its block, because the node lost its lease or left."""
+    """A lock or a semaphore slot was lost during its block, because the node lost its lease or left."""
 
 
 class NotAMessage(RingcastError, AttributeError):

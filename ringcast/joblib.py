@@ -66,7 +66,7 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     ) -> None:
         """Use `executor`, or by default the innermost one that is open when a `Parallel` is called.
 
-        `inner_max_num_threads` is the slots of each batch. `options` are defaults for those of a `Parallel`.
+        `inner_max_num_threads` is the number of slots for each batch. `options` are defaults for those of a `Parallel`.
         """
         if executor is not None and not isinstance(executor, TaskExecutor):
             raise ConfigError(f"executor={executor!r}: it takes a ringcast.Executor or the result of node.executor()")

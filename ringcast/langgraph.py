@@ -1,8 +1,8 @@
-"""Keeps LangGraph's checkpoints in actors, and takes a graph to its end inside a resumable handler.
+"""Keeps LangGraph's checkpoints in actors, and runs a graph to completion inside a resumable handler.
 
 `RingcastSaver` gives each thread an actor. `invoke` makes each superstep of a graph a step of the current run, so the
-graph goes on after a kill without a caller. The checkpoint says what is done, and the step's record only where the
-graph stands. A step that finds the graph further than it had expected was cut off after its work, and does nothing.
+graph resumes automatically after a crash. The checkpoint says what is done, and the step's record only where the
+graph stands. A step that finds the graph further than it had expected was interrupted after its work, and does nothing.
 """
 
 from __future__ import annotations
@@ -164,9 +164,9 @@ class RingcastSaver(base.BaseCheckpointSaver[str]):
     """A checkpointer for LangGraph's async methods, which keeps each thread in an actor.
 
     Args:
-        node: A node, or an actor's context. It may be left out for a graph that only `invoke` runs inside a run. The
+        node: A node, or an actor's context. It may be omitted for a graph that only `invoke` runs inside a run. The
             methods that search all threads need a node.
-        serde: Writes and reads the values; by default LangGraph's own.
+        serde: The serializer for values; by default LangGraph's own.
     """
 
     def __init__(self, node: Refs | None = None, *, serde: SerializerProtocol | None = None) -> None:
@@ -281,7 +281,7 @@ class RingcastSaver(base.BaseCheckpointSaver[str]):
         await _ask(self._thread(thread_id).delete)
 
     async def erase_thread(self, thread_id: str) -> bool:
-        """Remove all that is stored of a thread, also its id, and return whether there was any; see `Node.erase`."""
+        """Remove a thread's stored data, including its id, and return whether there was any; see `Node.erase`."""
         return await erase_actor(self._node, self._thread(thread_id), "RingcastSaver")
 
     async def adelete_for_runs(self, run_ids: Sequence[str]) -> None:
@@ -369,10 +369,10 @@ class _Position(NamedTuple):
 
 
 def idempotency_key(tool_call_id: str = "") -> str:
-    """Return an id of the running node, or of one of its tool calls, which stays after a kill and after an interrupt.
+    """Return an id of the running node, or of one of its tool calls, that is stable across crashes and interrupts.
 
     Args:
-        tool_call_id: Tells the calls of one ``ToolNode`` apart. A tool has it in its ``ToolRuntime``.
+        tool_call_id: Distinguishes the calls of one ``ToolNode``. A tool has it in its ``ToolRuntime``.
 
     Raises:
         RuntimeError: Outside a graph's node.
@@ -401,13 +401,14 @@ async def invoke(
         input: As for ``ainvoke``: an update of the state, None, or a ``Command``.
         config: Names the thread, which nothing else may run meanwhile.
         context: The graph's runtime context.
-        nodes: Step options by a node's name, such as ``{"tools": {"once": True}}``. By default a step gets five tries
-            for an overload or a lost connection, and one with ``once`` a single try.
-        stream: Whether the graph's models stream their answers, so that followers get the text as it comes.
+        nodes: Step options by a node's name, such as ``{"tools": {"once": True}}``. By default a step gets five
+            attempts for an overload or a lost connection, and one with ``once`` a single attempt.
+        stream: Whether the graph's models stream their answers, so that followers get the text as it arrives.
         approvals: Makes each ``interrupt`` an approval of the run, which waits for at most this long. If approved,
             ``interrupt`` returns the answer's value, or True without one. If denied or timed out, it returns False.
-            The calls of a ``ToolNode`` then wait side by side, and one that has ended is not made again.
-        expose_approvals: Lets clients and the gateway's users see and answer those, also the one who started the run.
+            The calls of a ``ToolNode`` then wait concurrently, and completed calls are not repeated.
+        expose_approvals: Lets clients and the gateway's users see and answer approvals, including the user who started
+            the run.
         events: What followers get: pieces of ``"text"``, or the events of the ``"ag-ui"`` protocol.
 
     Raises:

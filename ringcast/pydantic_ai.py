@@ -71,7 +71,7 @@ class _AgentRun:
     Attributes:
         agent: The agent's name.
         prefix: Begins the names of its steps.
-        is_judged: Whether something judges whole responses, which pydantic-ai does not do on a stream.
+        is_judged: Whether something evaluates complete responses, which pydantic-ai does not do on a stream.
         recorded_calls: The place in the history, the name and the tool of each recorded tool call and approval that is
             yet to be checked, oldest first.
         reported: The ids of the tool calls since the last model call whose steps have emitted their results.
@@ -213,19 +213,20 @@ _output: ContextVar[Output | None] = ContextVar("ringcast_model_output", default
 class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     """The capability that makes each model call and tool call of an agent a step of the current run.
 
-    A tool gives its step options as ``metadata={"ringcast": {"once": True}}``. One with ``durable=False`` is no step,
-    and can take steps itself, wait, or run another agent.
+    A tool gives its step options as ``metadata={"ringcast": {"once": True}}``. One with ``durable=False`` is not a
+    step, and can run its own steps, wait, or run another agent.
 
     Args:
-        model_steps: Step options for model calls. By default they get five tries, of which a 400 ends the first.
-        tool_steps: Step options for all tool calls. By default they get one try.
+        model_steps: Step options for model calls. By default they get five attempts, but a 400 is not retried.
+        tool_steps: Step options for all tool calls. By default they get one attempt.
         stream: Whether to stream each answer, and `emit` its text. An agent that judges whole responses, such as one
-            that falls back after a cut-off answer, does not stream, and emits each text in one piece.
+            that falls back after a truncated answer, does not stream, and emits each text in one piece.
         models: Further models that a run may select, by name.
         event_stream_handler: Gets the agent's events, inside steps.
-        name: Begins the names of the steps; by default the agent's name.
+        name: The prefix of the step names; by default the agent's name.
         approvals: Makes each tool call that needs approval an approval of the run, which waits for at most this long.
-        expose_approvals: Lets clients and the gateway's users see and answer those, also the one who started the run.
+        expose_approvals: Lets clients and the gateway's users see and answer approvals, including the user who started
+            the run.
         events: What followers get: pieces of ``"text"``, or the events of the ``"ag-ui"`` protocol.
     """
 
@@ -288,7 +289,7 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         return cast("StepKeywords", {**self._tool_steps, **own})
 
     async def wrap_run(self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
-        """Give the agent run a name of its own within the handler's run."""
+        """Give the agent run a unique name within the handler's run."""
         run = between_steps()
         if run is None:
             return await handler()
@@ -313,7 +314,7 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
             _prefix.reset(prefix_token)
 
     async def wrap_tool_execute(self, ctx: RunContext[AgentDepsT], **call: Any) -> Any:
-        """Begin no tool after a cancellation, also none that is no step."""
+        """Prevent tools from starting after a cancellation, including those that are not steps."""
         run = between_steps()
         if run is None:
             return await super().wrap_tool_execute(ctx, **call)

@@ -1,4 +1,4 @@
-"""Where durable state is kept: `MemoryStore` for tests, and what a store of your own implements.
+"""Stores for durable state: `MemoryStore` for tests, and the interfaces that a custom store implements.
 
 ``Node(store=…)`` takes an address, so most programs need nothing from here. See docs/operations/stores.md.
 """

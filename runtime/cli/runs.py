@@ -34,10 +34,10 @@ def runs() -> None:
 @query_options
 @click.argument("wanted", metavar="[CLASS]", required=False)
 @click.option("--status", type=click.Choice(get_args(RunStatus)), help="Only the runs with this status.")
-@click.option("--after", metavar="CURSOR", help="Continue behind the run with this cursor.")
+@click.option("--after", metavar="CURSOR", help="Continue after the run with this cursor.")
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="Print at most this many.")
 def list_runs(options: QueryOptions, wanted: str | None, status: str | None, after: str | None, limit: int) -> None:
-    """List the runs of workflows, the newest first, without activating their actors."""
+    """List workflow runs, newest first, without activating their actors."""
 
     async def ask() -> list[Row]:
         search, found = RunSearch(options.inquiry()), list[Row]()
@@ -73,9 +73,9 @@ def _names_run(command: Callable[..., None]) -> Callable[..., None]:
 @query_options
 @_names_run
 def show_run(options: QueryOptions, id: str, wanted: str | None) -> None:
-    """Print a workflow's run with its steps, values and traceback, without activating its actor.
+    """Print a workflow run with its steps, values and traceback, without activating its actor.
 
-    ID is the run's id, or the unique id that logs show. Exits with code 1 if no run or more than one has it.
+    ID is the run's id, or the unique id that logs show. Exits with code 1 if it does not match exactly one run.
     """
 
     async def ask() -> Row:
@@ -124,8 +124,8 @@ def _print_values(found: Row) -> None:
 @runs.command()
 @query_options
 @_names_run
-@click.option("--children", is_flag=True, help="Also cancel the runs that are its steps, and theirs.")
-@click.option("--force", is_flag=True, help="End it at once, in any status, and skip its compensation.")
+@click.option("--children", is_flag=True, help="Also cancel its child workflows, recursively.")
+@click.option("--force", is_flag=True, help="End it immediately, in any status, and skip its compensation.")
 def cancel(options: QueryOptions, id: str, wanted: str | None, children: bool, force: bool) -> None:
     """Cancel one run of a workflow. Its handler gets RunCancelled, and may still compensate.
 
@@ -138,11 +138,11 @@ def cancel(options: QueryOptions, id: str, wanted: str | None, children: bool, f
 @runs.command()
 @query_options
 @_names_run
-@click.option("--from", "step", metavar="STEP", help="Repeat this step and all later ones, also those that succeeded.")
+@click.option("--from", "step", metavar="STEP", help="Repeat this step and all later ones, even those that succeeded.")
 def retry(options: QueryOptions, id: str, wanted: str | None, step: str | None) -> None:
-    """Resume a workflow's run that has failed, and repeat the steps that have ended it.
+    """Resume a failed workflow run, and repeat the steps that made it fail.
 
-    With --from it also takes a run that is done or cancelled, if its handler has keep=.
+    With --from it also accepts a run that is done or cancelled, if its handler has keep=.
     Exits with code 1 if the run is not found, or cannot be retried.
     """
     _act(options, id, wanted, "retry run", "is resumed", {"from": step})
@@ -157,9 +157,9 @@ def _answers(command: Callable[..., None]) -> Callable[..., None]:
 @query_options
 @_answers
 def approve(options: QueryOptions, id: str, wanted: str | None, name: str | None, value: str | None) -> None:
-    """Approve what a run waits for. NAME may be left out if only one approval waits.
+    """Grant a pending approval. NAME may be omitted if the run has only one.
 
-    Exits with code 1 if the run is not found, or the approval does not wait and has not got this very answer.
+    Exits with code 1 if the run is not found, or the approval is neither pending nor already answered in the same way.
     """
     _answer(options, id, wanted, "approve", name, value)
 
@@ -168,9 +168,9 @@ def approve(options: QueryOptions, id: str, wanted: str | None, name: str | None
 @query_options
 @_answers
 def deny(options: QueryOptions, id: str, wanted: str | None, name: str | None, value: str | None) -> None:
-    """Deny what a run waits for. NAME may be left out if only one approval waits.
+    """Deny a pending approval. NAME may be omitted if the run has only one.
 
-    Exits with code 1 if the run is not found, or the approval does not wait and has not got this very answer.
+    Exits with code 1 if the run is not found, or the approval is neither pending nor already answered in the same way.
     """
     _answer(options, id, wanted, "deny", name, value)
 

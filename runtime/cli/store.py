@@ -78,7 +78,7 @@ def init(address: str | None, cluster: str, as_json: bool) -> None:
 def backup(file: str, address: str | None, cluster: str, overwrite: bool, as_json: bool) -> None:
     """Write a snapshot of the store to FILE, and verify it.
 
-    Nodes may keep running on SQLite and PostgreSQL. Redis is refused while they write.
+    Nodes may keep running on SQLite and PostgreSQL. A Redis store cannot be backed up while they are writing.
     """
     with _refusing():
         _run(_store_at(address, cluster), BackupTarget(_path(file), overwrite=overwrite), as_json)
@@ -92,7 +92,7 @@ def backup(file: str, address: str | None, cluster: str, overwrite: bool, as_jso
 def restore(file: str, address: str | None, cluster: str, as_json: bool) -> None:
     """Fill an empty store from the backup FILE, and verify it.
 
-    The backup may be of any kind of store. Stop all nodes first.
+    The backup may come from any kind of store. Stop all nodes first.
     """
     with _refusing():
         _run(BackupSource(_path(file)), _store_at(address, cluster), as_json)
