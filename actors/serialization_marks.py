@@ -11,6 +11,7 @@ import inspect
 import sys
 from collections.abc import Iterator
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
+from weakref import WeakKeyDictionary
 
 SECRET = "secret"
 """The description of the mark that a type such as ``SecretStr`` is."""
@@ -22,6 +23,8 @@ ALL_FIELDS = frozenset({"", "*"})
 """What a ``@model_serializer`` and a ``@field_serializer("*")`` have in place of a field's name."""
 
 _RECORD_ATTRIBUTES = "__dataclass_fields__", "__pydantic_serializer__", "__struct_fields__"
+
+_masks_result: WeakKeyDictionary[Any, bool] = WeakKeyDictionary()
 
 
 def marks_in(hint: Any, *, enters_records: bool) -> set[tuple[str, str]]:
@@ -82,6 +85,23 @@ def declared_types(function: Any) -> dict[str, Any]:
         with contextlib.suppress(Exception):  # an annotation is an expression, which can raise anything
             types[name] = _evaluated(written, module)
     return types
+
+
+def masks_result(function: object) -> bool:
+    """Return whether a function's return annotation has a mask that the result itself does not carry."""
+    if inspect.ismethod(function):
+        function = function.__func__
+    if "pydantic" not in sys.modules or not inspect.isfunction(function):
+        return False
+    is_masked = _masks_result.get(function)
+    if is_masked is None:
+        try:
+            declared = declared_types(function).get("return")
+            is_masked = declared is not None and needs_pydantic(declared)
+        except Exception:  # an annotation that cannot be read must not fail a step
+            is_masked = True
+        _masks_result[function] = is_masked
+    return is_masked
 
 
 def decorated_fields(cls: type) -> set[str]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ringcast.errors import NOT_SENT, ApprovalClosed, CodecError, WrongArguments
 
 from .....actors.approvals import APPROVAL_BYTES_MAX, BY_MAX
+from .....actors.serialization_marks import SECRET, marks_in
 from .....security.audit import audit
 from ....activation.context.activation_context import caller_of
 from ....activation.messages.idempotency import IdempotentCall
@@ -27,6 +28,7 @@ from ..history.records import APPROVAL_NOTE, CANCEL, StepRecord
 from ..lifecycle.run import WorkflowRun
 from ..replay.active_step import HELD, OPEN
 from .lookup import Found, find_run
+from .run_values import masked_form
 from .senders import is_from_member
 
 if TYPE_CHECKING:
@@ -86,10 +88,19 @@ def describe_approval(approval: Approval, codec: Codec) -> dict[str, Any]:
 def request_text(request: object) -> str:
     """Return a request as one line of JSON for an operator, with all that is not printable escaped."""
     try:
-        text = json.dumps(request, default=repr, ensure_ascii=False)
+        text = json.dumps(request, default=_shown_part, ensure_ascii=False)
     except (TypeError, ValueError):  # it has keys that JSON cannot have
         text = repr(request)
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+
+
+def _shown_part(part: object) -> object:
+    """Return the `repr` of a part of a request, unless that would reveal a field that its class masks or excludes."""
+    try:
+        has_masks = any(mark != SECRET for _, mark in marks_in(type(part), enters_records=True))
+        return masked_form(part) if has_masks else repr(part)
+    except Exception:  # whatever the application's serializers raise
+        return f"({type(part).__name__}, not shown)"
 
 
 def approvals_for_caller(runner: WorkflowRunner, found: Found, call: Envelope) -> list[dict[str, Any]]:

@@ -6,13 +6,13 @@ cannot be written that way is not shown at all, and neither is the reason, which
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from .....actors.serialization_marks import declared_types
 from .....actors.signatures import signature
 from ....logs.printable import on_one_line
-from ...rows.json_forms import as_declared, json_text
+from ...rows.json_forms import as_declared, as_pydantic, json_text
 from ..history.approvals import approval_in, note_name
 from ..history.records import APPROVAL, SLEEP, StepRecord
 
@@ -29,6 +29,35 @@ TEXT_LENGTH = 500_000
 """The most bytes that are decoded for one run, and the most characters of its steps. This runs on the actors' loop."""
 
 _UNFIT = "(not shown, because it does not fit the deployed code)"
+_MASKED = "(not shown, because the return annotation of its function masks it)"
+
+
+def masked_form(value: object, declared: Any = Any) -> Any:
+    """Return a value as pydantic would write it to JSON, but without the fields that have ``repr=False``."""
+    written = as_pydantic(as_declared(value, declared))
+    _drop_unprinted_fields(value, written)
+    return written
+
+
+def _drop_unprinted_fields(value: Any, written: object) -> None:
+    """Remove the fields with ``repr=False`` from `written`, which is the JSON form of `value`."""
+    cls = value.__class__
+    fields: dict[str, Any] = getattr(cls, "__pydantic_fields__", None) or getattr(cls, "__dataclass_fields__", {})
+    parts: Iterable[tuple[object, object]] = ()
+    if isinstance(written, dict):
+        members = cast("dict[str, object]", written)
+        for name, field in fields.items():
+            if not field.repr:
+                members.pop(name, None)
+        if isinstance(value, Mapping):
+            parts = zip(cast("Mapping[object, object]", value).values(), members.values(), strict=False)
+        else:
+            parts = [(getattr(value, name, None), member) for name, member in members.items()]
+    elif isinstance(written, list) and isinstance(value, Iterable):
+        parts = zip(cast("Iterable[object]", value), cast("list[object]", written), strict=False)
+    for part, written_part in parts:
+        if isinstance(written_part, dict | list):
+            _drop_unprinted_fields(part, cast("object", written_part))
 
 
 class StoredValues(NamedTuple):
@@ -91,13 +120,13 @@ class RunValues:
         self._characters_left -= len(text)
         return text
 
-    def _value(self, encoded: bytes, declared: Any = None) -> str:
-        value, *_ = self._codec.unpack_stored(encoded, value_at=0)
-        return _truncated(json_text(value, declared))
+    def _value(self, encoded: bytes, declared: Any = Any) -> str:
+        value, *flags = self._codec.unpack_stored(encoded, value_at=0)
+        return _MASKED if flags else _truncated(json_text(masked_form(value, declared)))
 
     def _result(self, encoded: bytes) -> str:
         # Without the handler, nobody knows what its annotations have masked.
-        return _UNFIT if self._function is None else self._value(encoded, self._types.get("return"))
+        return _UNFIT if self._function is None else self._value(encoded, self._types.get("return", Any))
 
     def _arguments(self, call: bytes) -> str:
         """Write the arguments by name. Each is truncated by itself, so that a long one hides no other."""
@@ -112,11 +141,11 @@ class RunValues:
             declared = self._types.get(name, Any)
             masked: object
             if parameter.kind is parameter.VAR_POSITIONAL:
-                masked = [as_declared(one, declared) for one in value]
+                masked = [masked_form(one, declared) for one in value]
             elif parameter.kind is parameter.VAR_KEYWORD:
-                masked = {key: as_declared(one, declared) for key, one in value.items()}
+                masked = {key: masked_form(one, declared) for key, one in value.items()}
             else:
-                masked = as_declared(value, declared)
+                masked = masked_form(value, declared)
             parts.append(f"{name}={_truncated(json_text(masked))}")
         return ", ".join(parts)
 

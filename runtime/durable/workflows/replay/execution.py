@@ -476,11 +476,14 @@ class Execution:
 
     # ---- encoding outcomes ----
 
-    def encode_result(self, record: StepRecord, value: object) -> bytes:
-        """Encode the result of the step that `record` belongs to. Raise `CodecError` if it cannot be stored."""
+    def encode_result(self, record: StepRecord, value: object, *, is_masked: bool = False) -> bytes:
+        """Encode the result of the step that `record` belongs to. Raise `CodecError` if it cannot be stored.
+
+        With `is_masked`, a flag after the value keeps it from being shown to operators. Replays ignore the flag.
+        """
         store = self.actor.store
         try:
-            encoded = store.codec.pack([value])
+            encoded = store.codec.pack([value, True] if is_masked else [value])
         except CodecError:
             why = f"cannot be stored: {store.codec.explain(value, 'result')}. Return only the data that the run needs"
         else:

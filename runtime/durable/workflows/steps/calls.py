@@ -204,11 +204,15 @@ class StepCall:
                     return False
             else:
                 try:
-                    outcome = counted.done(execution.encode_result(counted, result))
+                    outcome = self._done(counted, result)
                 except CodecError as error:  # The call has taken effect, so it is not tried again.
                     outcome = execution.failed_record(counted, error)
             await execution.finish(step, outcome)
             return True
+
+    def _done(self, record: StepRecord, result: object) -> StepRecord:
+        """Return the record of a try that has returned. Raise `CodecError` if its result cannot be stored."""
+        return record.done(self._execution.encode_result(record, result, is_masked=self._target.has_masked_result))
 
     async def _call(self, call: Callable[[], Any]) -> Any:
         """Call the application's function, async or not, and return its result."""
@@ -267,7 +271,7 @@ class StepCall:
                 if copies.has_lost_change(result):
                     self._warn_of_changed_copy(record)
                 try:
-                    execution.stage_finish(step, record.done(execution.encode_result(record, result)))
+                    execution.stage_finish(step, self._done(record, result))
                 except CodecError as error:
                     raise _UnstorableResult(error) from None
         except Exception:

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .....actors.ref import ActorRef
+from .....actors.serialization_marks import masks_result
 
 if TYPE_CHECKING:
     from .....actors.messages import Message
@@ -57,6 +58,11 @@ class StepTarget:
     def is_child(self) -> bool:
         """Whether it is a workflow, called through a ref. The run that this starts is a *child* of the step's run."""
         return self.handler is not None and self.handler.options.resumable
+
+    @property
+    def has_masked_result(self) -> bool:
+        """Whether the return annotation of the function or handler hides a part of the result."""
+        return masks_result(self.function if self.handler is None else self.handler.function)
 
     @property
     def own_key(self) -> str | None:

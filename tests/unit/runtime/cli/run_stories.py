@@ -25,6 +25,11 @@ class Payment(BaseModel):
     cents: int
     token: SecretStr
     card: str = Field(exclude=True)
+    stripe: str = Field(default=CARD, repr=False)
+
+
+def saved_card() -> CardNumber:
+    return CARD
 
 
 def print_label(address: dict[str, str]) -> str:
@@ -36,12 +41,18 @@ class Warehouse(DurableActor[int], name="stories.Warehouse"):
     async def reserve(self) -> str:
         return await self.context.step("pick", str, "shelf 4")
 
+    async def card(self) -> list[CardNumber]:
+        return [CARD]
+
 
 class Sale(DurableActor[int], name="stories.Sale", idle_after=0.05):
     @handler(resumable=True)
     async def place(self, address: dict[str, str], card: CardNumber, *notes: str) -> None:
         await self.context.step("reserve", self.context.ref(Warehouse, "north").reserve)
         await self.context.step("charge", lambda: Payment(cents=950, token=SecretStr(card), card=card))
+        assert await self.context.step("saved card", saved_card) == CARD
+        assert await self.context.step("other card", self.context.ref(Warehouse, "north").card) == [CARD]
+        await self.context.step("nested", lambda: {1: [Payment(cents=1, token=SecretStr(card), card=card)]})
         await self.context.step("label", print_label, address)
 
     @handler(resumable=True, keep=3600)
@@ -51,7 +62,7 @@ class Sale(DurableActor[int], name="stories.Sale", idle_after=0.05):
     @handler(resumable=True, strict=True)
     async def renew(self) -> None:
         await self.context.step(first_steps[-1], int)
-        await self.context.approval("renewal")
+        await self.context.approval("renewal", [Payment(cents=950, token=SecretStr(CARD), card=CARD)])
 
 
 @contextlib.asynccontextmanager

@@ -26,7 +26,8 @@ async def test_the_command_shows_values_and_the_dashboard_does_not() -> None:
         assert '"too late"' in denied
         assert "Result: false" in denied
         assert "came to the step 'estimate'" in blocked
-        assert not any(text in failed + denied for text in (CARD, "\u202e", "\x9b"))
+        assert 'asks: [{"cents": 950, "token": "**********"}]' in blocked
+        assert not any(text in failed + denied + blocked for text in (CARD, "\u202e", "\x9b"))
 
         child = json.loads(await shown("failed", "--json"))["steps"][0]["child"]
         assert child["actor"] in failed
