@@ -6,6 +6,7 @@ import contextlib
 import os
 import stat
 from collections.abc import Callable
+from contextvars import ContextVar
 from pathlib import Path
 
 from ringcast.errors import ConfigError
@@ -17,6 +18,7 @@ from .text_files import normalised
 __all__ = [
     "INSTEAD",
     "create_private",
+    "is_dry_run",
     "path_of",
     "read_private",
     "read_verbatim",
@@ -29,6 +31,9 @@ INSTEAD = "instead-of"
 """A marker file in a test run's data folder. It holds the path of the real folder that the test folder replaces."""
 
 _BYTES_MAX = 1 << 20
+
+is_dry_run: ContextVar[bool] = ContextVar("is_dry_run", default=False)
+"""True while nodes are built that will never start. They create neither the user's secret nor a ``data_dir``."""
 
 
 def path_of(given: str | os.PathLike[str]) -> Path:

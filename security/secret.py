@@ -34,7 +34,7 @@ from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
 
 from .keys import key_id
-from .private import create_private, path_of, read_private, read_verbatim, user_data, usual_data
+from .private import create_private, is_dry_run, path_of, read_private, read_verbatim, user_data, usual_data
 from .text_files import normalised, unquoted
 from .variables import variable
 
@@ -324,8 +324,11 @@ def find_secret(
         return taken, None, True
     path = user_data() / "secret"
     if not path.exists():
+        text = Secret((new_key(unix_time()),)).render()
+        if is_dry_run.get():
+            return text.encode(), None, False
         try:
-            create_private(path, Secret((new_key(unix_time()),)).render())
+            create_private(path, text)
         except ConfigError as error:
             if was_removed_by_parent():
                 raise ConfigError(f"this process has no secret: {REMOVED_BY_PARENT}") from error

@@ -35,7 +35,7 @@ from ..node.sql_arguments import SQLArguments
 from ..stores import enqueued_items
 from .dry_replay import DryReplay, blocked
 from .exceptions import problem_of
-from .inert_actor import InertCell, InertNode, NeedsRunningNode, RecordingLog
+from .inert_actor import InertCell, InertNode, NeedsRunningNode, SilentLog
 from .pending_calls import check_message, check_reminder
 from .report import CheckProblem, CheckReport, ProblemKind
 
@@ -102,7 +102,7 @@ class DeploymentChecker:
             max_state_bytes=parts.store.max_state_bytes,
             open_shared=parts.shared.open,
             carry=parts.router.carry,
-            log=RecordingLog(),
+            log=SilentLog(),
             turn_queue=parts.host.turn_queue,
         )
         self._snapshot = snapshot

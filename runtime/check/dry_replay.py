@@ -7,11 +7,13 @@ the run could not continue without a new outcome.
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.clock import monotonic
 from ringcast.errors import RunCancelled
+from ringcast.interpreter.instructions import attributes_assigned_by
 
 from ...actors.actor import Actor
 from ..durable.turn.stored_errors import causes
@@ -23,17 +25,12 @@ from ..durable.workflows.replay.outline import HistoryOutline
 from ..durable.workflows.replay.run_host import LookAheadState
 from ..durable.workflows.replay.stall import REPLAY_TIMEOUT
 from .exceptions import problem_of
-from .inert_actor import InertCell, NeedsRunningNode, RecordingLog
+from .inert_actor import InertCell, NeedsRunningNode
 from .inert_run import InertActorHost, InertRunHost, InertWorkflowApi
 from .report import CheckProblem, ProblemKind
 
 if TYPE_CHECKING:
     from ..activation.messages.envelope import Envelope
-
-# The log events by which the engine announces what it infers. Like all log events, they keep their names.
-_INSERTS = "a new step runs in a run's past"
-_REVIVES = "a step runs after all, although an earlier pass has cancelled it: has a release changed that?"
-_SKIPS = "a run skips a record that its code no longer reaches"
 
 _ITERATIONS_BEFORE_PAUSE = 20
 """Most replays end within this many iterations of the event loop, and so never wait for a timer."""
@@ -46,6 +43,7 @@ _CLEANUP_TIMEOUT = 1.0
 
 _USE_PATCHED = "Put the change behind context.patched(), unless it is meant for runs that are past this place too."
 _KEEP_FITTING = "Keep the code able to continue these runs, or let them end before you deploy."
+_AVOID_ON_START = "Set what a workflow uses between its steps in __init__, or declare it with provided()."
 
 
 def blocked(run: StoredRun, reason: str) -> CheckProblem:
@@ -69,21 +67,13 @@ class DryReplay:
 
     def _start_execution(self) -> None:
         outline = HistoryOutline(self._stored.records.values())
-        self._inserted: list[str] = []
-        self._skipped: list[str] = []
-        self._actor = InertActorHost(self._cell, RecordingLog(self._on_log_event))
+        self._actor = InertActorHost(self._cell)
         self._run = InertRunHost(self._stored, self._look_ahead)
         self._execution = Execution(self._actor, self._run, self._decode_call(), outline)
         self._run.execution = self._execution
         self._api = InertWorkflowApi(self._execution)
         self._last_progress = monotonic()
         start_handler(self._execution, self._api)
-
-    def _on_log_event(self, event: object, fields: dict[str, Any]) -> None:
-        if event == _SKIPS:
-            self._skipped.append(fields["step"])
-        elif event == _REVIVES or (event == _INSERTS and not self._is_stored(fields["step"])):
-            self._inserted.append(fields["step"])
 
     def _is_stored(self, name: str) -> bool:
         """Return whether the stored history has a step. If it is inserted, an earlier deployment has done that."""
@@ -165,7 +155,8 @@ class DryReplay:
             if error is not None and (missing := self._missing_in_check(error)):
                 return [missing]
         if run.blocked_reason is not None:
-            return [blocked(self._stored, run.blocked_reason.replace(self._actor.name, "the actor"))]
+            problem = blocked(self._stored, run.blocked_reason.replace(self._actor.name, "the actor"))
+            return [problem._replace(remedy=self._remedy())]
         if condition_error is not None:
             return [self._raises("would raise in its condition:", condition_error)]
         if run.error is not None and (self._unreached_steps() or not self._is_from_history(run.error)):
@@ -185,8 +176,13 @@ class DryReplay:
     def _deviations(self) -> list[CheckProblem]:
         """Return the first step that would be inserted, and the first that would be skipped."""
         execution = self._execution
-        inserted = self._inserted
-        skipped = self._skipped
+        inserted: list[str] = []
+        skipped: list[str] = []
+        for kind, step in self._run.deviations:
+            if kind == "skipped":
+                skipped.append(step)
+            elif kind == "revived" or not self._is_stored(step):
+                inserted.append(step)
         # The engine announces nothing if the handler simply ends early, or never returns to a step that was open.
         if self._is_over and not (inserted or execution.scheduler.has_inserted_steps):
             unreached = self._unreached_steps()
@@ -219,7 +215,12 @@ class DryReplay:
         return [record.name for record in sorted(records, key=lambda record: record.order)]
 
     def _raises(self, what: str, error: BaseException) -> CheckProblem:
-        return problem_of(ProblemKind.RAISES, f"{self._subject} {what}", error, _KEEP_FITTING)
+        return problem_of(ProblemKind.RAISES, f"{self._subject} {what}", error, self._remedy())
+
+    def _remedy(self) -> str:
+        if self._actor.handler_error is not None and _has_on_start(self._actor.instance):
+            return f"{_KEEP_FITTING} The cause may also be that a check does not run on_start. {_AVOID_ON_START}"
+        return _KEEP_FITTING
 
     def _is_from_history(self, error: BaseException) -> bool:
         """Return whether an exception comes from a recorded failure, timeout or cancellation, and not from new code."""
@@ -233,18 +234,25 @@ class DryReplay:
                 return CheckProblem(ProblemKind.UNCHECKED, f"{self._subject} uses {cause}, which needs a running node")
             if isinstance(cause, AttributeError) and _may_need_on_start(self._actor.instance, cause):
                 what = f"{self._subject} may need on_start, which a check does not run:"
-                remedy = "Set what a workflow uses between its steps in __init__, or declare it with provided()."
-                return problem_of(ProblemKind.UNCHECKED, what, cause, remedy)
+                return problem_of(ProblemKind.UNCHECKED, what, cause, _AVOID_ON_START)
         return None
+
+
+def _has_on_start(actor: Any) -> bool:
+    return actor.__class__.on_start is not Actor.on_start
 
 
 def _may_need_on_start(actor: Any, error: AttributeError) -> bool:
     """Return whether an error may come from an attribute that `on_start` sets, and that is missing or still None."""
-    cls: Any = actor.__class__
-    if cls.on_start is Actor.on_start:
+    if not _has_on_start(actor):
         return False
-    attributes: dict[str, object] = {**vars(cls), **vars(actor)}
-    has_unset = any(
-        value is None for name, value in attributes.items() if name != "state" and not name.startswith("__")
-    )
-    return error.obj is actor or (error.obj is None and has_unset)
+    # `on_start` may call any method. An attribute that none of them assigns is missing on a real node too.
+    assigned: set[str] = set()
+    for cls in actor.__class__.__mro__:
+        for name, method in cls.__dict__.items():
+            if name != "__init__" and inspect.isfunction(method):
+                assigned.update(attributes_assigned_by(inspect.unwrap(method)))
+    if error.obj is actor:
+        return error.name in assigned
+    has_unset = any(inspect.getattr_static(actor, name, False) is None for name in assigned - {"state"})
+    return error.obj is None and has_unset

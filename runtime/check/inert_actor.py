@@ -28,12 +28,11 @@ class NeedsRunningNode(Exception):
     """The application's code has used something that a check does not have, so the check cannot judge that code."""
 
 
-class RecordingLog(Logger):
-    """A log that prints nothing. It passes each event with its fields to a function."""
+class SilentLog(Logger):
+    """A log that prints nothing."""
 
-    def __init__(self, on_event: Callable[[object, dict[str, Any]], None] = lambda event, fields: None) -> None:
+    def __init__(self) -> None:
         super().__init__("ringcast", {})
-        self._on_event = on_event
 
     def bind(self, **values: Any) -> Self:
         """Return this same log."""
@@ -41,10 +40,10 @@ class RecordingLog(Logger):
 
     def __getattr__(self, name: str) -> Any:
         """Return the method for any level."""
-        return self._record
+        return self._discard
 
-    def _record(self, event: object = None, /, *args: object, **fields: Any) -> None:
-        self._on_event(event, fields)
+    def _discard(self, /, *args: object, **fields: object) -> None:
+        pass
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,13 +26,12 @@ from ..durable.workflows.steps.workflow_api import WorkflowApi
 
 if TYPE_CHECKING:
     from ringcast.errors import Certainty
-    from ringcast.logger import Logger
 
     from ...actors.messages import Message
     from ...actors.step_policy import StepPolicy
     from ..activation.messages.envelope import Envelope
     from ..durable.workflows.replay.execution import Execution
-    from ..durable.workflows.replay.run_host import Change, ExecutionProgress, LookAheadState
+    from ..durable.workflows.replay.run_host import Change, DeviationKind, ExecutionProgress, LookAheadState
     from .inert_actor import InertCell
 
 _JITTER = random.Random(0)
@@ -81,9 +80,9 @@ class InertActorHost:
     has_failed = False
     is_ready = False
 
-    def __init__(self, cell: InertCell, log: Logger) -> None:
+    def __init__(self, cell: InertCell) -> None:
         self.loop = asyncio.get_running_loop()
-        self.log = log
+        self.log = cell.host.log
         self.rng = _JITTER
         self.waits = InertWaits()
         self.store: Any = cell.host.store
@@ -155,6 +154,7 @@ class InertRunHost:
         has_ended: Whether the handler has returned, raised or continued as new.
         error: The exception with which the run would end, if any.
         blocked_reason: Why the run would be blocked, if it would.
+        deviations: Where the code has departed from the history, each with the name of the step.
     """
 
     execution: Execution
@@ -176,6 +176,7 @@ class InertRunHost:
         self.has_ended = False
         self.error: BaseException | None = None
         self.blocked_reason: str | None = None
+        self.deviations: list[tuple[DeviationKind, str]] = []
 
     def save_soon(self, change: Change) -> None:
         self.save(change)
@@ -228,6 +229,9 @@ class InertRunHost:
 
     def restart(self) -> None:
         self.wants_restart = True
+
+    def report_deviation(self, kind: DeviationKind, step: str) -> None:
+        self.deviations.append((kind, step))
 
     def is_first_warning(self, topic: str) -> bool:
         return False

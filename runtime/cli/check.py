@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import sqlite3
 import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TextIO
 
 import click
 
 from ringcast.errors import ConfigError, StoreError
 
+from ...security.private import is_dry_run
+from ..logs.printable import as_json as json_line
 from ..logs.printable import on_lines
 from ..node.options import store_option
 from ..reports.wording import counted
 from ..run import run_on_new_loop
 from ..stores.backup_file import BackupSource
 from .application import loaded_node
-from .options import AS_JSON, print_json
+from .options import AS_JSON
 from .progress import ProgressLine
 from .tables import print_line, print_sentence
 from .up import imported
@@ -80,10 +83,11 @@ def check(
         raise click.UsageError("too many arguments; name a store with --store")
     if address is not None and backup is not None:
         raise click.UsageError("give either --store or --backup")
+    output = _reserve_stdout() if as_json else sys.stdout
     try:
         # What the application prints must not get into the result.
         with contextlib.redirect_stdout(sys.stderr), contextlib.closing(ProgressLine()) as progress:
-            node = loaded_node(application, imported(application))
+            node = _load_node(application)
             source = _source(node, address, backup)
             report: CheckReport = run_on_new_loop(_check(node, source, sample, timeout, progress))
     except (ConfigError, StoreError, click.ClickException) as error:
@@ -92,16 +96,39 @@ def check(
         raise CheckFailed(f"the check needs room for a copy of the store in $TMPDIR: {error}") from None
     except KeyboardInterrupt:
         raise CheckFailed("the check was interrupted") from None
-    except (Exception, SystemExit):  # such as from the function that makes the node
+    except (Exception, SystemExit, asyncio.CancelledError):  # such as from the function that makes the node
         raise CheckFailed(on_lines(f"the check has failed:\n{traceback.format_exc().rstrip()}")) from None
 
     if as_json:
         findings = [group.as_document() for group in report.findings]
         unchecked = [group.as_document() for group in report.unchecked]
-        print_json({"source": source.name, "checked": report.checked, "findings": findings, "unchecked": unchecked})
+        document = {"source": source.name, "checked": report.checked, "findings": findings, "unchecked": unchecked}
+        click.echo(json_line(document), file=output)
     else:
         _print_report(report, source.name)
     sys.exit(report.exit_code)
+
+
+def _reserve_stdout() -> TextIO:
+    """Return a stream to stdout, and send all other output to stderr until the process ends.
+
+    Subprocesses and C libraries write to the descriptor itself, and `atexit` functions print after the result.
+    """
+    stdout = sys.__stdout__
+    if stdout is None or stdout is not sys.stdout or stdout.isatty():
+        return sys.stdout
+    stdout.flush()
+    reserved = os.dup(stdout.fileno())
+    os.dup2(sys.stderr.fileno(), stdout.fileno())
+    return open(reserved, "w", encoding="utf-8", closefd=False)
+
+
+def _load_node(application: str) -> Node:
+    token = is_dry_run.set(True)
+    try:
+        return loaded_node(application, imported(application))
+    finally:
+        is_dry_run.reset(token)
 
 
 def _source(node: Node, address: str | None, backup: str | None) -> TransferSource:

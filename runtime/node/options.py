@@ -35,7 +35,7 @@ from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Seeds, Source
 from ...discovery.storage.disk import Folder
 from ...security.material import Certificates
-from ...security.private import user_data
+from ...security.private import is_dry_run, user_data
 from ...security.redaction import shown, shown_address
 from ...security.secret import REMOVED_BY_PARENT, Where, take_secret, was_removed_by_parent
 from ...security.trust import Trust
@@ -377,7 +377,7 @@ def _split_brain(given: object) -> str:
 
 
 def _archive(given: str | os.PathLike[str] | None) -> Archive | None:
-    if given is None:
+    if given is None or is_dry_run.get():
         return None
     from ...discovery.storage.archive import Archive
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ..actor_host import ActorHost
     from ..history.event_feed import EventFeed
     from ..history.records import RunExtras, StepRecord
-    from ..replay.run_host import Change, ExecutionProgress
+    from ..replay.run_host import Change, DeviationKind, ExecutionProgress
     from .finisher import RunFinisher
     from .history_writer import HistoryWriter
     from .node_services import NodeServices
@@ -217,6 +217,9 @@ class RunBinding:
     def restart(self) -> None:
         """Start a new execution from the stored history."""
         self._runner.restart(self._run)
+
+    def report_deviation(self, kind: DeviationKind, step: str) -> None:
+        """Do nothing, because the engine's warning in the log is all that a node needs."""
 
     def is_first_warning(self, topic: str) -> bool:
         """Return True only the first time that this node is asked about a topic, for the actor's class."""

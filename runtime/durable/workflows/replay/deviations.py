@@ -82,6 +82,7 @@ class Deviations:
 
     def log_inserted(self, step: str, before: StepRecord) -> None:
         """Log that a new step runs in the past of the run, in front of a record."""
+        self._run.report_deviation("inserted", step.lstrip(INTERNAL))
         self._log("a new step runs in a run's past", step=step.lstrip(INTERNAL), before=before.name.lstrip(INTERNAL))
 
     def log_skipped(self, record: StepRecord) -> None:
@@ -90,6 +91,7 @@ class Deviations:
         The scheduler calls this when it gives up waiting for the record. The skip is also saved with the run.
         """
         if record.order > self.skipped_until:
+            self._run.report_deviation("skipped", record.name.lstrip(INTERNAL))
             self._log("a run skips a record that its code no longer reaches", step=record.name.lstrip(INTERNAL))
             self._accept_gaps_until(record.order)
 

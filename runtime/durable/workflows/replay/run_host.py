@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from ..history.event_feed import EventFeed
@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 
 Change = Callable[[], object]
 """A function that adds something to the actor's open transaction. After a failed write it is called again."""
+
+DeviationKind = Literal["inserted", "revived", "skipped"]
+"""A step runs in the run's past, or runs although the history has it as cancelled, or is recorded but passed by."""
 
 
 class ExecutionProgress(NamedTuple):
@@ -169,6 +172,10 @@ class RunHost(Protocol):
 
     def restart(self) -> None:
         """Start a new execution from the stored history. The present one must have been evicted."""
+        ...
+
+    def report_deviation(self, kind: DeviationKind, step: str) -> None:
+        """Take note that the execution carries on, although its code departs from the history at a step."""
         ...
 
     def is_first_warning(self, topic: str) -> bool:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
 import json
+import os
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -50,6 +52,12 @@ def same_code() -> Node:
 def changed_code() -> Node:
     global first_step
     first_step = "wrap"
+    return same_code()
+
+
+def noisy_code() -> Node:
+    os.write(1, b"output of a C library")
+    atexit.register(print, "goodbye")
     return same_code()
 
 
@@ -137,6 +145,33 @@ async def in_own_process(code: str, store: str) -> tuple[int | None, Any]:
     process = await asyncio.create_subprocess_exec(sys.executable, *words, "--json", stdout=asyncio.subprocess.PIPE)
     output, _ = await process.communicate()
     return process.returncode, json.loads(output)
+
+
+async def test_it_creates_no_file_and_prints_only_its_document(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = f"sqlite:///{tmp_path}/shop.db"
+    async with node_with_runs(store):
+        pass
+    home = tmp_path / "home"
+    home.mkdir()
+    for name in ("HOME", "XDG_DATA_HOME", "TMPDIR"):
+        monkeypatch.setenv(name, str(home))
+    monkeypatch.setenv("RINGCAST_DATA_DIR", str(home / "node"))
+    exit_code, result = await in_own_process("noisy_code", store)
+    assert (exit_code, result["checked"]["runs"], list(home.iterdir())) == (0, WAITING, [])
+
+
+async def test_a_damaged_backup_is_never_reported_as_clean(tmp_path: Path) -> None:
+    store = f"sqlite:///{tmp_path}/shop.db"
+    async with node_with_runs(store):
+        pass
+    backup = tmp_path / "backup"
+    await invoke("store", "backup", backup, "--store", store)
+    whole = backup.read_bytes()
+    for damaged in (b"", whole[:100], whole[:-12], whole * 2, whole.replace(b"pack", b"puck"), b"\x1f\x8b" + whole):
+        backup.write_bytes(damaged)
+        result = await checked("same_code", "--backup", backup)
+        assert (result.exit_code, result.stdout) == (2, "")
+        assert result.error.startswith(str(backup))
 
 
 async def execute(address: str, statement: str) -> None:

@@ -117,6 +117,10 @@ async def with_attribute_of_on_start(actor: Any) -> None:
     await actor.context.step("reserve", actor.client.upper)
 
 
+async def with_misspelt_attribute(actor: Any) -> None:
+    await actor.context.step("reserve", actor.clients.upper)
+
+
 async def with_call_between_steps(actor: Any) -> None:
     await actor.context.me.pay()
 
@@ -156,6 +160,8 @@ async def with_new_sleep(actor: Any) -> None:
         (with_early_round, "default", "blocked", "continue_as_new"),
         (with_step_behind_endless_wait, "strict", "blocked", "'reserve'"),
         (with_endless_wait, "default", "undecided", "no step"),
+        (with_misspelt_attribute, "default", "raises", "clients"),
+        (with_misspelt_attribute, "strict", "blocked", "clients"),
         (with_attribute_of_on_start, "strict", "unchecked", "on_start"),
     ],
     ids=lambda value: getattr(value, "__name__", str(value)[:12]),
