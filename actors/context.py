@@ -77,7 +77,8 @@ class Timer:
         """Stop the timer; safe to call repeatedly.
 
         A message already in the mailbox is still handled, unless `withdraw` is set: use that to re-arm a watchdog.
-        If a durable actor's turn is rolled back, a timer runs on that an attribute held or a new timer was to replace.
+        If a durable actor's turn is rolled back, the timer resumes if an attribute held it or a new timer was to
+        replace it.
         """
         self._cancel()
 
@@ -274,7 +275,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         when_full: WhenFull = "drop",
         cursor: str | None = None,
     ) -> None:
-        """Have each message of a topic told to this actor: ``await context.subscribe(payments, self.paid)``.
+        """Deliver a topic's messages to this actor as tells: ``await context.subscribe(payments, self.paid)``.
 
         The subscription follows a spawned or durable actor through restarts and moves. For any other actor it ends with
         the activation. An actor with a subscription does not become idle. It is safe to subscribe twice.
@@ -313,10 +314,10 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         Their callers get a `CallError` that says so, once the handler has cleaned up. Calls that are still in the
         mailbox are not affected, and neither is the call that cancels.
 
-        The runs of a workflow are cancelled with the turn's save, for good. The step that runs or waits raises
-        `RunCancelled`, and later steps still work, to compensate. A further cancellation spares the steps that are
-        taken while that exception is handled. With `children`, the runs that are their steps are cancelled too, and
-        theirs. `RunHandle.cancel` ends a single run.
+        The runs of a workflow are cancelled permanently when the turn is saved. The current step raises
+        `RunCancelled`, and later steps still work, for compensation. A further cancellation does not interrupt steps
+        that run while that exception is handled. With `children`, their child workflows are also cancelled,
+        recursively. `RunHandle.cancel` ends a single run.
 
         Returns:
             The number of calls that were cancelled.
@@ -328,11 +329,11 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
     ) -> Coroutine[Any, Any, A | None]:
         """Wait for a condition, holding no turn: ``await self.context.until(lambda: self.state.version > seen, 30)``.
 
-        It is for background handlers, streams, tasks and workflows. The condition is tried now and after each
-        turn, once that is saved. A call that waits here is cancelled when the actor moves; a run goes on.
+        It is for background handlers, streams, tasks and workflows. The condition is evaluated immediately and after
+        each turn, once that is saved. A call that waits here is cancelled when the actor moves; a run continues.
 
         Args:
-            condition: A plain function that looks at the actor, and changes nothing.
+            condition: A plain function that reads the actor without changing it.
             timeout: Seconds to wait; None for no limit.
             name: Only in a workflow, which records the deadline and the outcome under it, as for a `step`.
 
@@ -362,11 +363,12 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
     ) -> Coroutine[Any, Any, Decision]:
         """Wait in a workflow until a person approves or denies: ``await context.approval("refund", {"cents": 950})``.
 
-        The run leaves memory meanwhile. `Node.approvals` lists what waits, and `RunHandle.approve` answers.
+        The run is unloaded while it waits. `Node.approvals` lists pending approvals, and `RunHandle.approve` answers
+        them.
 
         Args:
             name: Unique in the run, like that of a step.
-            request: What the approver is shown. It may take 64 KiB.
+            request: What the approver is shown. It is limited to 64 KiB.
             timeout: How long to wait; None for no limit.
             expose: Lets clients, limited nodes and users of the gateway see and answer it, even the one who has started
                 the run. Otherwise only full members and operators may.
@@ -381,7 +383,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         return cast("Coroutine[Any, Any, Decision]", waiting)
 
     def sleep(self: Context[DurableActor[Any]], duration: float | timedelta, *, name: str) -> Coroutine[Any, Any, None]:
-        """Wait in a workflow. The deadline is recorded under `name`, and the run leaves memory meanwhile.
+        """Wait in a workflow. The deadline is recorded under `name`, and the run is unloaded while it waits.
 
         Raises:
             RuntimeError: If called anywhere else, or twice with one name.
@@ -424,26 +426,26 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
 
         A workflow is a method with ``@handler(resumable=True)``, and a run is one call of it.
 
-        When the run is resumed, the step returns the recorded result or raises the recorded exception. A step that was
-        cut off runs again; `message_id` is the same each time, and serves as the idempotency key for other services.
+        When the run is resumed, the step returns the recorded result or raises the recorded exception. An interrupted
+        step runs again; `message_id` is the same each time, and serves as the idempotency key for other services.
 
         A method of the actor itself runs as a turn that is saved with the record, and a handler of a durable actor is
         asked with that key, so both take effect exactly once. Anything else runs outside any turn.
 
         Args:
-            name: Finds the step's record, whatever its position. A run uses each name once.
+            name: Identifies the step's record, regardless of its position. A run uses each name once.
             call: A function, async or not. Use `functools.partial` for keyword arguments.
             args: Its arguments, which are not stored.
-            tries: How often to call it while it raises.
-            once: Record the beginning first, so that a step that was cut off raises rather than runs again.
-            timeout: Ends each try with `CallTimeout`.
-            backoff: Gives the pauses between tries; by default that of the class's ``supervision`` does.
-            retry_if: Gets the exception of a try, and returns False for a final one, True, or the seconds to wait.
+            tries: The maximum number of attempts if it raises.
+            once: Record the start first, so that an interrupted step raises instead of running again.
+            timeout: Limits each attempt, which then fails with `CallTimeout`.
+            backoff: The delay between attempts. Defaults to the backoff of the class's ``supervision``.
+            retry_if: Receives the exception, and returns False to give up, True to retry, or the seconds to wait.
 
         Raises:
-            StepInterrupted: If a step with `once` was cut off.
+            StepInterrupted: If a step with `once` was interrupted.
             RunCancelled: If `cancel` has ended the run.
-            CodecError: If the result cannot be stored. That is recorded too, and not tried again.
+            CodecError: If the result cannot be stored. That is recorded too, and not retried.
             RuntimeError: If called outside a workflow, inside another step, or twice with one name.
         """
         if not callable(call):
@@ -488,20 +490,20 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         """Start the workflow's handler again with these arguments and an empty history. Awaiting it does not return.
 
         The run keeps its id, its handles, its callers, its followers and its place under ``overlap=``, and a pending
-        cancellation carries over. Its steps may use their names again, and get new ids. The old round ends as if the
-        run left memory, so a step in a ``finally`` around this call does not run.
+        cancellation carries over. Its steps may reuse their names, and get new ids. The old round ends as if the
+        run were unloaded, so a step in a ``finally`` around this call does not run.
 
         Raises:
             RuntimeError: If another step of the run is still running, or if called outside a workflow or in a step.
-            TypeError: If the arguments do not fit the handler.
+            TypeError: If the arguments do not match the handler.
             CodecError: If they cannot be stored.
         """
         return cast("Coroutine[Any, Any, NoReturn]", self._steps("continue_as_new()").continue_as_new(args, kwargs))
 
     def emit(self, item: object) -> None:
-        """Give an item to the followers of a workflow's run, inside a step: ``self.context.emit(token)``.
+        """Send an item to the followers of a workflow's run, inside a step: ``self.context.emit(token)``.
 
-        It takes no turn and no write. The items are saved with the step's record; see `RunHandle.follow`.
+        It needs neither a turn nor an extra write. The items are saved with the step's record; see `RunHandle.follow`.
 
         Raises:
             CodecError: If the item cannot be stored, or the step or the run has emitted too much.
@@ -536,7 +538,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
 
         Args:
             coroutine: The work.
-            name: Names the task in errors; by default the coroutine's function does.
+            name: The task's name in errors. Defaults to the name of the coroutine function.
         """
         return self._activation.create_task(coroutine, name)
 
@@ -581,19 +583,20 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
     async def keep_running(self, is_wanted: bool = True, /) -> None:
         """Keep this keyed actor active, until ``keep_running(False)`` or a `stop`.
 
-        It does not go idle, and starts again without a message after a failure, a move or the loss of its node. A
-        durable actor saves this with its turn, and also starts after a restart of all nodes; `delete_state` ends it.
+        It does not go idle, and restarts automatically, without a message, after a failure, a move or the loss of its
+        node. A durable actor saves this with its turn, and also starts after a restart of all nodes; `delete_state`
+        ends it.
 
         Raises:
             RuntimeError: If a durable actor calls this outside a turn or from a `read_only` handler.
-            TypeError: If the actor was spawned, which its supervisor keeps running.
+            TypeError: If the actor was spawned, because its supervisor keeps it running.
         """
         await self._activation.keep_running(is_wanted)
 
     async def reopen(self, key: TypeForm[A], failed: A | None = None, /) -> A:
         """Have this node close a provider and open it again, and return the new value, which all its actors then get.
 
-        Calls at the same time share one attempt. If that raises, so do they, and the old value stays until the next.
+        Concurrent calls share one attempt. If that raises, so do they, and the old value stays until the next.
 
         Args:
             key: The provider's type, as for `provided`.
@@ -640,14 +643,14 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         `method` is a message of a ref, `put` of a queue, or `publish` of a topic. The message survives crashes and
         restarts. Messages to one target arrive in order. At a durable actor, a queue or a kept topic each takes effect
         exactly once. At other actors and `background` handlers it runs at least once; see `message_id`. If the handler
-        keeps raising, the message is put aside until an operator retries or drops it.
+        keeps raising, the message is dead-lettered until an operator retries or drops it.
 
         Raises:
-            MailboxFull: If too many messages of this actor wait already.
+            MailboxFull: If too many messages from this actor are already waiting.
             CodecError: If an argument cannot be stored.
             StoreError: If the arguments are too large.
             RuntimeError: If called outside a turn or from a `read_only` handler.
-            TypeError: If the actor is not durable, or the arguments do not fit the handler.
+            TypeError: If the actor is not durable, or the arguments do not match the handler.
         """
         self._activation.send(method, args, kwargs)  # at once: a forgotten `await` must not save the turn without it
 
@@ -688,8 +691,9 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
                 methods ``commit`` and ``close``.
 
         Raises:
-            StoreError: If no connection could be had. A deadlock, a serialization failure or a lost connection later
-                in the turn ends it with the same error. A step or a sent message is then repeated without using a try.
+            StoreError: If no connection could be acquired. A deadlock, a serialization failure or a lost connection
+                later in the turn ends it with the same error. A step or a sent message is then retried without counting
+                an attempt.
             ConfigError: If the store or the source cannot commit together.
             RuntimeError: If called outside a turn, in a `read_only` or `shares_commit` handler, or with a second
                 source.

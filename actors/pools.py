@@ -1,4 +1,4 @@
-"""Pools: one ref to many equal actors."""
+"""Pools: one ref to many identical actors."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class PoolAccess(SharedAccess):
         on: Placement = LeastLoaded(),  # noqa: B008 (immutable)
         route: LeastBusy | RoundRobin = LeastBusy(),
     ) -> A:
-        """Start equal actors under one supervisor, and return a ref that sends each message to one of them.
+        """Start identical actors under one supervisor, and return a ref that sends each message to one of them.
 
         Example::
 
@@ -54,9 +54,9 @@ class PoolAccess(SharedAccess):
 
         Args:
             props: The actors' class and constructor arguments.
-            size: The number of actors, or the least and the most. One is added when calls have waited for a second,
-                and one that was idle for a minute is stopped. The least is at most 100,000.
-            per_node: In place of `size`, the number of actors to keep on every node that hosts the class and has the
+            size: The number of actors, or the minimum and the maximum. One is added when calls have waited for a
+                second, and one that was idle for a minute is stopped. The minimum is at most 100,000.
+            per_node: Instead of `size`, the number of actors to keep on every node that hosts the class and has the
                 `Labels` of `on`, as nodes come and go.
             name: A cluster-wide name. If a pool of this class and name exists, its ref is returned instead.
             on: Where to run each actor. By default they are spread evenly, least loaded nodes first.

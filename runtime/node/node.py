@@ -1,6 +1,6 @@
 """`Node`: one member of a cluster, as the application sees it.
 
-A node is its `Options` and one `NodeInstance`, which has all that changes between start and end. Only what the
+A node is its `Options` and one `NodeInstance`, which holds all state that changes while it runs. Only what the
 application may hold on to outlives a run: refs, handles of shared objects, and dead letters.
 
 Actors and links run on the application's event loop. Membership runs on its own thread, and passes views, events and
@@ -145,18 +145,20 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             bootstrap: ``"auto"`` (the default), or ``"join"`` to wait for an existing cluster and never form one.
             split_brain: With ``"majority"`` (the default), nodes cut off from the majority stop serving. With
                 ``"static:3"``, in addition, no node serves while the cluster has fewer than 3 members. With
-                ``"store"``, any node that reaches the store goes on, and none serves while the store is away. With
-                ``"continue"``, nodes without a majority go on after `NodeConfig.takeover_after`, so an actor can be
-                active on both sides of a split; see docs/guides/lan.md.
+                ``"store"``, any node that reaches the store keeps serving, and none serves while the store is
+                unavailable. With ``"continue"``, nodes without a majority continue after `NodeConfig.takeover_after`,
+                so an actor can be active on both sides of a split; see docs/guides/lan.md.
             http: The ``"host:port"`` on which to serve probes, metrics and the dashboard. Needs ``ringcast[http]``.
-            http_token: A file with the token that the dashboard asks for. Beyond the loopback it is off without one.
-            provide: For each type that actors declare with `provided`, a function without arguments that makes the
+            http_token: A file with the token that the dashboard asks for. Without one, the dashboard is available only
+                on the loopback.
+            provide: For each type that actors declare with `provided`, a function without arguments that creates the
                 value. It may be async, and may return a context manager. The node opens them in order before it joins,
-                and closes them in reverse after its last actor. It hosts only classes whose needs it provides.
+                and closes them in reverse after its last actor. It hosts only classes whose dependencies it provides.
             carry: Context variables whose values follow asks, tells and streams into their handlers, and appear in
-                `Context.log`. They are matched by name, and may take 900 bytes together. Clients can set them too.
+                `Context.log`. They are matched by name, and are limited to 900 bytes in total. Clients can set them
+                too.
             middleware: Functions ``async def f(call, proceed)`` that run around each of the application's handlers on
-                this node, the first outermost. ``await proceed()`` gives the result; see `Call`.
+                this node, the first outermost. ``await proceed()`` returns the result; see `Call`.
             unknown: Any other keyword raises `ConfigError`.
 
         Raises:
@@ -237,7 +239,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """Join or form the cluster, and return once this node is a member.
 
         If nodes that this one cannot reach serve the cluster from the same store, it *stands by*: this method returns,
-        `ready` is false, and calls wait. What it spawns meanwhile starts once it is a member.
+        `ready` is false, and calls wait. Actors that it spawns in the meantime start once it is a member.
 
         Raises:
             ConfigError: If the port is in use, an option is invalid or a provider fails.
@@ -314,7 +316,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             self._run.log.critical("the node has ended, and every call will fail: start the application again")
 
     def provided(self, key: TypeForm[A], /) -> A:
-        """Return the value that this node's provider has made: ``engine = node.provided(AsyncEngine)``.
+        """Return the value that this node's provider has created: ``engine = node.provided(AsyncEngine)``.
 
         It is the value that the node's actors get. A provider may use this to get the value of an earlier one.
 
@@ -364,11 +366,11 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             kwargs: Its keyword arguments.
 
         Returns:
-            The message's `Context.message_id`. A run that it begins has this id too, for `RunHandle`.
+            The message's `Context.message_id`. A run that it starts has this id too, for `RunHandle`.
 
         Raises:
             ConfigError: If the store is neither PostgreSQL nor in memory, or the connection leads to another database.
-            TypeError: If `connection` is no such thing, or the arguments do not match the handler's parameters.
+            TypeError: If `connection` has an unsupported type, or the arguments do not match the handler's parameters.
             CodecError: If an argument cannot be stored.
             StoreError: If the arguments take more than `NodeConfig.max_state_bytes`.
         """
@@ -427,15 +429,15 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         await self._parts.lifecycle.stop(ref)
 
     async def erase(self, ref: object) -> bool:
-        """Stop a keyed durable actor, and remove all that is stored of it, with its key, replies and unsent messages.
+        """Stop a keyed durable actor, and remove all its stored data, including its key, replies and unsent messages.
 
         Returns:
             Whether it had a state, a run or a message. Its next call finds the initial state.
 
         Raises:
             TypeError: If the actor is spawned, or not durable.
-            ConfigError: If the store is the application's own, and cannot remove rows.
-            StoreError: If something may be left, at the latest after `ask_timeout`. Erasing again is safe.
+            ConfigError: If the store is a custom store that cannot remove rows.
+            StoreError: If some data may remain, at the latest after `ask_timeout`. Erasing again is safe.
             NodeStopped: If this node is not running.
         """
         self._require_running("erase")
@@ -455,7 +457,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
     def keys(self, cls: type[DurableActor[Any]]) -> AsyncIterator[Any]:
         """Iterate over the keys that have stored state: ``async for key in node.keys(Auction)``.
 
-        The store is read by pages, in no particular order, and no actor is activated. Spawned actors are left out.
+        The store is read in pages, in no particular order, and no actor is activated. Spawned actors are omitted.
 
         Raises:
             TypeError: If the class is not durable.
@@ -473,7 +475,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         after: str | None = None,
         limit: int | None = None,
     ) -> AsyncIterator[FoundRun]:
-        """Iterate over the workflow runs of a class's keyed actors, the newest first, without activating any.
+        """Iterate over the workflow runs of a class's keyed actors, newest first, without activating any.
 
         Example::
 
@@ -484,7 +486,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             cls: A durable class.
             status: Only the runs with this status. Ended runs are listed for as long as they are kept.
             after: The `FoundRun.cursor` of the last result of the previous page.
-            limit: The most results.
+            limit: The maximum number of results.
 
         Raises:
             TypeError: If the class is not durable.
@@ -499,7 +501,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
     def approvals(
         self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None
     ) -> AsyncIterator[PendingApproval]:
-        """Iterate over the approvals that wait at a class's keyed actors, the oldest first, without activating any.
+        """Iterate over the pending approvals of a class's keyed actors, oldest first, without activating any.
 
         Example::
 
@@ -509,7 +511,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         Args:
             cls: A durable class.
             after: The `PendingApproval.cursor` of the last result of the previous page.
-            limit: The most results.
+            limit: The maximum number of results.
 
         Raises:
             TypeError: If the class is not durable.
@@ -583,7 +585,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             timeout: The longest wait in seconds, or None for no limit.
 
         Raises:
-            TimeoutError: If the cluster still has fewer members, or this node no lease, after `timeout` seconds.
+            TimeoutError: If the cluster still has fewer members, or this node has no lease, after `timeout` seconds.
             NodeStopped: If this node has not started, or leaves while waiting.
         """
         try:
