@@ -152,9 +152,14 @@ def database() -> Iterator[str]:
         pytest.skip(str(error))
 
 
+def readme_block(beginning: str) -> Block:
+    [block] = [block for block in blocks(ROOT / "README.md") if block.text.startswith(beginning)]
+    return block
+
+
 @pytest.mark.smoke
 def test_the_front_page_loses_nothing_when_a_worker_is_killed(tmp_path: Path) -> None:
-    _, source, commands, _ = blocks(ROOT / "README.md")
+    source, commands = readme_block("# bank.py"), readme_block("uvicorn bank:app")
     with Terminal(tmp_path, "bank") as terminal:
         terminal.follow(source)
         printed = terminal.paste(commands.text)
@@ -170,7 +175,7 @@ async def test_the_workflow_of_the_front_page_goes_on_after_a_kill() -> None:
         done.append(argument)
 
     names: dict[str, Any] = {"__name__": __name__, "print": act}
-    exec(blocks(ROOT / "README.md")[3].text, names)
+    exec(readme_block("# orders.py").text, names)
     globals()["Order"] = names["Order"]  # where the nodes look for the class
     async with cluster(3, hosts=[__name__]) as c:
         order = c.ref(names["Order"], "book")
@@ -183,7 +188,7 @@ async def test_the_workflow_of_the_front_page_goes_on_after_a_kill() -> None:
 
 def test_the_workflow_of_the_front_page_runs_as_printed(tmp_path: Path) -> None:
     with Terminal(tmp_path, "orders") as terminal:
-        terminal.follow(blocks(ROOT / "README.md")[3])
+        terminal.follow(readme_block("# orders.py"))
         printed = terminal.paste("python orders.py 2>log")
     assert printed.startswith("charging 950\nshipping book\nshipped\n")
 
