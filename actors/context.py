@@ -438,7 +438,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
             args: Its arguments, which are not stored.
             tries: The maximum number of attempts if it raises.
             once: Record the start first, so that an interrupted step raises instead of running again.
-            timeout: Limits each attempt, which then fails with `CallTimeout`.
+            timeout: The time limit for each attempt, after which it fails with `CallTimeout`.
             backoff: The delay between attempts. Defaults to the backoff of the class's ``supervision``.
             retry_if: Receives the exception, and returns False to give up, True to retry, or the seconds to wait.
 

@@ -187,7 +187,7 @@ class RunHandle(Generic[Result_co]):
         raise CallTimeout(what, certainty=MAYBE_EXECUTED)
 
     async def follow(self, after: str | None = None) -> AsyncGenerator[RunEvent, None]:
-        """Yield what the run's steps emit, from its beginning or from the position `after`, until the run ends.
+        """Yield what the run's steps emit, from its beginning or following the position `after`, until the run ends.
 
         Raises:
             UnknownRun: If there is no such run, or if it is no longer kept.

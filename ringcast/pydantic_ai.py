@@ -219,8 +219,8 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
     Args:
         model_steps: Step options for model calls. By default they get five attempts, but a 400 is not retried.
         tool_steps: Step options for all tool calls. By default they get one attempt.
-        stream: Whether to stream each answer, and `emit` its text. An agent that judges whole responses, such as one
-            that falls back after a truncated answer, does not stream, and emits each text in one piece.
+        stream: Whether to stream each answer, and `emit` its text. An agent that evaluates complete responses, such as
+            one that falls back after a truncated answer, does not stream, and emits each text in one piece.
         models: Further models that a run may select, by name.
         event_stream_handler: Gets the agent's events, inside steps.
         name: The prefix of the step names; by default the agent's name.
