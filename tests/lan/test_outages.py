@@ -47,6 +47,21 @@ class Pump(Actor, name="outages.Pump", placement=Labels(bench="pump")):
         self.run_out = seconds
 
 
+class Ledger(DurableActor[int], name="outages.Ledger", placement=Labels(bench="pump")):
+    async def query(self, seconds: float) -> None:
+        try:
+            await asyncio.sleep(seconds)
+        except asyncio.CancelledError:
+            await asyncio.sleep(20)  # like a rollback on a dead connection
+            events.append("rolled back")
+            raise
+
+
+class LedgerWithHook(Ledger, name="outages.LedgerWithHook", placement=Labels(bench="pump")):
+    async def on_stop(self, reason: str) -> None:
+        events.append("off")
+
+
 @pytest.mark.parametrize("cls", [Valve, SavedValve])
 @simulated
 async def test_ticks_wait_for_the_lease_and_other_tells_are_refused(cls: type[Valve]) -> None:
@@ -112,3 +127,20 @@ async def test_a_board_that_boots_with_an_old_clock_yields_to_the_survivor() -> 
         await c.heal()
         await c.settled()
         assert events == []
+
+
+@pytest.mark.parametrize(("cls", "before_start"), [(Ledger, []), (LedgerWithHook, ["rolled back", "off"])])
+@simulated
+async def test_a_durable_actor_waits_only_if_it_has_hooks(cls: type[Ledger], before_start: list[str]) -> None:
+    async with cluster(2) as c:
+        here = await c.add(labels={"bench": "pump"})
+        await tell(here.ref(cls, 1).query, 100)
+        await asyncio.sleep(1)
+        await c.partition([here], [0, 1])
+        await asyncio.sleep(15)
+        await c.heal()
+        await c.settled()
+        await here.ref(cls, 1).query(0)
+        assert events == before_start
+        await asyncio.sleep(20)
+        assert "rolled back" in events

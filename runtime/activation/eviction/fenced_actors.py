@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.clock import monotonic
 
+from ....actors.actor import Actor
+
 if TYPE_CHECKING:
     from ..cell import Cell
 
@@ -26,6 +28,10 @@ class FencedActors:
 
     def add(self, cell: Cell) -> None:
         """Record that a cell with a running actor was fenced."""
+        has_cleanup = cell.kind.actor.cls.on_stop is not Actor.on_stop or cell.lifespan is not None
+        if cell.kind.is_durable and not has_cleanup:
+            # Its saves are refused anyway. A handler that hangs on a dead connection must not delay the next start.
+            return
         deadline = monotonic() + cell.host.lifecycle.stop_timeout_of(cell) + CANCELLATION_GRACE
         self.stopping[cell.kind.name, cell.key] = cell.epoch, deadline
 
