@@ -252,7 +252,11 @@ class Membership:
             self._setup = replace(self._setup, founding=founding, register=row.register)
         if self._archive is not None:
             self._archive.claim()
-            voter = self._archive.begin(self._record.incarnation)
+            try:
+                voter = self._archive.begin(self._record.incarnation)
+            except BaseException:
+                self._archive.release()  # the thread, which releases it otherwise, never starts
+                raise
             self._setup = replace(self._setup, record=voter)
             self._record = replace(self._record, incarnation=voter.incarnation)
         features = self._record.features

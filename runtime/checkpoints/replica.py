@@ -34,12 +34,14 @@ class CheckpointReplica:
         calls.serve(rpc.CLAIM_CHECKPOINT, self._answer_claim)
         calls.serve(rpc.WRITE_CHECKPOINT, self._answer_write)
 
-    async def load(self) -> None:
-        """Read the entries in the ``data_dir``, if the node has one."""
-        if self._files is not None:
-            for name, entry in (await self._files.load()).items():
-                self.observe(entry.time_us)
-                self.table.merge(name, entry)
+    async def load(self) -> bool:
+        """Read the entries in the ``data_dir``. Return whether there are any, including damaged ones."""
+        if self._files is None:
+            return False
+        for name, entry in (await self._files.load()).items():
+            self.observe(entry.time_us)
+            self.table.merge(name, entry)
+        return bool(self.table.entries or self._files.damaged)
 
     async def close(self) -> None:
         """Wait until nothing writes to the ``data_dir``. The node's background tasks must have ended."""

@@ -252,8 +252,7 @@ class CheckpointService:
 
     async def load(self) -> bool:
         """Read the checkpoints in the ``data_dir``, before the node joins. Return whether there are any."""
-        await self._replica.load()
-        return bool(self._table.entries)
+        return await self._replica.load()
 
     def cell_removed(self, cell: Cell, reason: str) -> None:
         """Forget an activation. If it was the last of an unnamed actor, remove the checkpoint too."""
