@@ -257,7 +257,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
 
         Make this the last line of ``async with node:``, which then stops the actors and hands them over. The
         process's signal handlers are replaced meanwhile and restored afterwards, so a second signal has its usual
-        effect. Outside the main thread, signals are not handled.
+        effect. While the event loop is blocked, it takes a third Ctrl-C to interrupt it. Outside the main thread,
+        signals are not handled.
 
         Raises:
             NodeStopped: If the node has failed, so that the process exits with an error and a service manager

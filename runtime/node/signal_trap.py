@@ -1,8 +1,7 @@
 """Catches the first signal that asks the process to stop, for `Node.serve_forever`.
 
 This uses `signal.signal` instead of the event loop's handlers, which Windows lacks, and which cannot be saved and
-restored. The process's own handlers return with the first signal, so a second one also ends a process whose event loop
-is blocked.
+restored. The process's own handlers return with the first signal, so they also work while the event loop is blocked.
 """
 
 from __future__ import annotations
