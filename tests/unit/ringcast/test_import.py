@@ -88,3 +88,10 @@ def test_the_doctor_hides_passwords_under_its_released_name() -> None:
     [finding] = doctor.about_environment({"RINGCAST_STORE": "postgresql://shop:hush@db/shop"})
     assert "db/shop" in finding.found
     assert "hush" not in finding.found
+
+
+def test_a_node_needs_no_optional_serializer() -> None:
+    # None in `sys.modules` makes an import fail, as if the package were not installed.
+    program = "import sys; sys.modules.update(msgspec=None, pydantic=None); import ringcast.runtime.node.assembly"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr

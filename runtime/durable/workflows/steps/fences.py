@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Iterable
 from functools import partial
 from types import FunctionType
 from typing import Any, cast
-
-import msgspec
 
 from ..replay.unordered_sets import fields_of
 
@@ -66,8 +65,10 @@ class FenceRenewal:
                 return make(changes.get(index, item) for index, item in enumerate(value))
         elif changes := self._changes(fields_of(value)):
             is_struct = hasattr(value, "__struct_fields__")
+            # msgspec is optional, and is already imported wherever a Struct exists.
+            set_field = sys.modules["msgspec"].structs.force_setattr if is_struct else object.__setattr__
             for name, field in changes.items():  # The record may be frozen.
-                (msgspec.structs.force_setattr if is_struct else object.__setattr__)(value, name, field)
+                set_field(value, name, field)
         return value
 
     def _renew_function(self, function: FunctionType) -> None:
