@@ -78,7 +78,7 @@ def codes_passed_by(error: BaseException) -> list[CodeType]:
     return [frame.f_code for frame in frames_passed_by(error)]
 
 
-def lines_passed_by(error: BaseException, *, skip: str) -> list[tuple[CodeType, int]]:
+def lines_passed_by(error: BaseException, *, skip: str | tuple[str, ...]) -> list[tuple[CodeType, int]]:
     """Return the code and line of each place that an exception has passed, outside modules that begin with `skip`."""
     passed = traceback.walk_tb(error.__traceback__)
     return [(frame.f_code, line) for frame, line in passed if not frame.f_globals.get("__name__", "").startswith(skip)]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import traceback
-
 from ringcast.errors import RingcastError
+from ringcast.interpreter.code_objects import file_of
+from ringcast.interpreter.frames import lines_passed_by
 
 from ..durable.turn.stored_errors import leaves
 from .report import CheckProblem, ProblemKind
@@ -26,9 +26,8 @@ def problem_of(kind: ProblemKind, what: str, error: BaseException, remedy: str) 
 
 def _location_of(error: BaseException) -> str | None:
     """Return the innermost line of an exception's traceback that is not ringcast's own, if there is one."""
-    location = None
-    for frame, line in traceback.walk_tb(error.__traceback__):
-        package = frame.f_globals.get("__name__", "").partition(".")[0]
-        if package not in ("ringcast", "contextlib"):
-            location = f"{frame.f_code.co_filename}, line {line}"
-    return location
+    lines = lines_passed_by(error, skip=("ringcast.", "contextlib"))
+    if not lines:
+        return None
+    code, line = lines[-1]
+    return f"{file_of(code)}, line {line}"

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from ringcast import DurableActor, Node, NodeConfig, NotAllowed, Seeds, handler, start
+from ringcast.runtime.transport import rpc
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
@@ -135,6 +136,13 @@ async def test_a_limited_node_refuses_such_a_handler(tmp_path: Path) -> None:
         async with new_node(store, secret=tmp_path / "edge", **joining) as limited:
             with pytest.raises(NotAllowed, match="limited credential"):
                 await start(limited.ref(Report, 1).build, 1)
+            for request in (
+                rpc.UPDATE_RUN_QUEUE("", None, ("", ""), None, [], []),
+                rpc.START_QUEUED_RUN("", 1, None, [], False),
+                rpc.RUN_LIMITS("", None, ""),
+            ):
+                with pytest.raises(NotAllowed):
+                    await limited._parts.system.call(full.id, request)
 
 
 @contextlib.asynccontextmanager

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from ringcast.clock import unix_time
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
+from ringcast.interpreter.literals import literals_of
 
 from .....actors.messages import BackgroundOptions, Message
 from .....actors.turn import Turn
@@ -33,7 +34,6 @@ from .child_cancellations import ChildCancellations
 from .deviations import Deviations
 from .idleness import IdleTracker
 from .interruption import Interrupted
-from .literals import literals_of
 from .lock_blocks import LockBlocks
 from .outline import HistoryOutline
 from .own_primitives import is_reachable

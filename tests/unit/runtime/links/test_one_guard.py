@@ -123,14 +123,14 @@ METHODS = {
     **{name: name for name in ("tell", "stream", "read", "find", "count", "keys", "erase", "start", "runs")},
     "approvals": "pending",
     **each("ref call", "ask"),
-    **each("close leave forked lifespan provided locate wait_for_members events stats", NO_DATA),
+    **each("close leave forked lifespan serve_forever provided locate wait_for_members events stats", NO_DATA),
     **each("lock semaphore limiter topic queue dict cache pool", SHARED),
     **each("spawn supervise stop", MEMBERS),
     **each("submit map put executor tasks", TASKS),
     "send": DATABASE_ROLE,
 }
 HANDLER_OPTIONS = {"background": "background", "resumable": "run"} | each(
-    "timeout read_only reentrant cancellable expose shares_commit overlap keep strict", "ask"
+    "timeout read_only reentrant cancellable expose shares_commit overlap keep strict concurrency", "ask"
 )
 HANDLER_OPTIONS["from_sql"] = DATABASE_ROLE
 COMMANDS = {"show": "read", "find": "find", "export": "keys", "erase": "erase"} | each(
@@ -147,6 +147,7 @@ RPC_METHODS = {
     "senders": NO_DATA,
     "indexes": NO_DATA,
     "wake_parent": NO_DATA,
+    **each("update_run_queue start_queued_run run_limits", "for full members only: see integration/test_jobs.py"),
 }
 
 

@@ -1,4 +1,4 @@
-"""Finds the string literals of a handler, which show what it may ask for where a look-ahead cannot follow it."""
+"""Finds the string literals of a workflow, which show the steps that it may take where a replay cannot follow it."""
 
 from __future__ import annotations
 
