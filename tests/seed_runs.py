@@ -8,6 +8,7 @@ import os
 import time
 import traceback
 from collections.abc import Callable
+from unittest import mock
 
 
 def run_seeds(check: Callable[[int], object], description: str | None) -> int:
@@ -19,13 +20,12 @@ def run_seeds(check: Callable[[int], object], description: str | None) -> int:
     os.environ.setdefault("RINGCAST_LOG", "critical")
     for seed in range(options.first, options.first + options.count):
         try:
-            check(seed)
+            # A simulation collects garbage, and need not scan the modules again, or what earlier seeds have left.
+            with mock.patch.object(gc, "unfreeze"):
+                check(seed)
         except Exception as error:
             failed.append(seed)
             print(f"seed {seed}:", *traceback.format_exception(error, limit=-2), flush=True)
-        # Each simulation collects garbage, and need not look again at the modules, or at what earlier seeds have left.
-        gc.collect()
-        gc.freeze()
         if (done := seed + 1 - options.first) % 25 == 0 or done == options.count:
             print(f"{done - len(failed)} of {done} seeds are clean, in {time.process_time():.0f} s", flush=True)
     print(*(["failed:", *failed] if failed else []))
