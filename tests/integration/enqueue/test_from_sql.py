@@ -14,6 +14,7 @@ import pytest
 import structlog
 
 from ringcast import DurableActor, Node, NodeConfig, RunHandle
+from ringcast.testing import wait_for_sent_work
 from tests.integration.enqueue.shop import TIMEOUT, Database, Ledger, connected, recorded
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import eventually
@@ -176,6 +177,9 @@ async def test_what_does_not_fit_stops_nothing_and_is_the_operators_to_decide(da
     for _ in range(2):  # after a restart, and after a retry, which checks again
         async with database.node(hosts=(__name__,)) as node:
             await eventually(lambda: node.stats()["messages_put_aside"] == len(misfits) - 1, TIMEOUT)
+            # A message that the previous node delivered as it stopped counts as waiting until it is delivered again.
+            with pytest.raises(AssertionError, match="sent work has failed"):
+                await wait_for_sent_work(node, within=TIMEOUT)
             listed = await state_command(node, "unsent")
             assert (listed["waiting"], listed["put_aside"]) == (1, len(misfits) - 1)
             by_id = {one["id"]: one for one in listed["messages"]}
