@@ -177,9 +177,12 @@ class Watchdog:
         return not self.has_given_up
 
     def _check(self) -> None:
+        # Read both clocks together, which keeps the GIL. Among busy threads, the rest of a check can take seconds. If
+        # the next interval had those seconds without their CPU time, the process would seem to have been stopped.
         now = monotonic()
-        # Look at the loop before any system call. That releases the GIL, and a loop that has just come back from native
-        # code would go on, and leave nothing to see.
+        cpu_time = process_time()
+        # Look at the loop before reading any file. That releases the GIL, and a loop that has just come back from
+        # native code would go on, and leave nothing to see.
         beat_seen = self._beat
         overdue = self._late(now)
         sighting = self._try_to_sight() if overdue >= self._limit and beat_seen != self._reported_beat else None
@@ -187,11 +190,12 @@ class Watchdog:
             self._tasks_seen.append(id(asyncio.current_task(self._loop)))
         else:
             self._tasks_seen.clear()
-        cpu_seconds = process_time() - self._cpu_time
+        cpu_seconds = cpu_time - self._cpu_time
         seconds = now - self._checked_at
         paused = self._suspended_since_check(now)
         self._suspended += paused  # updated first, because a heartbeat may run between these lines
-        self._checked_at, self._cpu_time = now, process_time()
+        self._checked_at = now
+        self._cpu_time = cpu_time
         self.cpu_limit.sample(now)
         if paused >= self._limit:
             self._warn_of_pause(paused, cpu_seconds, sighting)
