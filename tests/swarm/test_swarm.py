@@ -82,6 +82,11 @@ def test_the_retry_of_a_reminder_follows_the_clock_after_a_restart_in_an_outage(
     assert main(["--first", "681001611", "--count", "1", "--off", ",".join(SURGES)]) == 0
 
 
+@pytest.mark.slow
+def test_a_burst_at_long_mailboxes_leaves_time_for_the_replies() -> None:
+    assert main(["--first", "951194", "--count", "1"]) == 0
+
+
 def test_every_switch_is_drawn_on_and_off() -> None:
     runs = [drawn(seed) for seed in range(36)]
     assert [name for name in SWITCHES if len({name in on for on in runs}) != 2] == []
