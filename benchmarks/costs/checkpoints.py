@@ -1,4 +1,4 @@
-"""What a checkpoint of 100 bytes costs on three processes, compared with a remote call and in a full table.
+"""Times a checkpoint of 100 bytes on three processes, compared with a remote call and in a full table.
 
 Two clusters run at once, one with 100 entries and one with 10,000. An actor in each times a series of checkpoints, and
 one of calls with the same value to an actor in another process. Short series alternate, so that a change in the

@@ -1,1 +1,1 @@
-"""What a node finishes when it is given more work than it can do."""
+"""Benchmarks of a node that gets more calls or stored work than it can handle."""

@@ -74,7 +74,7 @@ class OrderImport(DurableActor[int], name="benchmarks.OrderImport"):
 
 
 class BacklogFigures(NamedTuple):
-    """What one process has measured. `p99` is in seconds, and `failed` counts live calls."""
+    """The measurements of one benchmark process. `p99` is in seconds, and `failed` counts live calls."""
 
     rows: int
     per_second: float

@@ -24,7 +24,8 @@ def pack_checked(fields: Sequence[object]) -> bytes:
 
 def unpack_checked(data: bytes, what: str) -> object:
     """Verify and decode a file's content. If it is corrupt, raise a `ValueError` that calls it `what`."""
-    digest, body = data[:_DIGEST_BYTES], data[_DIGEST_BYTES:]
+    digest = data[:_DIGEST_BYTES]
+    body = data[_DIGEST_BYTES:]
     if blake2b(body, digest_size=_DIGEST_BYTES).digest() != digest:
         raise ValueError(f"{what} is damaged")
     return _unpack(body)

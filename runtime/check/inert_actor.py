@@ -48,7 +48,7 @@ class SilentLog(Logger):
 
 @dataclass(frozen=True, slots=True)
 class InertNode:
-    """What a check takes from the application's node, which is never started.
+    """The parts of the application's node that ``ringcast check`` uses. The node is never started.
 
     Attributes:
         id: The node's id, for errors.

@@ -253,7 +253,7 @@ class InertRunHost:
 
 
 class InertWorkflowApi(WorkflowApi):
-    """What the handler's code reaches in a check.
+    """The workflow operations that a handler can call during ``ringcast check``.
 
     Attributes:
         handled_errors: For each step without a record that was reached in an ``except`` or a ``finally``, the

@@ -18,7 +18,7 @@ _NUMBER_OR_ID = re.compile(r"\b(\d|[0-9a-f]{8})[\w-]*")
 
 
 class ProblemKind(enum.StrEnum):
-    """What a problem is about. The values appear in the JSON output."""
+    """The category of a problem that ``ringcast check`` reports. The values appear in the JSON output."""
 
     BLOCKED = "blocked"
     RAISES = "raises"

@@ -94,7 +94,8 @@ class CheckpointExchange:
                 size += len(entry.value or b"")
             if size >= PIECE_BYTES:
                 yield piece
-                piece, size = {}, 0
+                piece = {}
+                size = 0
         if piece:
             yield piece
 

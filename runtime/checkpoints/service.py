@@ -161,7 +161,9 @@ class CheckpointService:
 
     async def _try_claim(self, use: _CheckpointUse) -> CheckpointTerm | None:
         """Claim a term by what this node knows. Return None if a holder knew more, and it must be repeated."""
-        name, table, replica = use.name, self._table, self._replica
+        name = use.name
+        table = self._table
+        replica = self._replica
         view = self._host.kinds.view
         assert view is not None, "an actor is running"
         is_exclusive = not all_continue(view)
@@ -187,7 +189,10 @@ class CheckpointService:
 
     async def _replicate(self, use: _CheckpointUse, value: bytes | None) -> None:
         """Write a value or a deletion, and wait until every holder has it."""
-        cell, name, table, replica = use.cell, use.name, self._table, self._replica
+        cell = use.cell
+        name = use.name
+        table = self._table
+        replica = self._replica
         term = await self._term_of(use)
         if value is not None and not table.has_room(name, value):
             raise _store_error(
@@ -234,7 +239,9 @@ class CheckpointService:
             self._host.background(self._start_again(cell))
 
     async def _start_again(self, cell: Cell) -> None:
-        host, actor_class, key = self._host, cell.kind, cell.key
+        host = self._host
+        actor_class = cell.kind
+        key = cell.key
         if cell.spawn_state is not None:
             child_side = self._lifecycle.child_side
             if cell.is_registered and await child_side.halt(actor_class.name, key):

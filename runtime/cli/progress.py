@@ -24,7 +24,8 @@ class ProgressLine:
         """Show how much of a step is done, unless that was shown a moment ago."""
         if step == self._step and monotonic() < self._next:
             return
-        self._step, self._next = step, monotonic() + (_ON_TERMINAL if self._is_terminal else _IN_LOG)
+        self._step = step
+        self._next = monotonic() + (_ON_TERMINAL if self._is_terminal else _IN_LOG)
         text = f"{step} ({done})"
         click.echo(f"\r{text}\x1b[K" if self._is_terminal else text, nl=not self._is_terminal, err=True)
 

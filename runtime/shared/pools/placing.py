@@ -48,7 +48,8 @@ def on_one_of(shared: Shared, class_name: str, nodes: Collection[str]) -> Near |
 
     It is near a keyed actor of the class, which is never activated. Nodes of release 0.1 understand that, too.
     """
-    kinds, salt = shared.host.kinds, uuid.uuid4().hex[:8]
+    kinds = shared.host.kinds
+    salt = uuid.uuid4().hex[:8]
     for attempt in range(32 * len(kinds.members)):
         if kinds.owner_or_none(kinds.named(class_name), (salt, attempt)) in nodes:
             return Near(kinds.ref_by_name(class_name, (salt, attempt), None))

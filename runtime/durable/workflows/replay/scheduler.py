@@ -418,7 +418,8 @@ class ReplayScheduler:
             return False
         if not pending.new:
             return self._fire_new_sleep() or None
-        steps, pending.new = pending.new, []
+        steps = pending.new
+        pending.new = []
         for step in steps:
             step.release()  # It returns a placeholder.
         return True
