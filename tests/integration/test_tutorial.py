@@ -69,18 +69,19 @@ class Terminal(contextlib.ExitStack):
             for line in block.text.splitlines():
                 self.enter(line)
 
-    def paste(self, lines: str) -> str:
-        """Give lines to a shell all at once, and return what was printed by the time that the last has ended."""
+    def paste(self, lines: str, *, until: str = "") -> str:
+        """Give lines to a shell all at once. Return the output when the last has ended and `until` was printed."""
         for shown, used in self._instead.items():
             lines = lines.replace(shown, used)
         folder, environment = self._session.folder, self._session.environment
         with (log := folder / "pasted.log").open("wb") as file:
-            script = ["sh", "-c", f"{lines}\nsleep 1; echo ENDED; wait"]
+            script = ["sh", "-c", f"{lines}\necho ENDED; wait"]
             shell = subprocess.Popen(
                 script, cwd=folder, env=environment, stdout=file, stderr=file, start_new_session=True
             )
         self.callback(self._end, shell)
         wait_until(lambda: "ENDED" in log.read_text(), log.read_text)
+        wait_until(lambda: until in log.read_text(), log.read_text)
         return log.read_text()
 
     def enter(self, line: str) -> None:
@@ -162,7 +163,8 @@ def test_the_front_page_loses_nothing_when_a_worker_is_killed(tmp_path: Path) ->
     source, commands = readme_block("# bank.py"), readme_block("uvicorn bank:app")
     with Terminal(tmp_path, "bank") as terminal:
         terminal.follow(source)
-        printed = terminal.paste(commands.text)
+        # uvicorn's report proves the kill. It comes five seconds late if a health check of the worker was under way.
+        printed = terminal.paste(commands.text, until="died")
     assert '{"balance":750,' in printed, printed
     assert "died" in printed, "uvicorn reports the killed worker"
 
