@@ -5,7 +5,7 @@ The *host* has all cells of a node. A *turn* is the handling of one message. A *
 the node that owns its key; a *spawned* actor is started by a parent, and restarted by its supervisor. The variable
 `kind` always holds a `HostedClass`: the node's record of one actor class.
 
-Each layer imports only those below it, and a contract in pyproject.toml keeps it so. The exceptions are annotations:
+Each layer imports only those below it, and a contract in .ci/layers.toml keeps it so. The exceptions are annotations:
 the parts of a cell or a host are handed their owner, and name its type.
 
 * `host` creates and removes cells, and admits messages to them.

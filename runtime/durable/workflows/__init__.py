@@ -5,7 +5,7 @@ the run's *history*. An *execution* takes a run through its handler from the fir
 that recorded steps return their recorded outcomes, and then starts the steps that follow. An execution is *evicted*
 when its actor leaves memory.
 
-Each layer imports only those below it, and a contract in pyproject.toml keeps it so:
+Each layer imports only those below it, and a contract in .ci/layers.toml keeps it so:
 
 * `operator_requests` answers ``ringcast runs`` and the dashboard.
 * `node_workflows` has what the workflows of one node share, and `actor_workflows` has those of one actor.

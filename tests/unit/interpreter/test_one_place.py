@@ -1,6 +1,6 @@
 """Only `ringcast.interpreter` reaches into the interpreter.
 
-The import contract in pyproject.toml covers whole modules. This test covers single names.
+The import contract in .ci/layers.toml covers whole modules. This test covers single names.
 """
 
 from __future__ import annotations

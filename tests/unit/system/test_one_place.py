@@ -1,6 +1,6 @@
 """Only `ringcast.system` asks which system it runs on, or uses a name that one of the systems lacks.
 
-The import contract in pyproject.toml covers whole modules.
+The import contract in .ci/layers.toml covers whole modules.
 """
 
 from __future__ import annotations
