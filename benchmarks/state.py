@@ -37,7 +37,7 @@ from benchmarks.harness import page
 from benchmarks.harness.machine import machine, seconds_used_by
 from benchmarks.servers import Server, postgresql_server
 from ringcast import DurableActor, Node, __version__, handler, run
-from ringcast.runtime.stores.postgresql_compression import should_use_lz4
+from ringcast.runtime.stores.postgresql.compression import should_use_lz4
 
 T = TypeVar("T")
 Clock: TypeAlias = Callable[[], float]

@@ -35,7 +35,7 @@ from ringcast import (
 )
 from ringcast.runtime.activation.messages import idempotency
 from ringcast.runtime.stores import Claim, MemoryStore, Reply, Write
-from ringcast.runtime.stores.sqlite import SQLiteStore
+from ringcast.runtime.stores.sqlite.store import SQLiteStore
 
 Measure = Callable[[int], AbstractAsyncContextManager[None]]
 Workload = Callable[[int, Measure], Coroutine[Any, Any, None]]

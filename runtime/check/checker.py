@@ -16,13 +16,13 @@ from ...actors.actor import Actor, imported_type
 from ...actors.provided import lack, needs_of
 from ...actors.ref import is_spawned
 from ...actors.stored import Stored, declared_in
+from ..activation.placement.class_names import by_value_class
 from ..activation.placement.traits import traits_of
 from ..activation.tasks.task_factory import SharedTaskFactory
 from ..codec.state_format import StateForm
 from ..durable.enqueue import messages as enqueued
 from ..durable.indexes.saved_states import bare
 from ..durable.outbox.message import OutboxMessage
-from ..durable.rows.class_names import by_value_class
 from ..durable.rows.reminder_table import Reminder
 from ..durable.rows.row_format import RowFormat, pages_of, split_head
 from ..durable.rows.row_items import OUTBOX, RESERVED, RUNS, Extent, decode

@@ -23,15 +23,15 @@ def source_of(store: Store) -> TransferSource:
     name: str = getattr(store, "name", type(store).__name__)
     address: str | None = getattr(store, "_address", None)
     if name.startswith(_SQLITE) and name != f"{_SQLITE}:memory:":
-        from ..stores.sqlite_transfer import SQLiteReader
+        from ..stores.sqlite.transfer import SQLiteReader
 
         return SQLiteReader(Path(name.removeprefix(_SQLITE)))
     if name.startswith("postgresql:") and address is not None:
-        from ..stores.postgresql_transfer import PostgreSQLTransfer
+        from ..stores.postgresql.transfer import PostgreSQLTransfer
 
         return PostgreSQLTransfer(address)
     if name.startswith(("redis:", "rediss:", "unix:")) and address is not None:
-        from ..stores.redis_reader import RedisReader
+        from ..stores.redis.reader import RedisReader
 
         return RedisReader(address, name)
     raise ConfigError(

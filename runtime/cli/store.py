@@ -25,9 +25,9 @@ from .progress import ProgressLine
 from .tables import print_line
 
 if TYPE_CHECKING:
-    from ..stores.postgresql_transfer import PostgreSQLTransfer
-    from ..stores.redis_transfer import RedisTransfer
-    from ..stores.sqlite_transfer import SQLiteTransfer
+    from ..stores.postgresql.transfer import PostgreSQLTransfer
+    from ..stores.redis.transfer import RedisTransfer
+    from ..stores.sqlite.transfer import SQLiteTransfer
 
 _SQLITE = "sqlite:///"
 
@@ -140,14 +140,14 @@ def _store_at(address: str | None, cluster: str = "") -> SQLiteTransfer | Postgr
     """Return the store that a node with this address would use. Drivers are imported only when needed."""
     name = unopened_store(address, cluster).name
     if address is None or name.startswith(_SQLITE):
-        from ..stores.sqlite_transfer import SQLiteTransfer
+        from ..stores.sqlite.transfer import SQLiteTransfer
 
         return SQLiteTransfer(Path(name.removeprefix(_SQLITE)))
     if name.startswith("postgresql:"):
-        from ..stores.postgresql_transfer import PostgreSQLTransfer
+        from ..stores.postgresql.transfer import PostgreSQLTransfer
 
         return PostgreSQLTransfer(address.strip())
-    from ..stores.redis_transfer import RedisTransfer
+    from ..stores.redis.transfer import RedisTransfer
 
     return RedisTransfer(redis_url(address.strip()), name)
 

@@ -50,7 +50,7 @@ from .relayed_call import Receipt, RelayedCall
 if TYPE_CHECKING:
     from ..codec.codec import Codec
     from ..links.frame_filters import FrameFilter
-    from .gateway import Gateway
+    from .listener import ClientListener
 
 WEIGHED = 1024
 """Size of arguments, in bytes, above which their decoded size is estimated first."""
@@ -96,7 +96,7 @@ class ClientLink(PeerLink):
         "under_way",
     )  # see those of `LinkWriter`
 
-    def __init__(self, gateway: Gateway, client: Identity, *, confirms: bool = False) -> None:
+    def __init__(self, gateway: ClientListener, client: Identity, *, confirms: bool = False) -> None:
         """Create the link for an authenticated client. One of an earlier release `confirms` nothing."""
         kinds = gateway.host.kinds
         self._router = gateway.router

@@ -336,7 +336,7 @@ def _default_store(cluster: str, is_local: bool) -> Store:
     name = quote(cluster, safe=" ")
     if len(name) > 200:
         name = hashlib.sha256(cluster.encode("utf-8", "surrogatepass")).hexdigest()
-    from ..stores.sqlite import SQLiteStore
+    from ..stores.sqlite.store import SQLiteStore
 
     return SQLiteStore(user_data() / "state" / f"{name}.db")
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ...discovery.member import View
-    from ..clients.gateway import Gateway
+    from ..clients.listener import ClientListener
     from ..shared.shared import Shared
     from ..tasks.service import TaskService
 
@@ -45,7 +45,7 @@ class Service:
         return {}
 
 
-def services(tasks: TaskService, gateway: Gateway, shared: Shared) -> Sequence[Service]:
+def services(tasks: TaskService, gateway: ClientListener, shared: Shared) -> Sequence[Service]:
     """Return a run's services. Tasks come first, so they end last: actors and clients wait for them."""
     return _Tasks(tasks), _Clients(gateway), _SharedObjects(shared)
 
@@ -72,7 +72,7 @@ class _Tasks(Service):
 class _Clients(Service):
     """The gateway. Its links wait for the lease as those to members do, so the core fences them."""
 
-    def __init__(self, gateway: Gateway) -> None:
+    def __init__(self, gateway: ClientListener) -> None:
         self._gateway = gateway
 
     def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:

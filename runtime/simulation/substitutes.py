@@ -47,7 +47,7 @@ from ..node.gil_sharing import is_saturated
 from ..node.signal_trap import catching_stop_signal
 from ..reports import observer, reporter
 from ..shared import catalog
-from ..stores import sqlite
+from ..stores.sqlite import store as sqlite
 from ..tasks import engine
 from ..tasks.pool import WorkerPool
 from .dates import date_classes

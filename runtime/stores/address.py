@@ -91,7 +91,7 @@ def store_at(address: str) -> Store:
     if address == "memory:":
         return MemoryStore()
     if scheme == "sqlite" and rest.startswith("///") and len(rest) > 3:
-        from .sqlite import SQLiteStore
+        from .sqlite.store import SQLiteStore
 
         return SQLiteStore(Path(unquote(rest[3:])).expanduser())
     scheme = re.sub(r"^(postgres(?:ql)?)\+\w+$", r"\1", scheme.lower())  # SQLAlchemy's addresses name a driver

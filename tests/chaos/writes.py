@@ -20,7 +20,7 @@ from pathlib import Path
 
 from benchmarks.servers import NoServer, Server, postgresql_server, redis_server
 from ringcast.runtime.stores import Claim, Outcome, Reply, Store, Write, store_at
-from ringcast.runtime.stores.sqlite import SQLiteStore
+from ringcast.runtime.stores.sqlite.store import SQLiteStore
 
 from .figures import Figure
 

@@ -46,7 +46,7 @@ LIMITS = (
     "ringcast.discovery.agreement.view_log.VIEWS_KEPT",
     "ringcast.runtime.routing.locations.KNOWN_MAX",
     "ringcast.runtime.links.sealed_calls.CALLERS_MAX",
-    "ringcast.runtime.clients.gateway.ROUTES_MAX",
+    "ringcast.runtime.clients.listener.ROUTES_MAX",
     "ringcast.discovery.transport.admission.HOSTS_MAX",
 )
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.clock import monotonic
 
-from ..rows.class_names import stored_name
+from ...activation.placement.class_names import stored_name
 from .rules import FairQueue, LoadLimit
 
 if TYPE_CHECKING:

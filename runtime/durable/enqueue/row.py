@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
     from ...stores.memory_enqueued import MemoryEnqueued
-    from ...stores.postgresql_enqueued import PostgreSQLEnqueued
+    from ...stores.postgresql.enqueued import PostgreSQLEnqueued
     from ..access.node_store import NodeStore
     from ..outbox.relay import OutboxRelay
     from ..turn.cell import TransactionalCell

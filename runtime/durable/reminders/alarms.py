@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast.clock import monotonic
 
 from ....actors.ref import is_spawned
+from ...activation.placement.class_names import stored_name
 from ...flow.slices import UPDATE, Job
 from ..rows.agenda import Agenda
-from ..rows.class_names import stored_name
 
 if TYPE_CHECKING:
     from ...activation.host import Host

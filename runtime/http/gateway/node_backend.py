@@ -21,7 +21,7 @@ from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NodeStopped, Wron
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.ref import ActorRef
 from ....security.identity import CLIENT, HTTP_SIGNER, Identity
-from ...clients.gateway import Gateway
+from ...clients.listener import Gateway
 from ...codec.decoded_size import PART, weigh_slowly
 from ...config import NodeConfig
 from ...links.calls import SCALARS, OutboundMessage, OutstandingCall

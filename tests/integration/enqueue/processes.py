@@ -16,7 +16,7 @@ from tests.integration.enqueue.shop import NOWHERE, TIMEOUT, Database
 _IMPORTED_ON_FIRST_USE = [
     "django.db.backends.postgresql.base",
     "ringcast.runtime.clients.enqueue",
-    "ringcast.runtime.stores.postgresql",
+    "ringcast.runtime.stores.postgresql.store",
     "sqlalchemy.dialects.postgresql",
 ]
 

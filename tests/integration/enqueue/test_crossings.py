@@ -13,7 +13,7 @@ import pytest
 
 from ringcast import Client, DurableActor, Node, NodeConfig, Seeds, StoreError, handler
 from ringcast.runtime.durable.enqueue import outbox
-from ringcast.runtime.stores.postgresql_transfer import PostgreSQLTransfer
+from ringcast.runtime.stores.postgresql.transfer import PostgreSQLTransfer
 from tests.integration.enqueue.shop import NOWHERE, TIMEOUT, Database, Ledger, new_database, recorded
 from tests.released.check import extract
 from tests.servers import Server

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 import ringcast
 from ringcast import Client, CodecError, ConfigError, Node, NodeConfig, RunHandle, StoreError
 from ringcast.runtime.stores import MemoryStore, Write, Written
-from ringcast.runtime.stores.postgresql import PostgreSQLStore
+from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
 from tests.integration.enqueue.libraries import ASYNC, LIBRARIES, Order, place
 from tests.integration.enqueue.shop import NOWHERE, Database, Ledger, connected, new_database, recorded
 from tests.servers import Server, postgresql_server

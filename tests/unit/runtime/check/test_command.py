@@ -215,8 +215,8 @@ async def test_a_reader_checks_a_store_that_a_node_keeps_writing(kind: str, tmp_
 
 @pytest.mark.slow
 async def test_large_rows_of_redis_are_read_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.stores.redis_reader.ITEMS_AT_ONCE", 1)
-    monkeypatch.setattr("ringcast.runtime.stores.redis_reader.BATCH", 2)
+    monkeypatch.setattr("ringcast.runtime.stores.redis.reader.ITEMS_AT_ONCE", 1)
+    monkeypatch.setattr("ringcast.runtime.stores.redis.reader.BATCH", 2)
     with redis_server() as server:
         async with node_with_runs(server.address):
             pass

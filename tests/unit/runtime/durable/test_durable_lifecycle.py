@@ -29,7 +29,7 @@ from ringcast import (
 )
 from ringcast.runtime.node.options import store_option
 from ringcast.runtime.stores import MemoryStore
-from ringcast.runtime.stores.sqlite import SQLiteStore
+from ringcast.runtime.stores.sqlite.store import SQLiteStore
 from tests.unit.runtime.ledgers import Book, Clock, books
 from tests.unit.runtime.places import LOCAL, REMOTE, Place, eventually, gates, new_cluster
 from tests.unit.runtime.troubles import Trouble, TroubledStore

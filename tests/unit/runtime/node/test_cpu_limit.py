@@ -15,7 +15,7 @@ import pytest
 from ringcast import Actor
 from ringcast.runtime.node import cpu_limit
 from ringcast.runtime.node.cpu_limit import CpuLimit
-from ringcast.runtime.stores.postgresql import PostgreSQLStore
+from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
 from ringcast.system.hardware import cpu_quota
 from ringcast.testing import cluster, simulated
 from tests.chaos.quota import Cgroup

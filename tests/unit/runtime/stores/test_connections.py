@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from ringcast.runtime.stores.connections import ConnectionPool
-from ringcast.runtime.stores.postgresql import CONNECTIONS
-from ringcast.runtime.stores.postgresql_server import POOLED, TIMEOUT
+from ringcast.runtime.stores.postgresql.server import POOLED, TIMEOUT
+from ringcast.runtime.stores.postgresql.store import CONNECTIONS
 from ringcast.testing import simulated
 
 

@@ -17,8 +17,8 @@ from structlog.testing import capture_logs
 from ringcast import ConfigError, Node, StoreError
 from ringcast.runtime.stores import Claim, Store, Write, commit, store_at, with_items
 from ringcast.runtime.stores.backup_file import BackupSource, BackupTarget
-from ringcast.runtime.stores.postgresql_address import PostgreSQLAddress
-from ringcast.runtime.stores.postgresql_transfer import PostgreSQLTransfer
+from ringcast.runtime.stores.postgresql.address import PostgreSQLAddress
+from ringcast.runtime.stores.postgresql.transfer import PostgreSQLTransfer
 from ringcast.runtime.stores.transfer import transfer
 from tests.postgresql_pair import pgbouncer, postgresql_pair
 from tests.servers import Server

@@ -15,8 +15,8 @@ import pytest_asyncio
 
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Reply, Store, Write, commit, store_at
-from ringcast.runtime.stores import postgresql_statements as sql
-from ringcast.runtime.stores.postgresql_tables import prepare_items
+from ringcast.runtime.stores.postgresql import statements as sql
+from ringcast.runtime.stores.postgresql.tables import prepare_items
 from tests.servers import Server
 from tests.unit.runtime.stores.conftest import empty
 
@@ -316,7 +316,7 @@ async def test_the_table_of_items_is_checked_once_for_all_who_wait(
         checked.append(name)
         return await prepare_items(connection, name)
 
-    monkeypatch.setattr("ringcast.runtime.stores.postgresql.prepare_items", counting)
+    monkeypatch.setattr("ringcast.runtime.stores.postgresql.store.prepare_items", counting)
     pages = await asyncio.gather(*(cast("Any", store).items(f"row {number}", None, 1) for number in range(300)))
     assert pages == [[]] * 300
     assert len(checked) == 1

@@ -11,7 +11,7 @@ import asyncpg
 import pytest
 import pytest_asyncio
 
-from ringcast.runtime.stores.postgresql import PostgreSQLStore
+from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
 from ringcast.stores import Claim, Reply, Write, commit, store_at
 from tests.postgresql_pair import pgbouncer, postgresql_pair
 from tests.servers import Server

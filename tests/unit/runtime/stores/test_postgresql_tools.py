@@ -18,8 +18,8 @@ from ringcast import ConfigError, DurableActor, Node, StoreError
 from ringcast.runtime.cli.rotation import changed
 from ringcast.runtime.node import run
 from ringcast.runtime.stores import connections
-from ringcast.runtime.stores.postgresql_address import PostgreSQLAddress
-from ringcast.runtime.stores.postgresql_server import FAILURES, PostgreSQLServer
+from ringcast.runtime.stores.postgresql.address import PostgreSQLAddress
+from ringcast.runtime.stores.postgresql.server import FAILURES, PostgreSQLServer
 from ringcast.security.secret import Secret, new_key
 from ringcast.stores import Claim, RemovingStore, Write, store_at
 from tests.chaos.poolers import failed_calls, refusing_proxy

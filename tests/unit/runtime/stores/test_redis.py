@@ -17,8 +17,8 @@ import structlog.testing
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Reply, Write, commit, store_at
-from ringcast.runtime.stores.redis import RedisStore
-from ringcast.runtime.stores.redis_server import describe_risks, parse_info, why_unusable
+from ringcast.runtime.stores.redis.server import describe_risks, parse_info, why_unusable
+from ringcast.runtime.stores.redis.store import RedisStore
 from tests import servers
 from tests.servers import NoServer, Server, free_port
 from tests.unit.runtime.stores.proxy import proxy_before
@@ -206,7 +206,7 @@ async def test_a_user_without_config_access_is_not_warned_at_each_start(start: S
 async def test_settings_that_become_unsafe_at_run_time_are_reported(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringcast.runtime.stores.redis.CHECK_INTERVAL", 0.0)
+    monkeypatch.setattr("ringcast.runtime.stores.redis.store.CHECK_INTERVAL", 0.0)
     server = start()
     async with opened(server.address) as store:
         with structlog.testing.capture_logs() as said:
@@ -355,7 +355,7 @@ async def test_a_server_that_has_come_back_older_is_refused_until_the_store_is_c
 
 
 async def test_a_server_that_loads_its_data_is_waited_for(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.stores.redis.LOADING", 60.0)  # however busy the machine is
+    monkeypatch.setattr("ringcast.runtime.stores.redis.store.LOADING", 60.0)  # however busy the machine is
     server = start(key_load_delay="100")
     async with opened(server.address) as store:
         ver = await claimed(store)

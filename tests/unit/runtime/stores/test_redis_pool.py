@@ -13,7 +13,7 @@ import pytest
 from redis.asyncio import Redis
 
 from ringcast.errors import NOT_SENT, StoreError
-from ringcast.runtime.stores import redis_pool
+from ringcast.runtime.stores.redis import pool as redis_pool
 from ringcast.stores import Claim, Store, store_at
 from tests.servers import Server
 from tests.unit.runtime.stores.conftest import empty

@@ -16,8 +16,8 @@ import pytest
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write, Written
 from ringcast.runtime.stores.interfaces import COMMITTED
-from ringcast.runtime.stores.sqlite import SQLiteStore
-from ringcast.runtime.stores.sqlite_file import CHECKPOINT
+from ringcast.runtime.stores.sqlite.file import CHECKPOINT
+from ringcast.runtime.stores.sqlite.store import SQLiteStore
 from tests.chaos.writes import BLOCK, cut, numbers_in, on_disk, power_cuts, torn
 from tests.chaos.writes import numbered as write
 

@@ -17,8 +17,8 @@ import pytest
 
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write
-from ringcast.runtime.stores.sqlite import SQLiteStore
-from ringcast.runtime.stores.sqlite_mark import Header, read_header
+from ringcast.runtime.stores.sqlite.mark import Header, read_header
+from ringcast.runtime.stores.sqlite.store import SQLiteStore
 from tests.chaos.writes import on_disk
 
 
@@ -157,7 +157,7 @@ async def test_a_backup_during_a_checkpoint_is_complete(
                 by_backup(source, there)
             return read_header(path)
 
-        monkeypatch.setattr("ringcast.runtime.stores.sqlite_mark.read_header", back_up_now)
+        monkeypatch.setattr("ringcast.runtime.stores.sqlite.mark.read_header", back_up_now)
         await copied_back(store)
         monkeypatch.undo()
     assert await payload_in(there) == b"100"
@@ -314,7 +314,7 @@ async def test_a_node_that_ends_leaves_the_log_of_a_new_file_alone(here: Path) -
 
 
 async def test_a_deleted_wal_is_detected(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.stores.sqlite_location.CHECK_INTERVAL", 0.0)
+    monkeypatch.setattr("ringcast.runtime.stores.sqlite.location.CHECK_INTERVAL", 0.0)
     async with opened(here) as store:
         await save(store, b"100")
         without_log(here)

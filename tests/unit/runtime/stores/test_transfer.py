@@ -25,9 +25,9 @@ from ringcast import DurableActor, Node, NodeConfig, StoreError
 from ringcast.runtime.cli.store import store as commands
 from ringcast.runtime.stores import Claim, Reply, Store, Write, commit, store_at, with_items
 from ringcast.runtime.stores.backup_file import BackupSource, BackupTarget
-from ringcast.runtime.stores.postgresql_transfer import PostgreSQLTransfer
-from ringcast.runtime.stores.redis_transfer import RedisTransfer
-from ringcast.runtime.stores.sqlite_transfer import SQLiteTransfer
+from ringcast.runtime.stores.postgresql.transfer import PostgreSQLTransfer
+from ringcast.runtime.stores.redis.transfer import RedisTransfer
+from ringcast.runtime.stores.sqlite.transfer import SQLiteTransfer
 from ringcast.runtime.stores.transfer import (
     BATCH,
     BATCH_BYTES,

@@ -11,7 +11,7 @@ import pytest
 from ringcast import ConfigError, Node, Seeds, StoreError
 from ringcast.runtime.stores import Store
 from ringcast.runtime.stores.memory import MemoryStore
-from ringcast.runtime.stores.sqlite import SQLiteStore
+from ringcast.runtime.stores.sqlite.store import SQLiteStore
 from tests.unit.runtime.ledgers import Book
 from tests.unit.runtime.places import eventually, new_cluster, raised
 

@@ -1,0 +1,5 @@
+"""The SQLite store. Start reading at `store`."""
+
+from .store import SQLiteStore
+
+__all__ = ["SQLiteStore"]
