@@ -386,12 +386,12 @@ class Cluster(IndexAccess):
             Unreachable: If no member hosts the actor's class.
             LookupError: If the view is outdated and the owner is no longer running.
         """
-        target, kinds = require_ref(ref, "owner"), self._any().node._host.kinds
+        target, classes = require_ref(ref, "owner"), self._any().node._host.classes
         if target._node is not None:  # a spawned actor may have moved from its original node
             for node in self.nodes:
-                if node.is_running and target._key in node.node._host.kinds.named(target._type_name).cells:
+                if node.is_running and target._key in node.node._host.classes.named(target._type_name).cells:
                     return node
-        owner = kinds.owner(kinds.named(target._type_name), target._key, target._node)
+        owner = classes.owner(classes.named(target._type_name), target._key, target._node)
         for node in self.nodes:
             if node.is_running and node.id == owner:
                 return node

@@ -74,7 +74,7 @@ class Bench:
             await asyncio.sleep(began + number / RATE - monotonic())
 
     def owners(self) -> tuple[str, ...]:
-        return self.node._kinds.owners(self.node._kinds.named("operating:Worker"))
+        return self.node._classes.owners(self.node._classes.named("operating:Worker"))
 
     async def plan(self, folder: str) -> AsyncIterator[Figure]:
         load = asyncio.create_task(self.load())

@@ -141,7 +141,7 @@ class Cell(CellState):
         calls, a node that queued them would spend all its time on the queue.
         """
         turn_queue = self.host.turn_queue
-        handler = turn_queue.costs.handlers[self.kind.name, envelope.message.name]
+        handler = turn_queue.costs.handlers[self.actor_class.name, envelope.message.name]
         began = monotonic()
         if not handler.is_cheap or envelope.chain or not turn_queue.has_time_for_cheap_turn(envelope, began):
             return NOT_NOW
@@ -327,7 +327,7 @@ class Cell(CellState):
     @property
     def is_always_on(self) -> bool:
         """Whether the actor has called `Context.keep_running`: it does not go idle, and starts without a message."""
-        return self.host.lifecycle.always_on.keeps(self)
+        return self.host.supervision.always_on.keeps(self)
 
     @property
     def me(self) -> ActorRef:

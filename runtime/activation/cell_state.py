@@ -84,12 +84,12 @@ class CellState(Mailbox):
         "turn",
     )
 
-    def __init__(self, host: Host, kind: HostedClass, key: Any) -> None:
+    def __init__(self, host: Host, actor_class: HostedClass, key: Any) -> None:
         """Create an empty cell. The actor is instantiated before its first turn.
 
         The attributes have comments, since a docstring here would cost each activation an instruction.
         """
-        super().__init__(host, kind, key)
+        super().__init__(host, actor_class, key)
         # The instance; None before the start, and between a failure and the restart.
         self.actor: Actor | None = None
         # The activation's fencing token, which is greater than that of any earlier activation of the actor.
@@ -144,7 +144,7 @@ class CellState(Mailbox):
     @property
     def is_registered(self) -> bool:
         """Whether the host still has this cell."""
-        return self.kind.cells.get(self.key) is self
+        return self.actor_class.cells.get(self.key) is self
 
     @property
     def is_sound(self) -> bool:

@@ -4,13 +4,13 @@ It removes a cell when the actor is idle, ends or belongs to another node, and r
 mailbox. To *retire* an activation is to ask it to end; to *remove* it is to unregister its cell afterwards.
 
 Views come from `discovery`, and messages from `links` and `routing`. Spawned actors are managed by `supervision`, which
-the host knows as `lifecycle`.
+the host knows as `supervision`.
 
 Work on many cells is written as a `Job`: a generator that yields the estimated cost of what it has done, so that it can
 be paused between slices and does not block the event loop. `CHECK`, `UPDATE` and `TASK` are the costs of inspecting an
 item, changing one and waking a task, and `SHORT` is that of one slice.
 
-`kind` is the node's record of one actor class. `kinds` is its table of them, which also has the view and the owners of
+`actor_class` is the node's record of one actor class. `classes` is its table of them, which also has the view and the owners of
 keys. A *sink* is where a call's replies go; a told message has none. A remote sender spends one *credit* on each
 message, and stops when it has none. A key that is *pinned* stays with a former owner, where its actor *lingers* to
 finish long work. A cell is *paused* while the node may not run it yet.
@@ -77,12 +77,12 @@ class Host(HostServices):
         self,
         node_id: str,
         router: RouterPort,
-        kinds: HostedClasses,
+        classes: HostedClasses,
         codec: Codec,
         dead: DeadLetters,
         lease_watch: LeaseWatch,
     ) -> None:
-        super().__init__(node_id, kinds, codec, dead)
+        super().__init__(node_id, classes, codec, dead)
         self.router = router
         self.lease_watch = lease_watch
         self.gate = lease_watch.gate
@@ -93,7 +93,7 @@ class Host(HostServices):
 
         # The node sets these before the first message.
         self.ownership: PartitionOwnership
-        self.lifecycle: LifecyclePort
+        self.supervision: LifecyclePort
         self.checkpoints: CheckpointPort
         self.shared: SharedPort
         self.durable_cell: Callable[[Host, HostedClass, Any], Cell]
@@ -137,7 +137,7 @@ class Host(HostServices):
 
     # ---- activating and delivering ---------------------------------------------------------------
 
-    def activate(self, kind: HostedClass, key: Any) -> Cell:
+    def activate(self, actor_class: HostedClass, key: Any) -> Cell:
         """Create the cell of a keyed actor that this node owns. The actor is instantiated for its first message.
 
         Raises:
@@ -145,29 +145,29 @@ class Host(HostServices):
             Unreachable: If this process cannot instantiate the class.
         """
         if type(key) is not str and type(key) is not int and is_spawned(key):
-            actor = display(kind.name, key)
+            actor = display(actor_class.name, key)
             raise ActorStopped(f"{actor} has ended; spawn it again", certainty=NOT_SENT, actor=actor, node=self.node_id)
         # `required` names the constructor's parameters that have no default.
-        if not kind.is_here or kind.actor.required:
-            actor = display(kind.name, key)
+        if not actor_class.is_here or actor_class.actor.required:
+            actor = display(actor_class.name, key)
             what = (
                 f"{actor} cannot be activated: node {self.node_id} has not imported its class, or its constructor "
                 f"needs arguments there"
             )
             raise Unreachable(what, certainty=NOT_SENT, actor=actor, node=self.node_id)
 
-        idle_after = kind.actor.options.idle_after
+        idle_after = actor_class.actor.options.idle_after
         if idle_after is not None and idle_after < self._idle_sweep.shortest_timeout:
             self._idle_sweep.reschedule(idle_after)
         if self.is_leaving:
-            self._drain.count_revival(kind, key)
-        return self.make_cell(kind, key)
+            self._drain.count_revival(actor_class, key)
+        return self.make_cell(actor_class, key)
 
-    def make_cell(self, kind: HostedClass, key: Any) -> Cell:
+    def make_cell(self, actor_class: HostedClass, key: Any) -> Cell:
         """Create and register the cell of a keyed or spawned actor whose class is imported."""
-        cell = self.durable_cell(self, kind, key) if kind.is_durable else Cell(self, kind, key)
-        kind.cells[key] = cell
-        cell.page = kind.pages.add(cell)
+        cell = self.durable_cell(self, actor_class, key) if actor_class.is_durable else Cell(self, actor_class, key)
+        actor_class.cells[key] = cell
+        cell.page = actor_class.pages.add(cell)
         self.activations += 1
         return cell
 
@@ -229,7 +229,7 @@ class Host(HostServices):
             or (self.turn_queue.line is not None and self.turn_queue.refuse_if_late(cell, envelope))
             or (self.refuse_if_store_is_late is not None and self.refuse_if_store_is_late(cell, envelope))
             # It asks a supervisor for a child's ref, while the supervisor waits for a child.
-            or (cell.children is not None and self.lifecycle.answer_lookup(cell, envelope))
+            or (cell.children is not None and self.supervision.answer_lookup(cell, envelope))
         ):
             if granter is not None:  # it takes no room, so its credit goes back at once
                 granter.grant(envelope.message, cell.key, 1)
@@ -238,20 +238,20 @@ class Host(HostServices):
         # A local message waits outside a full mailbox, and also behind others that do.
         if granter is None and may_wait:
             queue = cell.queue
-            if queue is not None and (cell.parked or len(queue) >= cell.kind.bound):
+            if queue is not None and (cell.parked or len(queue) >= cell.actor_class.bound):
                 return cell.park(envelope, accepted)
         cell.put(envelope, granter)
         return None
 
-    def cancel(self, kind: HostedClass, key: Any, sink: Sink, number: int, expired: bool) -> bool:
+    def cancel(self, actor_class: HostedClass, key: Any, sink: Sink, number: int, expired: bool) -> bool:
         """Cancel a call to an actor of this node, and return whether it was found. If it `expired`, fail its caller."""
-        cell = kind.cells.get(key)
+        cell = actor_class.cells.get(key)
         return cell is not None and cell.cancel_call(sink, number, expired)
 
-    async def wait_until_hosted(self, kind: HostedClass) -> None:
+    async def wait_until_hosted(self, actor_class: HostedClass) -> None:
         """Wait for the view in which this node hosts a class that it has just imported, for at most one ask timeout."""
         deadline = monotonic() + self.router.ask_timeout
-        while self.kinds.is_about_to_host(kind):
+        while self.classes.is_about_to_host(actor_class):
             seconds_left = deadline - monotonic()
             if seconds_left <= 0:
                 return
@@ -300,8 +300,8 @@ class Host(HostServices):
             return
         for terms in cell.spawn_state.subscriptions:
             self.shared.open("subscriptions", cell).resume(terms)
-        if not cell.kind.supervises:  # a supervisor is reported later, once its children have started
-            self.lifecycle.started(cell)
+        if not cell.actor_class.supervises:  # a supervisor is reported later, once its children have started
+            self.supervision.started(cell)
 
     def start_failed(self, cell: Cell, error: BaseException) -> Callable[[Envelope], RingcastError]:
         """Log that an actor could not start, fail the waiting calls, and mark the actor as failed.
@@ -334,7 +334,7 @@ class Host(HostServices):
 
     def dead_letter(self, cell: Mailbox, envelope: Envelope, reason: str) -> None:
         """Record a told message that was not handled. A call of `on_terminated` is delivered again instead."""
-        is_repeated = self.lifecycle.is_notice(envelope) and self.lifecycle.repeat_notice(cell, envelope)
+        is_repeated = self.supervision.is_notice(envelope) and self.supervision.repeat_notice(cell, envelope)
         if not is_repeated:
             self.dead.record(envelope.message, cell.key, reason)
 
@@ -344,7 +344,7 @@ class Host(HostServices):
             return  # `fence_activations` has reported it
         if envelope.sink is not None:
             envelope.sink.fail(envelope.number, self.aborted_error(cell, envelope, why))
-        elif envelope.message is not cell.kind.hooks["on_start"]:  # nobody has sent that one
+        elif envelope.message is not cell.actor_class.hooks["on_start"]:  # nobody has sent that one
             advice = "; a move waits for a handler with @handler(timeout=…)" if cell.life.reason == "moved" else ""
             self.dead_letter(cell, envelope, f"it had begun, and {why}{advice}")
 
@@ -362,25 +362,25 @@ class Host(HostServices):
         in its partition, so the next owner waits. It is retired even if a later view returns it, because its partition
         must drain before it opens again.
         """
-        kinds = [kind for kind in self.kinds.by_name.values() if kind.cells and not self.ownership.stays(kind)]
-        owners = {kind: self.kinds.owners(kind) for kind in kinds}
+        classes = [actor_class for actor_class in self.classes.by_name.values() if actor_class.cells and not self.ownership.stays(actor_class)]
+        owners = {actor_class: self.classes.owners(actor_class) for actor_class in classes}
         # Paused cells come first, because callers are waiting for them.
-        paused = list(self.ownership.paused) if kinds else []
-        cells = chain(paused, *(kind.pages.walk() for kind in kinds))
+        paused = list(self.ownership.paused) if classes else []
+        cells = chain(paused, *(actor_class.pages.walk() for actor_class in classes))
         self.run_in_slices(self._retire_moved(cells, owners))
 
     def _retire_moved(self, cells: Iterable[Cell], owners: dict[HostedClass, tuple[str, ...]]) -> Job:
         """Retire those of the cells whose partitions have other `owners`, and limit the time that they may take."""
 
         def has_moved(cell: Cell) -> bool:
-            if cell.spawn_state is not None or cell.kind not in owners:
+            if cell.spawn_state is not None or cell.actor_class not in owners:
                 return False
-            stays = self.ownership.belongs_here(cell, owners[cell.kind]) or self.lingering.keeps(cell)
+            stays = self.ownership.belongs_here(cell, owners[cell.actor_class]) or self.lingering.keeps(cell)
             return not stays and not cell.life.is_ending
 
         still_running: list[Cell] = []
         yield from self.retire_each(cells, "moved", has_moved, still_running)
-        me = self.kinds.members.get(self.node_id)
+        me = self.classes.members.get(self.node_id)
         is_leaving = me is not None and me.leaving
         if still_running and not is_leaving:  # on a leaving node, `drain` enforces the timeout
             self.loop.call_later(self.move_seconds, self.run_in_slices, self._cancel_overdue(still_running))
@@ -404,7 +404,7 @@ class Host(HostServices):
         def must_move(cell: Cell) -> bool:
             if cell.spawn_state is None or not cell.spawn_state.outlives_its_node:
                 return False
-            return not cell.life.is_ending_permanently and not self.lifecycle.stops_with_its_parent(cell)
+            return not cell.life.is_ending_permanently and not self.supervision.stops_with_its_parent(cell)
 
         self.run_in_slices(self.retire_each(self.walk(), "leaving", must_move))
 
@@ -450,14 +450,14 @@ class Host(HostServices):
 
     def remove(self, cell: Cell, reason: str) -> None:
         """Unregister a cell, redeliver or fail the messages left in its mailbox, and release its partition."""
-        kind = cell.kind
-        if kind.cells.get(cell.key) is cell:
-            del kind.cells[cell.key]
-            kind.pages.remove(cell, cell.page)
-            kind.ended_turns += (cell.number or 1) - 1  # the first turn, if there was any, was the start
+        actor_class = cell.actor_class
+        if actor_class.cells.get(cell.key) is cell:
+            del actor_class.cells[cell.key]
+            actor_class.pages.remove(cell, cell.page)
+            actor_class.ended_turns += (cell.number or 1) - 1  # the first turn, if there was any, was the start
         cell.flush_credit()
         self._pass_on_messages(cell, reason)
-        self.lifecycle.removed(cell, reason)
+        self.supervision.removed(cell, reason)
         self.checkpoints.cell_removed(cell, reason)
         self.ownership.leave(cell)
         self.lingering.removed(cell)
@@ -473,33 +473,33 @@ class Host(HostServices):
             if type(envelope) is TimerTick and envelope.has_outlasted_lease:
                 continue  # it was kept only for this activation, and must not start another
             sink = envelope.sink
-            if self.lifecycle.is_notice(envelope):  # a call of `on_terminated` moves with its watch
-                self.lifecycle.repeat_notice(cell, envelope)
+            if self.supervision.is_notice(envelope):  # a call of `on_terminated` moves with its watch
+                self.supervision.repeat_notice(cell, envelope)
             elif isinstance(sink, DeliveryAttempt):  # its sender's outbox repeats it, in order
                 why = "was not begun before its activation ended"
                 sink.fail(envelope.number, self.aborted_error(cell, envelope, why))
             elif cell.spawn_state is None:
-                self.redeliver(cell.kind, cell.key, envelope)
+                self.redeliver(cell.actor_class, cell.key, envelope)
             else:
                 # Forward it to the node on which the spawned actor continues.
-                self.lifecycle.seek(cell, envelope)
+                self.supervision.seek(cell, envelope)
 
-    def redeliver(self, kind: HostedClass, key: Any, envelope: Envelope) -> None:
+    def redeliver(self, actor_class: HostedClass, key: Any, envelope: Envelope) -> None:
         """Deliver a message of a keyed actor's removed cell to a new activation, here or on the new owner."""
         try:
-            if self.kinds.owner(kind, key, None) != self.node_id or self.router.stopped is not None:
-                self.forward(kind, key, envelope, 0)
+            if self.classes.owner(actor_class, key, None) != self.node_id or self.router.stopped is not None:
+                self.forward(actor_class, key, envelope, 0)
                 return
             # After the drain this node starts no actor. A key that is pinned here counts as this node's only until its
             # pin is released, so its messages wait in a paused cell, and are then forwarded.
-            if self._drain.is_over and not self.kinds.pins.is_mine((kind.name, key)):
-                raise self._drain.not_begun(display(kind.name, key), envelope)
-            cell = kind.cells.get(key) or self.activate(kind, key)
+            if self._drain.is_over and not self.classes.pins.is_mine((actor_class.name, key)):
+                raise self._drain.not_begun(display(actor_class.name, key), envelope)
+            cell = actor_class.cells.get(key) or self.activate(actor_class, key)
             self.admit(cell, envelope, may_wait=False)
         except CallError as error:
             self.refuse(envelope, key, error)
         except Exception as error:  # one bad message must not block later ones, or the handover
-            actor = display(kind.name, key)
+            actor = display(actor_class.name, key)
             method = envelope.message.name
             self.log.exception("a message could not be handed over", actor=actor)
             reason = f"{actor}.{method} was lost when the actor moved: {error!r:.1000}"
@@ -538,12 +538,12 @@ class Host(HostServices):
 
     def walk(self) -> Iterator[Cell]:
         """Return the present activations without copying them all. One that is removed meanwhile may still appear."""
-        walks = [kind.pages.walk() for kind in list(self.kinds.by_name.values()) if kind.cells]
+        walks = [actor_class.pages.walk() for actor_class in list(self.classes.by_name.values()) if actor_class.cells]
         return chain.from_iterable(walks)
 
     def count(self) -> int:
         """Return the number of this node's activations."""
-        return sum(len(kind.cells) for kind in self.kinds.by_name.values())
+        return sum(len(actor_class.cells) for actor_class in self.classes.by_name.values())
 
     def stats(self) -> dict[str, int | float]:
         """Return the figures about activations for `Node.stats`."""
@@ -562,7 +562,7 @@ class Host(HostServices):
 
     def ref_to(self, cell: Cell) -> ActorRef:
         """Return the ref of an activation of this node. That of a spawned actor names the node."""
-        return self.kinds.ref_by_name(cell.kind.name, cell.key, None if cell.spawn_state is None else self.node_id)
+        return self.classes.ref_by_name(cell.actor_class.name, cell.key, None if cell.spawn_state is None else self.node_id)
 
     # ---- logs and traces -------------------------------------------------------------------------
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 class HostServices:
     """The services of one node or client."""
 
-    def __init__(self, node_id: str, kinds: HostedClasses, codec: Codec, dead: DeadLetters) -> None:
+    def __init__(self, node_id: str, classes: HostedClasses, codec: Codec, dead: DeadLetters) -> None:
         self.node_id = node_id
         self.loop: asyncio.AbstractEventLoop
         """Set when the node starts."""
@@ -43,7 +43,7 @@ class HostServices:
         self.codec = codec
         self.dead = dead
         """Records the told messages that were not handled."""
-        self.kinds = kinds
+        self.classes = classes
         """The actor classes, with the view and the owners of their actors."""
         self.view_number = 0
         self.busy_seconds = UNREAD_SECONDS
@@ -63,7 +63,7 @@ class HostServices:
 
     def timeout_for_peer(self, peer: str) -> float:
         """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
-        is_trusted = self.kinds.view is None or peer in self.kinds.members  # a client has no view
+        is_trusted = self.classes.view is None or peer in self.classes.members  # a client has no view
         return self.busy_seconds if is_trusted else 0.0
 
     def refuse(self, envelope: Envelope, key: Any, error: BaseException) -> None:

@@ -36,7 +36,7 @@ class Call:
     @property
     def actor(self) -> type[Actor]:
         """The actor's class."""
-        return self._cell.kind.actor.cls
+        return self._cell.actor_class.actor.cls
 
     @property
     def key(self) -> Any:
@@ -117,7 +117,7 @@ def around(invoke: Invoke, middleware: Middleware) -> Invoke:
 
     def invoke_with_middleware(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
         # Hooks and the runtime's own messages have no `attribute`.
-        if envelope.message.attribute is None or not cell.kind.traits.is_intercepted:
+        if envelope.message.attribute is None or not cell.actor_class.traits.is_intercepted:
             return invoke(cell, envelope)
         return create_coroutine(Call(cell, envelope), partial(invoke, cell, envelope))
 

@@ -79,7 +79,7 @@ class _CheckedRow:
     """The row in hand. `key` is None if the row's name holds only a digest of it."""
 
     stored: SnapshotRow
-    kind: HostedClass
+    actor_class: HostedClass
     key: Any
     extents: dict[str, Extent]
     add: Callable[[CheckProblem], None]
@@ -97,7 +97,7 @@ class DeploymentChecker:
         parts.router.stopped = "only a step may call an actor or a shared object, and `ringcast check` runs no step"
         self._node = InertNode(
             id=parts.node_id,
-            classes=parts.host.kinds,
+            classes=parts.host.classes,
             codec=parts.store.codec,
             max_state_bytes=parts.store.max_state_bytes,
             open_shared=parts.shared.open,
@@ -190,18 +190,18 @@ class DeploymentChecker:
             if class_name in _SHARED_OBJECTS:
                 add(CheckProblem(ProblemKind.UNCHECKED, f"the values in {_SHARED_OBJECTS[class_name]} are not loaded"))
             return
-        kind = self._class_named(class_name)
-        if isinstance(kind, CheckProblem):
-            add(kind)
-        elif not kind.is_durable:
+        actor_class = self._class_named(class_name)
+        if isinstance(actor_class, CheckProblem):
+            add(actor_class)
+        elif not actor_class.is_durable:
             add(CheckProblem(ProblemKind.STATE, "it has a stored state, but is not durable", "Keep it a DurableActor."))
         else:
-            await self._check_actor(_CheckedRow(stored, kind, key, extents, add))
+            await self._check_actor(_CheckedRow(stored, actor_class, key, extents, add))
 
     async def _check_actor(self, row: _CheckedRow) -> None:
         sample = self._options.sample
-        self._rows_seen[row.kind.name] += 1
-        is_sampled = sample is None or self._rows_seen[row.kind.name] <= sample
+        self._rows_seen[row.actor_class.name] += 1
+        is_sampled = sample is None or self._rows_seen[row.actor_class.name] <= sample
         if row.stored.is_due or is_spawned(row.key):  # a keyed actor that has a reminder is always due at some time
             self._check_reminders(row)
         if is_sampled:
@@ -217,12 +217,12 @@ class DeploymentChecker:
     def _load_actor(self, row: _CheckedRow) -> InertCell | str:
         """Load an actor's state and run its constructor. If that fails, return why its runs cannot be replayed."""
         self._report.checked["states"] += 1
-        cls: Any = row.kind.actor.cls
+        cls: Any = row.actor_class.actor.cls
         payload = bare(row.stored.payload)
         what = "the state would not load:"
         remedy = _MIGRATE if row.stored.schema <= cls.schema else "Keep the newer state class and its `schema`."
         try:
-            cell = InertCell(self._node, row.kind, row.key)
+            cell = InertCell(self._node, row.actor_class, row.key)
             if payload is None:
                 cell.actor.state = cell.actor.initial_state()
             else:
@@ -246,7 +246,7 @@ class DeploymentChecker:
         """Load the items of an actor's stored lists and dicts, up to the first of each that fails."""
         for name in row.extents.keys() - RESERVED:
             extent = row.extents[name]
-            declared = declared_in(row.kind.actor.cls).get(name)
+            declared = declared_in(row.actor_class.actor.cls).get(name)
             if declared is None:
                 remedy = f"If its attribute was renamed, declare it with name={name!r}."
                 row.add(CheckProblem(ProblemKind.UNCHECKED, f"the class does not declare the stored {name!r}", remedy))
@@ -272,7 +272,7 @@ class DeploymentChecker:
         try:
             for reminder in self._reminders_of(row.stored):
                 self._report.checked["reminders"] += 1
-                problem = check_reminder(reminder, row.kind, self._node.codec)
+                problem = check_reminder(reminder, row.actor_class, self._node.codec)
                 if problem is not None:
                     row.add(problem)
         except (TypeError, ValueError, LookupError, CodecError) as error:
@@ -296,16 +296,16 @@ class DeploymentChecker:
         class_name, key = message.target_name
         if not traits_of(class_name).has_own_rows:
             return  # The handlers of queues and topics are ringcast's own.
-        kind = self._class_named(class_name)
+        actor_class = self._class_named(class_name)
         problem: CheckProblem | None
         if message.error is not None:
             remedy = "`ringcast state unsent` lists such messages."
             problem = CheckProblem(ProblemKind.UNCHECKED, "a message has already been put aside", remedy)
-        elif isinstance(kind, CheckProblem):
-            problem = kind._replace(cause=f"a message waits, but {kind.cause}")
+        elif isinstance(actor_class, CheckProblem):
+            problem = actor_class._replace(cause=f"a message waits, but {actor_class.cause}")
         else:
             self._report.checked["messages"] += 1
-            problem = check_message(message, kind, self._node.codec, self._read_json)
+            problem = check_message(message, actor_class, self._node.codec, self._read_json)
         if problem is not None:
             self._report.add(class_name, _key_text(key), problem)
 
@@ -335,7 +335,7 @@ class DeploymentChecker:
         if run.damage is not None:
             row.add(blocked(run, run.damage))
             return
-        handler = row.kind.actor.messages.get(method)
+        handler = row.actor_class.actor.messages.get(method)
         decode_its_call = functools.partial(decode_call, run, handler, self._node.codec, self._node.id)
         try:
             decode_its_call()

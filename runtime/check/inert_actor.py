@@ -87,20 +87,20 @@ class InertCell:
     transaction = None
     shared = None
 
-    def __init__(self, node: InertNode, kind: HostedClass, key: Any) -> None:
+    def __init__(self, node: InertNode, actor_class: HostedClass, key: Any) -> None:
         self.host = node
-        self.kind = kind
+        self.actor_class = actor_class
         self.key = key
-        self.name = display(kind.name, key)
+        self.name = display(actor_class.name, key)
         self.tasks: dict[asyncio.Task[Any], None] | None = None
-        cls = kind.actor.cls
+        cls = actor_class.actor.cls
         self.actor: Any = cls.__new__(cls)
         self.actor.context = Context[Any](self)
 
     def construct(self) -> None:
         """Run the actor's ``__init__``. Tasks that it creates are cancelled before their first line."""
         context = contextvars.Context()
-        context.run(set_turn, Turn(self, 0, Envelope(self.kind.hooks["on_start"])))
+        context.run(set_turn, Turn(self, 0, Envelope(self.actor_class.hooks["on_start"])))
         try:
             context.run(self.actor.__init__)
         finally:
@@ -150,7 +150,7 @@ class InertContext:
     def me(self) -> Any:
         """The actor's own ref."""
         cell = self._cell
-        return cell.host.classes.ref_by_name(cell.kind.name, cell.key, None)
+        return cell.host.classes.ref_by_name(cell.actor_class.name, cell.key, None)
 
     @property
     def caller(self) -> Identity | None:

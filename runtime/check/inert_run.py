@@ -90,7 +90,7 @@ class InertActorHost:
         self.name = cell.name
         self.instance: object = cell.actor
         self.node_id = cell.host.id
-        self.default_backoff = cell.kind.actor.options.supervision.backoff
+        self.default_backoff = cell.actor_class.actor.options.supervision.backoff
         self.handler_error: Exception | None = None
         self._cell = cell
 
@@ -120,7 +120,7 @@ class InertActorHost:
         return unix_time()
 
     def is_turn_method(self, function: object) -> bool:
-        return is_turn_method(self._cell.kind.actor, self.instance, function)
+        return is_turn_method(self._cell.actor_class.actor, self.instance, function)
 
     def error(self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
         return kind(text, certainty=certainty, actor=self.name, method=handler.name, node=self.node_id)

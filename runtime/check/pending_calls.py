@@ -23,14 +23,14 @@ if TYPE_CHECKING:
 _KEEP_PARAMETERS = "Keep the handler's parameters and their classes, and give new parameters defaults."
 
 
-def check_reminder(reminder: Reminder, kind: HostedClass, codec: Codec) -> CheckProblem | None:
+def check_reminder(reminder: Reminder, actor_class: HostedClass, codec: Codec) -> CheckProblem | None:
     """Return why a reminder of an actor of the class `kind` could not fire, or None if it could."""
     if reminder.method == KEEP_RUNNING:
         return None
     if reminder.method == SUBSCRIPTION:
         method = Terms.parse(reminder.args[0]).method
-        return None if method in kind.actor.messages else _gone(ProblemKind.REMINDER, "a subscription", method)
-    handler = kind.actor.messages.get(reminder.method)
+        return None if method in actor_class.actor.messages else _gone(ProblemKind.REMINDER, "a subscription", method)
+    handler = actor_class.actor.messages.get(reminder.method)
     if handler is None:
         return _gone(ProblemKind.REMINDER, "a reminder", reminder.method)
     if handler.options.read_only:
@@ -45,19 +45,19 @@ def check_reminder(reminder: Reminder, kind: HostedClass, codec: Codec) -> Check
 
 
 def check_message(
-    message: OutboxMessage, kind: HostedClass, codec: Codec, read_json: JsonReader
+    message: OutboxMessage, actor_class: HostedClass, codec: Codec, read_json: JsonReader
 ) -> CheckProblem | None:
     """Return why an actor of the class `kind` could not take a message, or None if it could."""
     if message.method.startswith(FROM_SQL):
         try:
-            checked_call(kind, message.method.removeprefix(FROM_SQL), message.packed, read_json)
+            checked_call(actor_class, message.method.removeprefix(FROM_SQL), message.packed, read_json)
         except RejectedError as error:
             return CheckProblem(ProblemKind.MESSAGE, f"a message from SQL would be rejected: {error}", _KEEP_PARAMETERS)
         return None
-    handler = kind.message(message.method)
+    handler = actor_class.message(message.method)
     if handler is None or handler.streams:
         return _gone(ProblemKind.MESSAGE, "an undelivered message", message.method)
-    if message.method not in kind.actor.messages:
+    if message.method not in actor_class.actor.messages:
         return None  # It is one of ringcast's own operations on a run, which does not take the handler's arguments.
     try:
         args, kwargs, _ = codec.unpack_stored(message.packed, spare=lambda parts: parts)

@@ -76,18 +76,18 @@ class CheckpointService:
     """The checkpoints of one node."""
 
     def __init__(
-        self, host: Host, calls: NodeCalls, lifecycle: ActorLifecycle, codec: Codec, disk: Disk | None
+        self, host: Host, calls: NodeCalls, supervision: ActorLifecycle, codec: Codec, disk: Disk | None
     ) -> None:
         """Create the parts. `codec` is for stored values, and `disk` is the ``data_dir``, if the node has one."""
         self._replica = CheckpointReplica(host, calls, disk, self._restart_overtaken)
         self._host = host
         self._calls = calls
-        self._lifecycle = lifecycle
+        self._supervision = supervision
         self._codec = codec
         self._table = self._replica.table
         self._holders = CheckpointHolders(host, calls)
         self._exchange = CheckpointExchange(host, calls, self._replica, self._holders)
-        self._unnamed = UnnamedCheckpoints(host, calls, lifecycle, self._table, self._holders)
+        self._unnamed = UnnamedCheckpoints(host, calls, supervision, self._table, self._holders)
         self._uses_by_cell: dict[Cell, _CheckpointUse] = {}
         self._uses_by_name: dict[str, _CheckpointUse] = {}
         self._known_holders: set[Identity] | None = None
@@ -132,7 +132,7 @@ class CheckpointService:
         use = self._uses_by_cell.get(cell)
         if use is None or use.epoch != cell.epoch:
             self._require_support(cell)
-            use = _CheckpointUse(cell, cell.epoch, checkpoint_name(cell.kind, cell.key), CheckpointValues(self._codec))
+            use = _CheckpointUse(cell, cell.epoch, checkpoint_name(cell.actor_class, cell.key), CheckpointValues(self._codec))
             _require_current(use, NOT_SENT)
             self._uses_by_cell[cell] = use
             self._uses_by_name[use.name] = use
@@ -141,7 +141,7 @@ class CheckpointService:
     def _require_support(self, cell: Cell) -> None:
         node = self._host.node_id
         what = f"{cell.name} cannot use checkpoints"
-        if cell.kind.is_durable:  # a checkpoint would be neither rolled back nor erased with its state
+        if cell.actor_class.is_durable:  # a checkpoint would be neither rolled back nor erased with its state
             raise TypeError(f"{what}, because it is a DurableActor: keep the value in self.state")
         if self._calls.peers.is_limited(node):
             raise NotAllowed(f"{what}, because the credential of node {node} is limited: run it on another node")
@@ -164,7 +164,7 @@ class CheckpointService:
         name = use.name
         table = self._table
         replica = self._replica
-        view = self._host.kinds.view
+        view = self._host.classes.view
         assert view is not None, "an actor is running"
         is_exclusive = not all_continue(view)
         holders = self._holders.others.keys()
@@ -240,18 +240,18 @@ class CheckpointService:
 
     async def _start_again(self, cell: Cell) -> None:
         host = self._host
-        actor_class = cell.kind
+        actor_class = cell.actor_class
         key = cell.key
         if cell.spawn_state is not None:
-            child_side = self._lifecycle.child_side
+            child_side = self._supervision.child_side
             if cell.is_registered and await child_side.halt(actor_class.name, key):
                 child_side.revive(actor_class.name, key, delay=0.0, cause=None, restarts=0, is_failing=False)
             return
-        overdue = host.loop.call_later(self._lifecycle.stop_timeout, host.cancel_overdue_turns, cell)
+        overdue = host.loop.call_later(self._supervision.stop_timeout, host.cancel_overdue_turns, cell)
         while cell.is_registered:
             await host.wait_until_retired(cell)
         overdue.cancel()
-        belongs_here = not host.is_leaving and host.kinds.owner_or_none(actor_class, key) == host.node_id
+        belongs_here = not host.is_leaving and host.classes.owner_or_none(actor_class, key) == host.node_id
         if belongs_here and key not in actor_class.cells and not cell.life.is_fenced:
             host.activate(actor_class, key).start()  # without a message, so that `on_start` sets its timers again
 
@@ -267,7 +267,7 @@ class CheckpointService:
         if use is not None and self._uses_by_name.get(use.name) is use:
             del self._uses_by_name[use.name]
         if self._table.entries and is_final(cell, reason) and unnamed_actor_of(cell) is not None:
-            self._unnamed.actor_ended(checkpoint_name(cell.kind, cell.key))
+            self._unnamed.actor_ended(checkpoint_name(cell.actor_class, cell.key))
 
     def view_changed(self, view: View) -> None:
         """Send the table to new holders. After a fence all are new, because either side may have missed writes."""

@@ -41,7 +41,7 @@ def unnamed_actor_of(cell: Cell) -> tuple[str, str] | None:
     if state is None or (state.row is not None and state.row.is_named):
         return None
     _, path = cell.key
-    return cell.kind.name, path
+    return cell.actor_class.name, path
 
 
 class UnnamedCheckpoints:
@@ -51,12 +51,12 @@ class UnnamedCheckpoints:
         self,
         host: Host,
         calls: NodeCalls,
-        lifecycle: ActorLifecycle,
+        supervision: ActorLifecycle,
         table: CheckpointTable,
         holders: CheckpointHolders,
     ) -> None:
         self._host = host
-        self._lifecycle = lifecycle
+        self._supervision = supervision
         self._table = table
         self._holders = holders
         self._sweep: asyncio.Task[None] | None = None
@@ -92,7 +92,7 @@ class UnnamedCheckpoints:
     async def _has_ended(self, class_name: str, path: str) -> bool:
         with contextlib.suppress(TimeoutError, CallError):
             async with asyncio.timeout(LOOKUP_TIMEOUT):
-                node, _ = await self._lifecycle.registry.find(class_name, (SPAWNED, path))
+                node, _ = await self._supervision.registry.find(class_name, (SPAWNED, path))
                 return node is None
         return False
 
@@ -108,5 +108,5 @@ class UnnamedCheckpoints:
 
     async def _answer_running(self, actors: dict[str, tuple[str, str]]) -> list[str]:
         """Return the names of the entries whose actors are on this node."""
-        local_cell = self._lifecycle.local_cell
+        local_cell = self._supervision.local_cell
         return [name for name, (cls, path) in actors.items() if local_cell(cls, (SPAWNED, path)) is not None]

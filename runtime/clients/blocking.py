@@ -277,7 +277,7 @@ def _binder(method: F, function_name: str, *, streams: bool) -> Callable[[Client
 def _through(client: Client, ref: ActorRef) -> ActorRef:
     """Return a client's ref to the same actor."""
     if ref._actor_type is not None:
-        client._kinds.of(ref._actor_type)
+        client._classes.of(ref._actor_type)
     return type(ref)(client._router, ref._type_name, ref._key, ref._node, ref._options)
 
 

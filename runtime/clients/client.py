@@ -128,13 +128,13 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
             allow_pickle=False,
             ref_type=ActorRef,
             ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
-            ref_from_wire=lambda parts: self._kinds.ref_by_name(*parts),
+            ref_from_wire=lambda parts: self._classes.ref_by_name(*parts),
             actor_type=Actor,
         )
-        self._kinds: _Kinds = _Kinds(me, router)
-        serve_unpickled_refs(router, credentials.credential().identity.cluster, self._kinds)
+        self._classes: _Kinds = _Kinds(me, router)
+        serve_unpickled_refs(router, credentials.credential().identity.cluster, self._classes)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
-        self._host = host = HostServices(me, self._kinds, self._make_codec(), self.dead_letters)
+        self._host = host = HostServices(me, self._classes, self._make_codec(), self.dead_letters)
         gate = Gate()
         gate.grant(math.inf)  # a client has no actors, and needs no lease
         router.prepare(host, LeaseWatch(me, gate, math.inf))
@@ -315,8 +315,8 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
         key = plain_key(key)
         if isinstance(cls, str):
             check_key(key)
-            return self._kinds.ref_by_name(cls, key, None)
-        return cast(ActorT, self._kinds.ref(cls, key))
+            return self._classes.ref_by_name(cls, key, None)
+        return cast(ActorT, self._classes.ref(cls, key))
 
 
 def _many(nodes: object) -> Sequence[object]:
@@ -344,7 +344,7 @@ class _Kinds(HostedClasses):
     def __init__(self, me: str, router: Router) -> None:
         super().__init__(me, router, False)
 
-    def owner(self, kind: HostedClass, key: Any, node: str | None) -> str:
+    def owner(self, actor_class: HostedClass, key: Any, node: str | None) -> str:
         """Return the gateway."""
         return GATEWAY
 

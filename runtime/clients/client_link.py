@@ -89,33 +89,33 @@ class ClientLink(PeerLink):
         "_weighing",
         "budget",
         "client",
-        "gateway",
+        "client_listener",
         "quota",
         "renewal_token",
         "seals",
         "under_way",
     )  # see those of `LinkWriter`
 
-    def __init__(self, gateway: ClientListener, client: Identity, *, confirms: bool = False) -> None:
+    def __init__(self, client_listener: ClientListener, client: Identity, *, confirms: bool = False) -> None:
         """Create the link for an authenticated client. One of an earlier release `confirms` nothing."""
-        kinds = gateway.host.kinds
-        self._router = gateway.router
+        classes = client_listener.host.classes
+        self._router = client_listener.router
         super().__init__(
             f"client {client.name}",
-            gateway.trust.node_id,
-            gateway.router,
-            gateway.incoming,
-            gateway.codec,
+            client_listener.trust.node_id,
+            client_listener.router,
+            client_listener.incoming,
+            client_listener.codec,
             lambda link: None,
-            kinds.learn,
-            kinds.blob,
+            classes.learn,
+            classes.blob,
         )
-        self.gateway = gateway
-        self.seals = gateway.seals
+        self.client_listener = client_listener
+        self.seals = client_listener.seals
         self.client = client
-        self.budget = gateway.budget_of(client)
-        limit = gateway.config.client_in_flight_bytes
-        self.account = ClientAccount(self.budget, gateway.router.in_flight, limit, self._ask_to_hold)
+        self.budget = client_listener.budget_of(client)
+        limit = client_listener.config.client_in_flight_bytes
+        self.account = ClientAccount(self.budget, client_listener.router.in_flight, limit, self._ask_to_hold)
         self.budget.links.add(self)
         self.quota = self.budget.quota
         self.under_way: set[RelayedCall] = set()
@@ -141,7 +141,7 @@ class ClientLink(PeerLink):
         self._has_left = False
         self._held_since = 0.0
         self._confirms = confirms
-        self._notices = Notices(gateway.host.dead, lambda: self.send_control([wire.RECEIPT, True]))
+        self._notices = Notices(client_listener.host.dead, lambda: self.send_control([wire.RECEIPT, True]))
         self.renewal_token = secrets.token_hex(16)
         """A secret with which the client proves, on a later connection, that it owns this one."""
 
@@ -155,7 +155,7 @@ class ClientLink(PeerLink):
     def stall_seconds(self) -> float:
         """Seconds the client may pause in the middle of a frame. Its frames that wait here are not its pause."""
         waited = monotonic() - self._held_since if self._pending else 0.0
-        return max(super().stall_seconds, waited + self.gateway.config.half_frame_timeout)
+        return max(super().stall_seconds, waited + self.client_listener.config.half_frame_timeout)
 
     def _make_frame_filter(self) -> FrameFilter | None:
         return None
@@ -169,7 +169,7 @@ class ClientLink(PeerLink):
             return
         if self._end is not None:
             self._end.cancel()
-        self.gateway.host.wall_clock.forget(self._on_clock_jump)
+        self.client_listener.host.wall_clock.forget(self._on_clock_jump)
         self._pending.clear()
         self._weighing = None
         super().down(connection, why)
@@ -177,7 +177,7 @@ class ClientLink(PeerLink):
         self.budget.links.discard(self)
         for call in list(self._asked.values()):
             self.abandon(call)  # tells are not cancelled
-        self.gateway.gone(self, why)
+        self.client_listener.gone(self, why)
 
     def expire_at(self, end: float) -> None:
         """Dismiss the client when its certificate expires at Unix time `end`."""
@@ -186,12 +186,12 @@ class ClientLink(PeerLink):
         self._end_after(max(end - unix_time(), 0.0), self.dismiss, why)
         self._expiry = end, why
         if self.connection is not None:
-            self.gateway.host.wall_clock.listen(self._on_clock_jump)
+            self.client_listener.host.wall_clock.listen(self._on_clock_jump)
 
     def _on_clock_jump(self, _: float) -> None:
         """Bring the dismissal forward if it was planned while the wall clock was behind. No clock jump postpones it."""
         end, why = self._expiry
-        left = max(end - unix_time() + self.gateway.host.wall_clock.lead, 0.0)
+        left = max(end - unix_time() + self.client_listener.host.wall_clock.lead, 0.0)
         if self.loop.time() + left < self._ends_at:
             self._end_after(left, self.dismiss, why)
 
@@ -274,7 +274,7 @@ class ClientLink(PeerLink):
         self.under_way.discard(call)
         self._asked.pop(call.asked, None)
         self.account.remove(call.size)
-        self.budget.call_ended(self.gateway.config, is_tell=not call.asked)
+        self.budget.call_ended(self.client_listener.config, is_tell=not call.asked)
         call.receipt.set_result(None)
         if self._has_left and not self._asked:
             self.loop.call_soon(self._close_if_done)  # after the reply has been queued
@@ -311,13 +311,13 @@ class ClientLink(PeerLink):
             else:
                 self._pending.append(frame)
         if was_idle and self._pending:
-            self.gateway.pace.enter(self)
+            self.client_listener.pace.enter(self)
         if self._pending or self._weighing is not None or (self.connection is not None and self.connection.is_paused):
             self.hold()
 
     def _expect(self, frame: list[Any]) -> None:
         """Prepare for a large call, unless the client is far over its budget."""
-        if self.budget.bytes > 2 * self.gateway.config.client_in_flight_bytes:
+        if self.budget.bytes > 2 * self.client_listener.config.client_in_flight_bytes:
             raise CodecError("the client keeps sending large messages after it was asked to hold back")
         _, number, lengths = frame
         if self.connection is not None:
@@ -335,8 +335,8 @@ class ClientLink(PeerLink):
         try:
             if self._weighing is not None:
                 next(self._weighing, None)
-            elif self._pending[0][0] == wire.CALL and self.budget.must_wait(self.gateway.config):
-                self.budget.stall(lambda: self.gateway.pace.enter(self), self.gateway.config)
+            elif self._pending[0][0] == wire.CALL and self.budget.must_wait(self.client_listener.config):
+                self.budget.stall(lambda: self.client_listener.pace.enter(self), self.client_listener.config)
                 return False
             else:
                 self.received += 1
@@ -364,7 +364,7 @@ class ClientLink(PeerLink):
         if connection is None or connection.transport is None:
             return
         if connection.is_paused:
-            self.gateway.host.background(self._resume_when_drained())
+            self.client_listener.host.background(self._resume_when_drained())
         else:
             self._is_held = False
             connection.transport.resume_reading()
@@ -378,7 +378,7 @@ class ClientLink(PeerLink):
     def _take(self, frame: list[Any]) -> None:
         match frame:
             case [wire.CALL, *parts]:
-                self.gateway.calls += 1
+                self.client_listener.calls += 1
                 call_frame = CallFrame.checked(parts)
                 if len(call_frame.sealed) > WEIGHED:
                     self._weighing = self._weigh(call_frame)
@@ -411,7 +411,7 @@ class ClientLink(PeerLink):
 
     def _weigh(self, frame: CallFrame) -> Generator[None, None, None]:
         """Estimate the decoded size of large arguments step by step, then make or refuse the call."""
-        config = self.gateway.config
+        config = self.client_listener.config
         weighing, values = weigh_slowly(frame.sealed, config.client_decoded_bytes), 0
         try:
             while True:
@@ -451,7 +451,7 @@ class ClientLink(PeerLink):
                 route = Route(HostedClass(frame.class_name, None), frame.key, None)
             else:
                 route = self._router.routes.route_to(frame.class_name, frame.key, frame.node)
-                self.gateway.route_used(route)
+                self.client_listener.route_used(route)
         except (NotAllowed, CallError) as error:
             self._refuse_call(frame, error)
             return
@@ -473,9 +473,9 @@ class ClientLink(PeerLink):
             call.receipt.set_result(None)
             call.add_done_callback(lambda _: router.calls.pop(number, None))
             if frame.key == TASK_KEY:
-                self.gateway.tasks.run_for_client(call, self.client, f"{frame.class_name}:{frame.method}", frame.sealed)
+                self.client_listener.tasks.run_for_client(call, self.client, f"{frame.class_name}:{frame.method}", frame.sealed)
             else:
-                self.gateway.queries.run_for_client(self, call, frame)
+                self.client_listener.queries.run_for_client(self, call, frame)
             return
         if route.link is not None:
             self.spend(seconds)
@@ -495,13 +495,13 @@ class ClientLink(PeerLink):
             finally:
                 self._arriving = None
             return
-        frame, buffers = self.gateway.host.codec.pack_parts(head)
+        frame, buffers = self.client_listener.host.codec.pack_parts(head)
         call.outbound = outbound = OutboundMessage(CLIENT_CALL, call.number, frame, buffers, call.receipt)
         self._router.sender.send(route, outbound)
 
     def start_inline(self, call: RelayedCall, cell: Cell, envelope: Envelope) -> bool:
         """Start the turn of the call that is being read, as `PeerLink.deliver` does for a member; return whether so."""
-        pace = self.gateway.pace
+        pace = self.client_listener.pace
         if call is not self._arriving or not (envelope.message.may_begin and pace.has_time_for_turn):
             return False
         now = monotonic()
@@ -523,28 +523,28 @@ class ClientLink(PeerLink):
             CallError: If the client is over its budget, or no member hosts the actor.
         """
         self._check_room(frame)
-        self.gateway.guard.admit(self.client, frame.class_name, frame.key, frame.method)
+        self.client_listener.guard.admit(self.client, frame.class_name, frame.key, frame.method)
         if frame.key == TASK_KEY or is_query(frame.key, frame.method):
             return Message(frame.class_name, frame.method, None, False, CLIENT_CALL.options, number=CLIENT_CALL.number)
-        kinds = self.gateway.host.kinds
-        if not kinds.is_known(frame.class_name):
+        classes = self.client_listener.host.classes
+        if not classes.is_known(frame.class_name):
             actor = imported_type(frame.class_name)
-            why = actor and lack(needs_of(actor.cls), kinds.provided)
+            why = actor and lack(needs_of(actor.cls), classes.provided)
             raise self._unreachable(frame, "no member of the cluster hosts its class" + (f": {why}" if why else ""))
         # A spawned actor may have outlived the node that its ref names, and is looked up.
-        if frame.node is not None and frame.node not in kinds.members and not is_spawned(frame.key):
+        if frame.node is not None and frame.node not in classes.members and not is_spawned(frame.key):
             raise self._unreachable(frame, f"node {frame.node} has left the cluster or was lost")
-        kind = kinds.named(frame.class_name)
-        message = kind.message(frame.method)
+        actor_class = classes.named(frame.class_name)
+        message = actor_class.message(frame.method)
         if message is not None:
             check_exposed(message, frame.key)
             return message
-        if kind.is_here:
+        if actor_class.is_here:
             raise self._unreachable(frame, f"the actor's class has no message {frame.method!r} on node {self.node_id}")
         return named_message(frame.class_name, frame.method)
 
     def _check_room(self, frame: CallFrame) -> None:
-        config, calls, size = self.gateway.config, self.budget.calls, self.budget.bytes
+        config, calls, size = self.client_listener.config, self.budget.calls, self.budget.bytes
         if calls >= config.client_calls or size > 2 * config.client_in_flight_bytes:
             raise MailboxFull(
                 f"{frame}: client {self.client.name} has {calls} calls with {size} bytes under way, and "
@@ -567,7 +567,7 @@ class ClientLink(PeerLink):
 
     def _refuse_call(self, frame: CallFrame, error: RingcastError) -> None:
         if isinstance(error, NotAllowed):
-            self.gateway.guard.record_refusal(self.client, error)
+            self.client_listener.guard.record_refusal(self.client, error)
             self.log.debug("a call was refused", client=self.client.name, reason=str(error))
         self.grant_one(frame.class_name, frame.key, frame.node)
         if frame.number:

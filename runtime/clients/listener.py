@@ -92,7 +92,7 @@ class ClientListener:
         self._budgets: dict[str, Budget] = {}
         self._routes: dict[Route, None] = {}
         self._authorities = trust.node_authorities
-        self._handshakes = PendingHandshakes(config, lambda: host.kinds.members)
+        self._handshakes = PendingHandshakes(config, lambda: host.classes.members)
         self._worker = HandshakeWorker()
         self._is_leaving = False
         self._gone = asyncio.Event()
@@ -269,8 +269,8 @@ class ClientListener:
     def reauthorize(self, caller: Identity, call: OutstandingCall) -> None:
         """Fail and cancel a call that this node makes for a client or an HTTP user who may no longer make it."""
         route = call.route
-        if (error := reauthorize(self.guard, caller, route.kind.name, route.key, call.message.name)) is not None:
-            if (cell := route.kind.cells.get(route.key)) is not None:
+        if (error := reauthorize(self.guard, caller, route.actor_class.name, route.key, call.message.name)) is not None:
+            if (cell := route.actor_class.cells.get(route.key)) is not None:
                 withdraw(cell, self.router.sink, call.number)
             call.fail(error)
             self.router.abandon(call.number)

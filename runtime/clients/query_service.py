@@ -57,7 +57,7 @@ class Queries:
 
     def run_for_client(self, link: ClientLink, call: OutstandingCall, frame: CallFrame) -> None:
         """Answer a call that the guard has allowed, in its turn."""
-        places = max(link.gateway.config.client_in_flight_bytes // PAGE_WEIGHT, 2)
+        places = max(link.client_listener.config.client_in_flight_bytes // PAGE_WEIGHT, 2)
         share, turn, arrived, has_begun = places // 2, link.budget.turn, monotonic(), False
 
         async def run() -> None:
@@ -97,13 +97,13 @@ class Queries:
         Raises:
             Unreachable: If nobody hosts it. This node may know the class and the store, but not the hosts' hook.
         """
-        kinds, me = self._host.kinds, self._host.node_id
-        hosts = [one for one in kinds.members.values() if class_name in one.hosts]
-        if not kinds.is_known(class_name) or any(one.id == me for one in hosts):
+        classes, me = self._host.classes, self._host.node_id
+        hosts = [one for one in classes.members.values() if class_name in one.hosts]
+        if not classes.is_known(class_name) or any(one.id == me for one in hosts):
             return None
         if hosts := [one for one in hosts if INDEXES in one.features]:
             return min(hosts, key=lambda one: (one.features[INDEXES] != WITH_CALLERS, one.leaving))
-        if (kind := kinds.named(class_name)).is_here and kind.actor.by_value:
+        if (actor_class := classes.named(class_name)).is_here and actor_class.actor.by_value:
             return None
         why = f"{class_name} cannot be queried: no member of the cluster hosts the class and answers queries"
         raise Unreachable(why, certainty=NOT_SENT, node=me)

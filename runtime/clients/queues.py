@@ -53,7 +53,7 @@ class ClientQueue(QueueWriter[T]):
 
     async def _endpoint(self, slot: int) -> Any:
         router = self._router
-        ref = router.host.kinds.ref_by_name
+        ref = router.host.classes.ref_by_name
         async with self._finding:
             if self._node is None:
                 finder: Any = ref(TOPIC_ENDPOINT, (self.name, ""), None)

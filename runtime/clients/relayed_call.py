@@ -34,7 +34,7 @@ class Receipt(asyncio.Future[None]):
         if (call := self._call) is not None and not self.done():
             self._call, route = None, call.route
             super().set_result(result)
-            call.client.grant_one(route.kind.name, route.key, route.node)
+            call.client.grant_one(route.actor_class.name, route.key, route.node)
 
     def set_exception(self, exception: type[BaseException] | BaseException) -> None:
         """Return the credit and fail the refused call."""
@@ -94,8 +94,8 @@ class RelayedCall(OutstandingCall):
                 client.refuse(self.asked, error)
             elif client.is_listening:
                 client.report_failed_tell(message.class_name, message.name, self.route.key, str(error[1]))
-            elif client.gateway.router.stopped is None or self.may_be_unsent:  # else the actor's node handles it
-                client.gateway.host.dead.record(message, self.route.key, str(error[1]))
+            elif client.client_listener.router.stopped is None or self.may_be_unsent:  # else the actor's node handles it
+                client.client_listener.host.dead.record(message, self.route.key, str(error[1]))
 
     def _finish(self) -> bool:
         """Mark the call as finished. Return False if it already was."""

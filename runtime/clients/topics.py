@@ -48,7 +48,7 @@ class ClientTopic(Topic[T]):
 
     async def find_endpoint(self, purpose: str, key: str) -> Any:
         """Return the ref of an endpoint for ``publish`` or ``subscribe``, or None if no node exposes the topic."""
-        ref = self.router.host.kinds.ref_by_name
+        ref = self.router.host.classes.ref_by_name
         node = await getattr(ref(TOPIC_ENDPOINT, (self.name, ""), None), f"find_{purpose}")()
         return None if node is None else ref(TOPIC_ENDPOINT, (self.name, key), node)
 

@@ -69,7 +69,7 @@ class GatewayLink(PeerLink):
     __slots__ = ("_uplink", "address", "expiry", "renewal_token", "shown", "takes_carried")  # see those of `LinkWriter`
 
     def __init__(self, router: Router, uplink: Uplink) -> None:
-        kinds = router.host.kinds
+        classes = router.host.classes
         super().__init__(
             GATEWAY,
             router.node_id,
@@ -77,8 +77,8 @@ class GatewayLink(PeerLink):
             None,
             router.host.codec,
             lambda link: uplink.connect(),
-            kinds.learn,
-            kinds.blob,
+            classes.learn,
+            classes.blob,
         )
         self._uplink = uplink
         self.address = ""

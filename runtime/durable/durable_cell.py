@@ -64,8 +64,8 @@ class DurableCell(TransactionalCell):
 
     __slots__ = ("reminders", "services")
 
-    def __init__(self, services: CellServices, host: Host, kind: HostedClass, key: Any) -> None:
-        super().__init__(services.store, services.features, host, kind, key)
+    def __init__(self, services: CellServices, host: Host, actor_class: HostedClass, key: Any) -> None:
+        super().__init__(services.store, services.features, host, actor_class, key)
         self.services = services
         self.reminders = Reminders(self, services.alarms)
 
@@ -83,10 +83,10 @@ class DurableCell(TransactionalCell):
 
     async def prepare_start(self) -> bool:
         self.reminders.forget_ticks()
-        self.services.runs.forget(self.kind, self.key)
+        self.services.runs.forget(self.actor_class, self.key)
         is_for_sent_message = self.queue and isinstance(next(iter(self.queue)).sink, DeliveryAttempt)
         if self.is_dormant or is_for_sent_message:  # Stored work is waiting for the store, which counts as load.
-            with self.services.intakes.of(self.kind):
+            with self.services.intakes.of(self.actor_class):
                 return await super().prepare_start()
         return await super().prepare_start()
 
@@ -109,10 +109,10 @@ class DurableCell(TransactionalCell):
             participant.start()
         if self.items is not None and self.items.has_garbage:
             self.maintenance.check_soon()
-        if self.host.lifecycle.always_on.has_ended(self):
+        if self.host.supervision.always_on.has_ended(self):
             self._stay_stopped()
         else:
-            self.host.lifecycle.always_on.leave_to_row(self)
+            self.host.supervision.always_on.leave_to_row(self)
         if self.is_dormant and not self.reminders.known and not self.runs and not (self.items and self.items.has_work):
             self._woken_for_nothing()
 
@@ -134,14 +134,14 @@ class DurableCell(TransactionalCell):
             self.is_dormant = True
             self.retire("idle")
         elif not is_unsaved:
-            self.host.lifecycle.always_on.leave_to_row(self)
+            self.host.supervision.always_on.leave_to_row(self)
 
     def stays_dormant(self) -> bool:
         if self.life.is_ending or self.is_always_on:
             self.is_dormant = self.life.is_ending
             return self.is_dormant
-        has_hook = self.kind.actor.cls.on_stop is not Actor.on_stop and self.kind.traits.has_hooks
-        is_plain = self.children is None and not self.kind.supervises and not self.runs
+        has_hook = self.actor_class.actor.cls.on_stop is not Actor.on_stop and self.actor_class.traits.has_hooks
+        is_plain = self.children is None and not self.actor_class.supervises and not self.runs
         self.is_dormant = has_hook and is_plain and not self.queue and self.items is not None and self.items.has_work
         return self.is_dormant
 
@@ -210,7 +210,7 @@ class DurableCell(TransactionalCell):
     def _withdraw_call(self, sink: Sink, number: int, expired: bool) -> bool:
         if self.runs is not None and self.runs.callers.withdraw(sink, number, expired=expired):
             return True
-        if not expired and isinstance(getattr(self.kind.actor.cls, "state", None), GuardedState):
+        if not expired and isinstance(getattr(self.actor_class.actor.cls, "state", None), GuardedState):
             withdraw_early(self, sink, number)
         return super().cancel_call(sink, number, expired)
 
@@ -282,7 +282,7 @@ class DurableCell(TransactionalCell):
         if self.life.reason in STOPPED_REASONS:
             is_due = KEEP_RUNNING in self.reminders.known
         else:
-            is_due = self.is_dormant and self.host.lifecycle.always_on.has_ended(self)
+            is_due = self.is_dormant and self.host.supervision.always_on.has_ended(self)
         if is_due and self.is_sound and self.life.fault is None:
             with contextlib.suppress(StoreError, CodecError, TypeError):
                 await self.run_own_turn(forget)
@@ -328,6 +328,6 @@ class DurableCell(TransactionalCell):
             other = math.inf if due is None else due
             due = min(other, max(self.runs.next_activation(other), time.time() + CLAIM_RETRY_DELAY))
         if due is not None and self.spawn_state is None and not self.host.is_leaving:
-            self.services.alarms.expect(self.kind, self.key, due)
+            self.services.alarms.expect(self.actor_class, self.key, due)
         for feature in self.features:
             feature.ended(self)

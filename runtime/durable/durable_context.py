@@ -51,7 +51,7 @@ class DurableContext(ActivationContext):
             raise TypeError(f"the key of {cell.name} is too long for keep_running: use a digest of it")
         elif KEEP_RUNNING not in cell.reminders.known:
             cell.reminders.keep(Reminder(KEEP_RUNNING, AT_ONCE, None, "once", KEEP_RUNNING, ()))
-            transaction.defer(partial(cell.host.lifecycle.always_on.leave_to_row, cell))
+            transaction.defer(partial(cell.host.supervision.always_on.leave_to_row, cell))
 
     def _cancel_runs(self, message: Message, children: bool) -> int:
         cell = self._durable

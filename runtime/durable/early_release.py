@@ -28,7 +28,7 @@ PAUSE = 0.001
 
 async def release_idle(host: Host) -> None:
     """Deactivate the durable actors that have no work of their own, no `on_stop`, and no call meanwhile."""
-    if host.count() < MANY or not host.lifecycle.has_successors():
+    if host.count() < MANY or not host.supervision.has_successors():
         return
     began = monotonic()
 
@@ -37,10 +37,10 @@ async def release_idle(host: Host) -> None:
             return False
         return cell.is_idle and not (cell.children or cast("DurableCell", cell).reminders.known)
 
-    for kind in list(host.kinds.by_name.values()):
-        if not kind.cells or not kind.is_durable:
+    for actor_class in list(host.classes.by_name.values()):
+        if not actor_class.cells or not actor_class.is_durable:
             continue
-        if kind.actor.options.idle_after is not None and kind.actor.cls.on_stop is Actor.on_stop:
-            job = host.retire_each(kind.pages.walk(), "idle", is_unused)  # "idle" keeps their watchers
+        if actor_class.actor.options.idle_after is not None and actor_class.actor.cls.on_stop is Actor.on_stop:
+            job = host.retire_each(actor_class.pages.walk(), "idle", is_unused)  # "idle" keeps their watchers
             while not run_slice(job):  # noqa: ASYNC110
                 await asyncio.sleep(PAUSE)

@@ -32,15 +32,15 @@ if TYPE_CHECKING:
 class DurableLayer:
     """The durable features of one run of a node."""
 
-    def __init__(self, host: Host, store: NodeStore, system: NodeRpc, locate: LocateActor, *, is_limited: bool) -> None:
+    def __init__(self, host: Host, store: NodeStore, node_calls: NodeRpc, locate: LocateActor, *, is_limited: bool) -> None:
         self._host, self.store = host, store
         intakes = Intakes(host)
         self.alarms = Alarms(host, store, intakes)
         self.relay = OutboxRelay(host, store, intakes)
         self.runs = NodeWorkflows(host, store, self.alarms, self.relay)
-        self.indexing = Indexing(host, store, system.timeout)
+        self.indexing = Indexing(host, store, node_calls.timeout)
         self.retention = Retention(host, store, self.runs, self.indexing)
-        self.enqueuing = Enqueuing(host, store, self.relay, system)
+        self.enqueuing = Enqueuing(host, store, self.relay, node_calls)
         self.unsent = Unsent(host, store, self.relay, self.runs, self.enqueuing)
         self.backlogs = Backlogs(host, intakes, self.alarms, self.relay, self.enqueuing)
         self._orphans = Orphans(host, store)
@@ -58,16 +58,16 @@ class DurableLayer:
             store, self._features, self.alarms, self.relay, self.runs, Collections(store), intakes, ApplicationPools()
         )
         host.durable_cell = partial(DurableCell, services)
-        store.call, store.on_open = system.call, self._begin
-        self.relay.connect(system, locate, is_limited=is_limited)
-        system.serve(rpc.SENDERS, self.unsent.senders)
-        system.serve(rpc.INDEXES, lambda name: self.indexing.indexes.standing(name))
-        system.serve(rpc.ERASE, self.retention.answer_erase)
-        system.serve(rpc.WALL_TIME, self.retention.answer_wall_time)
-        system.serve(rpc.WAKE_PARENT, self.runs.wake_parent)
-        system.serve(rpc.START_QUEUED_RUN, self.runs.start_queued_run)
-        system.serve(rpc.UPDATE_RUN_QUEUE, self.runs.run_queues.answer_update)
-        system.serve(rpc.RUN_LIMITS, self.runs.run_queues.answer_limits)
+        store.call, store.on_open = node_calls.call, self._begin
+        self.relay.connect(node_calls, locate, is_limited=is_limited)
+        node_calls.serve(rpc.SENDERS, self.unsent.senders)
+        node_calls.serve(rpc.INDEXES, lambda name: self.indexing.indexes.standing(name))
+        node_calls.serve(rpc.ERASE, self.retention.answer_erase)
+        node_calls.serve(rpc.WALL_TIME, self.retention.answer_wall_time)
+        node_calls.serve(rpc.WAKE_PARENT, self.runs.wake_parent)
+        node_calls.serve(rpc.START_QUEUED_RUN, self.runs.start_queued_run)
+        node_calls.serve(rpc.UPDATE_RUN_QUEUE, self.runs.run_queues.answer_update)
+        node_calls.serve(rpc.RUN_LIMITS, self.runs.run_queues.answer_limits)
 
     def _begin(self, store: Store) -> None:
         self.store.on_no_state = partial(self._orphans.search_once, store)

@@ -180,13 +180,13 @@ class Poll:
             if due < time.time():
                 self._orphans.report_overdue(name, key)
             return
-        kinds = self._host.kinds
-        kind = kinds.of(actor)
-        cell = kind.cells.get(key)
+        classes = self._host.classes
+        actor_class = classes.of(actor)
+        cell = actor_class.cells.get(key)
         is_active = cell is not None and cell.actor is not None and not cell.life.is_ending
         if is_active and (time_to_live := cast("TransactionalCell", cell).participant(TimeToLive)) is not None:
             is_active = not time_to_live.is_running  # an actor may expire while it is read
-        if cell is None and (aside := self._runs.failed.get((kind, key))) is not None and aside.due is not None:
+        if cell is None and (aside := self._runs.failed.get((actor_class, key))) is not None and aside.due is not None:
             due = aside.due
-        if not is_active and kinds.owner_or_none(kind, key) == self._host.node_id:
-            self._runs.alarms.expect(kind, key, min(due, time.time()) if due <= self._suspect_until else due)
+        if not is_active and classes.owner_or_none(actor_class, key) == self._host.node_id:
+            self._runs.alarms.expect(actor_class, key, min(due, time.time()) if due <= self._suspect_until else due)

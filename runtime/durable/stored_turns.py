@@ -54,7 +54,7 @@ def stored_turn(cell: DurableCell) -> StoredTurn | None:
         if asker is None:
             return None
         timeout = _longest_wait(cell, cell.current)
-    own = intakes.of(cell.kind)
+    own = intakes.of(cell.actor_class)
     return StoredTurn((own,) if asker is None or asker is own else (own, asker), partial(_has_caller, cell), timeout)
 
 
@@ -74,7 +74,7 @@ def _is_stored(cell: Cell, envelope: Envelope) -> bool:
     """Return whether a message is a sent one, a workflow's step or a reminder's tick."""
     if isinstance(envelope.sink, DeliveryAttempt | WorkflowSink):
         return True
-    return cell.kind.is_durable and cast("DurableCell", cell).reminders.name_of(envelope) is not None
+    return cell.actor_class.is_durable and cast("DurableCell", cell).reminders.name_of(envelope) is not None
 
 
 def _intake_of_asking_step(cell: DurableCell, ask: Envelope) -> ClassIntake | None:
@@ -89,18 +89,18 @@ def _intake_of_stored_asker(cell: DurableCell, ask: Envelope) -> ClassIntake | N
     if not ask.chain or ask.chain[0][0] == STEP_ASK:
         return None
     class_name, key, _, turn_number = ask.chain[0]
-    kind = cell.host.kinds.by_name.get(class_name)
-    asker = None if kind is None else kind.cells.get(key)
+    actor_class = cell.host.classes.by_name.get(class_name)
+    asker = None if actor_class is None else actor_class.cells.get(key)
     if asker is None or not asker.is_running(turn_number):
         return None
-    if asker.kind.is_durable and cast("DurableCell", asker).row.writer is not cell.store:
+    if asker.actor_class.is_durable and cast("DurableCell", asker).row.writer is not cell.store:
         return None  # It holds a connection, which it must not keep while this turn waits behind a backlog.
     # A step is registered as a side turn, even while it runs a method of its actor.
     running = [side_turn.envelope for side_turn in islice(asker.side_turns, RUNS_SEARCHED)]
     if asker.current is not None and asker.turn == turn_number and not asker.requests:
         running = [asker.current]
     if running and all(_is_stored(asker, envelope) for envelope in running):
-        return cell.services.intakes.of(asker.kind)
+        return cell.services.intakes.of(asker.actor_class)
     return None
 
 

@@ -91,13 +91,13 @@ class BacklogMessage(OutboundMessage):
     """What a link knows of a message that this node forwards. It has no route, and waits in the link's backlog.
 
     Attributes:
-        kind: The actor's class.
+        actor_class: The actor's class.
         key: The actor's key.
     """
 
-    __slots__ = ("key", "kind")
+    __slots__ = ("key", "actor_class")
 
-    kind: HostedClass
+    actor_class: HostedClass
     key: Any
 
     @property
@@ -195,7 +195,7 @@ class OutstandingCall(asyncio.Future[Any]):
         """Raise `error` in the caller, unless the call has ended, and count it in the metrics of the actor's class."""
         if not self.done():
             error = self._error_of_all_attempts(error)
-            self.route.kind.count_error(error)
+            self.route.actor_class.count_error(error)
             self.set_exception(error)
             self.exception()  # avoids "exception was never retrieved" for an abandoned call
 
@@ -252,7 +252,7 @@ class StreamCall(OutstandingCall):
         """Raise `error` in the stream's reader, if that still exists."""
         reader = self.stream()
         if reader is not None:
-            self.route.kind.count_error(error)
+            self.route.actor_class.count_error(error)
             reader.fail(error)
 
     def reader(self) -> StreamConsumer | None:

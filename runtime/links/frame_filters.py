@@ -82,7 +82,7 @@ class HookFilter:
         caller = self._peer
         try:
             if code in _ASKS:
-                kind, message = link.messages[frame[2]]
+                actor_class, message = link.messages[frame[2]]
                 key = frame[3]
                 is_forwarded = code == wire.REQUEST_X and frame[_OPTIONS][_ORIGIN] not in (
                     None,
@@ -91,14 +91,14 @@ class HookFilter:
                 )
                 if is_forwarded:
                     caller = self._forwarded_caller(link.incoming.asker(link, frame))
-                self._check_message(caller, kind.name, key, message.name)
+                self._check_message(caller, actor_class.name, key, message.name)
             elif code in _TELLS:
-                kind, message = link.messages[frame[1]]
+                actor_class, message = link.messages[frame[1]]
                 key = frame[2]
                 packed_teller = wire.teller_in(frame)
                 if packed_teller is not None:
                     caller = self._forwarded_teller(packed_teller)
-                self._check_message(caller, kind.name, key, message.name)
+                self._check_message(caller, actor_class.name, key, message.name)
             elif code == wire.FOR_CLIENT:
                 class_name, method, key = frame[2:5]
                 packed_client = frame[7][1]
@@ -120,7 +120,7 @@ class HookFilter:
         if verified is not None:
             return verified
         # That node has not connected yet. Its id is its certificate's name plus a suffix, and the view has its key.
-        member = self._link.incoming.host.kinds.members.get(asker.peer)
+        member = self._link.incoming.host.classes.members.get(asker.peer)
         if member is None or self._peer.name == "*":  # with the name "*", certificates do not tell nodes apart
             return self._peer
         certificate_name = member.id.rpartition(".")[0] or member.id

@@ -105,7 +105,7 @@ class IncomingPort(Protocol):
     host: Host
     seals: SealedCodec
 
-    def message(self, link: PeerLink | None, kind: HostedClass, message: Message, frame: list[Any]) -> None:
+    def message(self, link: PeerLink | None, actor_class: HostedClass, message: Message, frame: list[Any]) -> None:
         """Deliver or forward an ask or a tell. `link` is None if it comes from this node."""
         ...
 
@@ -117,7 +117,7 @@ class IncomingPort(Protocol):
         """Run a peer's RPC and send its reply."""
         ...
 
-    def cancel(self, link: PeerLink, kind: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
+    def cancel(self, link: PeerLink, actor_class: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
         """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
         ...
 

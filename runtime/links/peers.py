@@ -16,7 +16,7 @@ being renewed (see `certificate_renewal`).
 When a member leaves, the others send it BYE once their view has dropped it. Until then it forwards what they send.
 
 A certificate is *issued* unless its node has made it itself, from the secret. It is *limited* if it lists what its node
-may call, in its identity's `allow`. `kinds` is the node's table of actor classes, which also has the members.
+may call, in its identity's `allow`. `classes` is the node's table of actor classes, which also has the members.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class PeerConnections:
         self.log = get_logger("ringcast").bind(node=self.node_id)
         self._codec = codec
         self._plain_codec = plain_codec
-        self._kinds = host.kinds
+        self._classes = host.classes
         self._stopped = False
 
         # What this node knows of the members.
@@ -154,8 +154,8 @@ class PeerConnections:
         self._rng = random.Random(self.node_id)
 
         # Handshakes.
-        self.handshake = HelloRules(trust, config, lambda: self._kinds.members, self._mark_expired)
-        self._pending_handshakes = PendingHandshakes(config, lambda: self._kinds.members)
+        self.handshake = HelloRules(trust, config, lambda: self._classes.members, self._mark_expired)
+        self._pending_handshakes = PendingHandshakes(config, lambda: self._classes.members)
         """The accepted connections that have not sent a valid hello yet."""
         self._handshake_timers: dict[Connection, HandshakeTimer] = {}
         self._refused = 0
@@ -168,7 +168,7 @@ class PeerConnections:
         link = self.links.get(node_id)
         if link is None:
             # Messages are packed before the link is connected. A limited node is not to see the code of our script.
-            member = self._kinds.members.get(node_id)
+            member = self._classes.members.get(node_id)
             codec = self._codec.with_scripts() if member is not None and member.has_secret else self._codec
             link = PeerLink(
                 node_id,
@@ -177,8 +177,8 @@ class PeerConnections:
                 self.incoming,
                 codec,
                 self._start_dialling,
-                self._kinds.learn,
-                self._kinds.blob,
+                self._classes.learn,
+                self._classes.blob,
             )
             self.links[node_id] = link
         return link
@@ -328,7 +328,7 @@ class PeerConnections:
 
     async def _renew(self, link: PeerLink, connection: Connection) -> None:
         """Exchange current certificates with the peer of an open connection. A later `recheck` repeats a failure."""
-        member = self._kinds.members.get(link.peer)
+        member = self._classes.members.get(link.peer)
         if member is None:
             return
         try:
@@ -422,7 +422,7 @@ class PeerConnections:
             Unreachable: If the peer is no member, is dialling this node itself, or closes the connection.
             OSError: If it cannot be reached, or does not answer in time.
         """
-        member = self._kinds.members.get(link.peer)
+        member = self._classes.members.get(link.peer)
         if member is None:
             raise Unreachable(f"node {link.peer} is not a member of the current view")
         # Number the dial before it starts. If it is abandoned for an incoming connection, its hello may still be sent,

@@ -124,7 +124,7 @@ def review_peer_calls(host: Host, guard: AuthorizationGuard) -> Iterator[bool]:
                 if asker is None or caller is None:
                     yield False
                     continue
-                error = reauthorize(guard, caller, cell.kind.name, cell.key, envelope.message.name)
+                error = reauthorize(guard, caller, cell.actor_class.name, cell.key, envelope.message.name)
                 if error is not None:
                     asker.fail(number, error)  # a caller that has been answered meanwhile ignores this
                     withdraw(cell, asker, number, envelope)

@@ -27,7 +27,7 @@ class Route:
     """This node's sending state for one actor.
 
     Attributes:
-        kind: The actor's class.
+        actor_class: The actor's class.
         key: The actor's key.
         node: For a spawned actor, the node on which its ref last saw it. None for a keyed actor.
         version: The version of the route table at which `link` was resolved. With any other, the route is stale.
@@ -51,7 +51,7 @@ class Route:
         "has_nested",
         "hidden_credit",
         "key",
-        "kind",
+        "actor_class",
         "last_used",
         "link",
         "node",
@@ -66,8 +66,8 @@ class Route:
     STALE: Final = -1
     """The version of a route that must be resolved again, although the table's version has not changed."""
 
-    def __init__(self, kind: HostedClass, key: Any, node: str | None) -> None:
-        self.kind = kind
+    def __init__(self, actor_class: HostedClass, key: Any, node: str | None) -> None:
+        self.actor_class = actor_class
         self.key = key
         self.node = node
         self.version: int = Route.UNRESOLVED
@@ -84,7 +84,7 @@ class Route:
     @property
     def name(self) -> str:
         """The actor's name as errors and logs show it."""
-        return display(self.kind.name, self.key)
+        return display(self.actor_class.name, self.key)
 
     # ---- the link ----------------------------------------------------------------------------------
 

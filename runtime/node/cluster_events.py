@@ -117,8 +117,8 @@ class ClusterEvents:
     def _doubt(self, suspect: Member) -> None:
         """Keep new calls from the members on a machine that may have vanished, where calls wait out a takeover."""
         parts, where = self._parts, split_address(suspect.address)[0]
-        if parts.host.ended is None and (view := parts.host.kinds.view) is not None and is_decided_by_store(view):
-            for member in parts.host.kinds.members.values():
+        if parts.host.ended is None and (view := parts.host.classes.view) is not None and is_decided_by_store(view):
+            for member in parts.host.classes.members.values():
                 if split_address(member.address)[0] == where and (link := parts.peers.links.get(member.id)):
                     link.doubt()
 
@@ -135,12 +135,12 @@ class ClusterEvents:
     def _follow(self, view: View) -> None:
         """Give a view to every part. Order matters: routes before actors move, the registry before supervisors."""
         parts = self._parts
-        host, lifecycle = parts.host, parts.lifecycle
+        host, supervision = parts.host, parts.supervision
         me = view.member(parts.node_id)  # the membership's thread may have begun another run by now
         assert me is not None, "a node receives only views that contain it"
         parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
         parts.ownership.shares = self.membership.shares
-        host.kinds.install(view)
+        host.classes.install(view)
         parts.checkpoints.view_changed(view)
         parts.ownership.view_changed()
         host.view_number = view.number
@@ -148,18 +148,18 @@ class ClusterEvents:
         parts.router.routes.view_changed(view.number)
         host.release_moved()
         parts.registry.install(view)
-        lifecycle.absent_children.view_changed()
+        supervision.absent_children.view_changed()
         if me.leaving and not host.is_leaving:  # the node's credential has expired
             host.release_spawned()
         parts.durable.view_changed()
         host.view_installed()
         parts.peers.install(view)
         parts.peers.dial_out()
-        lifecycle.watchers.view_changed(view)
-        lifecycle.watched.view_changed(view)
-        lifecycle.watch_backups.view_changed(view)
-        lifecycle.stop_exchange.view_changed(view)
-        lifecycle.revival.view_changed(view)
+        supervision.watchers.view_changed(view)
+        supervision.watched.view_changed(view)
+        supervision.watch_backups.view_changed(view)
+        supervision.stop_exchange.view_changed(view)
+        supervision.revival.view_changed(view)
         for service in parts.services:
             service.view_changed(view)
         parts.incoming.early.view_changed()
@@ -194,14 +194,14 @@ class ClusterEvents:
         if parts.host.ended is not None:
             return
         parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
-        parts.lifecycle.watch_backups.fenced()
-        parts.lifecycle.watchers.fenced()
-        parts.lifecycle.watched.fenced()
+        parts.supervision.watch_backups.fenced()
+        parts.supervision.watchers.fenced()
+        parts.supervision.watched.fenced()
         parts.registry.fenced()
         parts.checkpoints.fenced()
         parts.router.recovery.fenced()
         parts.router.sink.give_up()
-        for link in [*parts.peers.links.values(), *parts.gateway.links]:
+        for link in [*parts.peers.links.values(), *parts.client_listener.links]:
             link.give_up()
         parts.lease_watch.fenced()
         for service in parts.services:

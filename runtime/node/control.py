@@ -101,7 +101,7 @@ KEY_KINDS: Final[Mapping[str, Callable[[str], Key]]] = {
     "uuid": UUID,
     "tuple": tuple_key,
 }
-"""Key parsers by the request's ``kind``. Each raises ValueError on invalid text."""
+"""Key parsers by the request's ``actor_class``. Each raises ValueError on invalid text."""
 
 
 def framed(message: dict[str, Any]) -> bytes:
@@ -149,7 +149,7 @@ class Control:
         self._answering = 0
         self._node = node
         self._host = host
-        self._kinds = host.kinds
+        self._classes = host.classes
         self._reports = reports
         self._trust = trust
         self._membership = membership
@@ -233,9 +233,9 @@ class Control:
             case "find states" | "export states":
                 from ..durable.inspection import queries
 
-                kind = reports.kind(request["class"])
-                with recorded(actor_class=kind.name, index=request.get("index")) as done:
-                    answer = await queries.answer(reports.durable.indexing.indexes, kind, request)
+                actor_class = reports.actor_class(request["class"])
+                with recorded(actor_class=actor_class.name, index=request.get("index")) as done:
+                    answer = await queries.answer(reports.durable.indexing.indexes, actor_class, request)
                     done.update(count=len(answer.get("lines", ())))
             case "unsent" | "retry sent" | "drop sent":
                 with recorded(ids=_listed(request)) as done:
@@ -253,14 +253,14 @@ class Control:
                 from ..durable.retention.erasure import Erasure
 
                 key = KEY_KINDS[request["kind"]](request["key"])
-                erasure = Erasure(reports.durable.retention, reports.kind(request["class"]), key)
+                erasure = Erasure(reports.durable.retention, reports.actor_class(request["class"]), key)
                 with recorded(actor=erasure.name):
                     answer = await erasure.run()
             case _:
                 from ..durable.inspection.admin import ShownActor
 
                 key = KEY_KINDS[request["kind"]](request["key"])
-                actor = ShownActor(reports.durable.retention, reports.kind(request["class"]), key)
+                actor = ShownActor(reports.durable.retention, reports.actor_class(request["class"]), key)
                 with recorded(actor=actor.name):
                     answer = await (actor.show() if what == "state" else actor.delete())
         return answer
@@ -357,15 +357,15 @@ class Control:
         return {"heard": self._membership.has_heard(token)}
 
     def _locate(self, wanted: str, key: Key) -> dict[str, Any]:
-        kinds = self._kinds
-        kind = self._reports.kind(wanted)
-        owner = kinds.members[kinds.owner(kind, key, None)]
+        classes = self._classes
+        actor_class = self._reports.actor_class(wanted)
+        owner = classes.members[classes.owner(actor_class, key, None)]
         return {
-            "class": kind.name,
-            "actor": display(kind.name, key),
+            "class": actor_class.name,
+            "actor": display(actor_class.name, key),
             "id": owner.id,
             "address": owner.address,
-            "active": key in kind.cells if owner.id == self._node.id else None,
+            "active": key in actor_class.cells if owner.id == self._node.id else None,
         }
 
 

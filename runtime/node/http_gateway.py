@@ -1,4 +1,4 @@
-"""`gateway`: puts the HTTP gateway together for a node or a client."""
+"""`client_listener`: puts the HTTP gateway together for a node or a client."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def gateway(
     if isinstance(node, Client):
         backend: ClientBackend | NodeBackend = ClientBackend(node)
     else:
-        backend = NodeBackend(lambda: node._parts.gateway, lambda: node._run.reports.responses)
+        backend = NodeBackend(lambda: node._parts.client_listener, lambda: node._run.reports.responses)
     access = GatewayAccess(authenticate, authorize, backend.name, authorize_once=authorize_once)
     endpoints = read_endpoints(classes, keys or {})
     security = security_scheme if callable(authenticate) else None

@@ -43,7 +43,7 @@ def vitals_of(run: NodeInstance) -> Vitals:
     elif not run.is_ready:
         reasons.append(_FOR_STORE if run.membership.waiting_reason.is_for_row else _FOR_MAJORITY)
     loop = run.loop if state in ("running", "leaving") else None
-    return Vitals(is_alive, reasons, run.watchdog.stall, loop, run.reports, run.parts.system)
+    return Vitals(is_alive, reasons, run.watchdog.stall, loop, run.reports, run.parts.node_calls)
 
 
 class HttpOption:

@@ -226,8 +226,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         return self._run.parts.host
 
     @property
-    def _kinds(self) -> HostedClasses:
-        return self._run.parts.host.kinds
+    def _classes(self) -> HostedClasses:
+        return self._run.parts.host.classes
 
     @property
     def _membership(self) -> Membership:
@@ -350,7 +350,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         Raises:
             TypeError: If `cls` is not an actor class or needs arguments, or `key` has an unsupported type.
         """
-        ref: ActorT = self._run.parts.host.kinds.ref(cls, key)
+        ref: ActorT = self._run.parts.host.classes.ref(cls, key)
         return ref
 
     async def send(self, connection: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
@@ -399,7 +399,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If this node is not running.
         """
         self._require_running("spawn")
-        return cast(A, await self._parts.lifecycle.spawner.spawn(props, name, restart, on, None))
+        return cast(A, await self._parts.supervision.spawner.spawn(props, name, restart, on, None))
 
     async def supervise(self, cls: type[SupervisorT], name: str | None = None) -> SupervisorT:
         """Start a supervisor and its children once per cluster, and return the supervisor's ref.
@@ -416,7 +416,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If this node is not running.
         """
         self._require_running("supervise")
-        return cast(SupervisorT, await self._parts.lifecycle.spawner.supervise(unsubscripted(cls), name))
+        return cast(SupervisorT, await self._parts.supervision.spawner.supervise(unsubscripted(cls), name))
 
     async def stop(self, ref: object) -> None:
         """Stop a spawned actor permanently, or deactivate a keyed actor, and wait until it has stopped.
@@ -427,7 +427,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         self._require_running("stop")
         await self._host.stops.wait()
         self._require_running("stop")
-        await self._parts.lifecycle.stop(ref)
+        await self._parts.supervision.stop(ref)
 
     async def erase(self, ref: object) -> bool:
         """Stop a keyed durable actor, and remove all its stored data, including its key, replies and unsent messages.
@@ -453,7 +453,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_running("locate")
         target = require_ref(ref, "locate")
-        return self._kinds.members[await self._parts.lifecycle.registry.locate(target)]
+        return self._classes.members[await self._parts.supervision.registry.locate(target)]
 
     def keys(self, cls: type[DurableActor[Any]]) -> AsyncIterator[Any]:
         """Iterate over the keys that have stored state: ``async for key in node.keys(Auction)``.
@@ -563,7 +563,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If the node has not started.
         """
         self._require_own("view")
-        view = self._kinds.view
+        view = self._classes.view
         if view is None:
             raise NodeStopped(f"node {self.id} has not started; use `async with node:`", certainty=NOT_SENT)
         return view

@@ -43,9 +43,9 @@ class Restarts:
             RingcastError: If the actor is not active on this node.
         """
         wanted, (key, *_) = parse_actor(name)
-        kind = self._node.kind(wanted)
-        if (cell := kind.cells.get(key)) is None:
-            raise RingcastError(f"{display(kind.name, key)} is not active on node {self._host.node_id} any more")
+        actor_class = self._node.actor_class(wanted)
+        if (cell := actor_class.cells.get(key)) is None:
+            raise RingcastError(f"{display(actor_class.name, key)} is not active on node {self._host.node_id} any more")
         for old in [name, *(one for one in list(self._latest)[:-OUTCOMES_KEPT] if self._latest[one].done())]:
             self._failures.pop(old, None)
             if (task := self._latest.pop(old, None)) is not None:
@@ -65,7 +65,7 @@ class Restarts:
         was_kept = old.is_always_on
         cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
         if cell is not None:
-            not_before, on_start = cell.life.not_before, cell.kind.hooks["on_start"]
+            not_before, on_start = cell.life.not_before, cell.actor_class.hooks["on_start"]
             while cell.is_registered and cell.life.not_before == not_before:  # a failure sets the next start's time
                 if cell.actor is not None and (cell.current is None or cell.current.message is not on_start):
                     if was_kept and not cell.is_always_on:  # the stop has ended that
@@ -76,19 +76,19 @@ class Restarts:
         self._failures[name] = failure(cell)["why"] if cell and is_here else "it has ended or moved meanwhile"
 
     async def _keyed(self, cell: Cell) -> Cell | None:
-        host, kind, key = self._host, cell.kind, cell.key
+        host, actor_class, key = self._host, cell.actor_class, cell.key
         cell.retire("stopped")
-        overdue = host.loop.call_later(self._node.lifecycle.stop_timeout, self._cancel_turns, cell, cell.epoch)
+        overdue = host.loop.call_later(self._node.supervision.stop_timeout, self._cancel_turns, cell, cell.epoch)
         while cell.is_registered:
             await host.wait_until_retired(cell)
         overdue.cancel()
-        host.lifecycle.always_on.leave_to_row(cell)  # or it would stay stopped
-        if key not in kind.cells and not host.is_leaving and host.kinds.owner_or_none(kind, key) == host.node_id:
-            host.activate(kind, key).start()  # so that `on_start` sets its timers and subscriptions up again
-        return kind.cells.get(key)
+        host.supervision.always_on.leave_to_row(cell)  # or it would stay stopped
+        if key not in actor_class.cells and not host.is_leaving and host.classes.owner_or_none(actor_class, key) == host.node_id:
+            host.activate(actor_class, key).start()  # so that `on_start` sets its timers and subscriptions up again
+        return actor_class.cells.get(key)
 
     async def _spawned(self, cell: Cell) -> Cell | None:
-        children, name, key = self._node.lifecycle.child_side, cell.kind.name, cell.key
+        children, name, key = self._node.supervision.child_side, cell.actor_class.name, cell.key
         return cell if await children.halt(name, key) and children.revive(name, key, 0.0, None, 0, False) else None
 
     def _cancel_turns(self, cell: Cell, epoch: int) -> None:

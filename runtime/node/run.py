@@ -192,11 +192,11 @@ class NodeInstance:
         self._host.background(self._leave_with_loop())
         self._host.background(self._follow_trust())
         self._router.stopped = None
-        serve_unpickled_refs(self._router, self.options.cluster, self._host.kinds)
+        serve_unpickled_refs(self._router, self.options.cluster, self._host.classes)
         self.state = "running"
         self.parts.durable.view_changed()  # fire reminders that came due before actors could run here
         self._has_begun.set()
-        kinds, where = self._host.kinds, {"cluster": self.options.cluster, "address": self.membership.address}
+        kinds, where = self._host.classes, {"cluster": self.options.cluster, "address": self.membership.address}
         if kinds.stands_by:
             self.log.info("node stands by", **where)
         else:
@@ -286,7 +286,7 @@ class NodeInstance:
                     self.parts.lease_watch.end()
         else:  # membership has failed, so there is no lease or view for a handover
             self.parts.lease_watch.end()
-            await asyncio.gather(self._host.drain(0.0), self.parts.gateway.leave(0.0))
+            await asyncio.gather(self._host.drain(0.0), self.parts.client_listener.leave(0.0))
         await self._end(f"node {self.id} has left its cluster")
         self.watchdog.stop()
         for queue in self._events:
@@ -324,12 +324,12 @@ class NodeInstance:
         for service in services:
             drained = service.drain(max_wait, drained)
         await drained
-        await parts.lifecycle.wait_for_handover(max_wait)
-        parts.lifecycle.locator.hand_over()
+        await parts.supervision.wait_for_handover(max_wait)
+        parts.supervision.locator.hand_over()
         await parts.checkpoints.hand_over(max_wait)
         for service in services:
             await service.leave(max_wait)
-        await parts.system.posted(STOP_NOTICE_TIMEOUT)
+        await parts.node_calls.posted(STOP_NOTICE_TIMEOUT)
         if parts.lease_watch.is_long_lost:
             max_wait = 0.0  # the other members are out of reach, so nothing more gets to them
         await parts.peers.wait_for_silent(max_wait)
@@ -409,7 +409,7 @@ class NodeInstance:
         # Peers may receive the view that admits this node before this node does.
         if channel == LINKS:
             parts.peers.incarnation = parts.peers.incarnation or self.membership.me.incarnation
-        take = {LINKS: parts.peers.accept, CONTROL: self.control.serve, CLIENTS: parts.gateway.accept}[channel]
+        take = {LINKS: parts.peers.accept, CONTROL: self.control.serve, CLIENTS: parts.client_listener.accept}[channel]
 
         def close(_: object) -> None:
             sock.close()
@@ -467,7 +467,7 @@ class NodeInstance:
         router.routes.invalidate()  # makes every ref check `router.stopped`
         gate.until = NEVER
         self.parts.lease_watch.forked(self.fork_explanation)
-        peers = {split_address(member.address) for member in self._host.kinds.members.values()}
+        peers = {split_address(member.address) for member in self._host.classes.members.values()}
         for link in self.parts.peers.links.values():
             transport = None if link.connection is None else link.connection.transport
             if transport is not None and (name := transport.get_extra_info("peername")):
@@ -499,7 +499,7 @@ class NodeInstance:
                 continue
             if has_changed:
                 self.membership.refresh()
-                self.parts.gateway.trust_changed()
+                self.parts.client_listener.trust_changed()
 
     # ---- hosted classes ----------------------------------------------------------------------
 

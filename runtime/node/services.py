@@ -45,9 +45,9 @@ class Service:
         return {}
 
 
-def services(tasks: TaskService, gateway: ClientListener, shared: Shared) -> Sequence[Service]:
+def services(tasks: TaskService, client_listener: ClientListener, shared: Shared) -> Sequence[Service]:
     """Return a run's services. Tasks come first, so they end last: actors and clients wait for them."""
-    return _Tasks(tasks), _Clients(gateway), _SharedObjects(shared)
+    return _Tasks(tasks), _Clients(client_listener), _SharedObjects(shared)
 
 
 class _Tasks(Service):
@@ -72,17 +72,17 @@ class _Tasks(Service):
 class _Clients(Service):
     """The gateway. Its links wait for the lease as those to members do, so the core fences them."""
 
-    def __init__(self, gateway: ClientListener) -> None:
-        self._gateway = gateway
+    def __init__(self, client_listener: ClientListener) -> None:
+        self._client_listener = client_listener
 
     def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
-        return asyncio.gather(actors, self._gateway.leave(max_wait))
+        return asyncio.gather(actors, self._client_listener.leave(max_wait))
 
     async def stop(self, why: str) -> None:
-        self._gateway.stop()
+        self._client_listener.stop()
 
     def stats(self) -> Mapping[str, int | float]:
-        return self._gateway.stats()
+        return self._client_listener.stats()
 
 
 class _SharedObjects(Service):

@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 class ClassFetcher:
     """Requests missing by-value classes from other members, and serves this node's classes to them."""
 
-    def __init__(self, host: HostServices, system: NodeCalls) -> None:
+    def __init__(self, host: HostServices, node_calls: NodeCalls) -> None:
         self._host = host
-        self._system = system
+        self._node_calls = node_calls
         self._fetching: set[str] = set()
-        system.serve(rpc.BLOB, self._on_blob)
+        node_calls.serve(rpc.BLOB, self._on_blob)
 
     async def ensure(self, name: str, node: str) -> None:
         """Fetch a class from `node` if it is missing here. A failure is only logged."""
@@ -32,7 +32,7 @@ class ClassFetcher:
             await self._fetch(name, node)
 
     def _is_missing(self, name: str) -> bool:
-        return "@" in name and not self._host.kinds.named(name).is_here
+        return "@" in name and not self._host.classes.named(name).is_here
 
     def prefetch(self, rows: Iterable[RegistryRow], sender: str) -> None:
         """Fetch the missing classes of these rows in the background, so the classes outlive their spawners."""
@@ -44,11 +44,11 @@ class ClassFetcher:
 
     async def _fetch(self, name: str, node: str) -> None:
         try:
-            self._host.kinds.learn(name, await self._system.call(node, rpc.BLOB(name)))
+            self._host.classes.learn(name, await self._node_calls.call(node, rpc.BLOB(name)))
         except RingcastError as error:
             self._host.log.debug("could not fetch an actor class", name=name, peer=node, error=str(error))
         finally:
             self._fetching.discard(name)
 
     async def _on_blob(self, name: str) -> bytes | None:
-        return self._host.kinds.blob(name)
+        return self._host.classes.blob(name)

@@ -33,14 +33,14 @@ class HostChoice:
     def __init__(
         self,
         host: HostServices,
-        system: NodeCalls,
+        node_calls: NodeCalls,
         leader: Leader,
         execute: Callable[[Iterable[Effect]], None],
         locate: Callable[[ActorRef], Awaitable[str]],
     ) -> None:
         """Pass follow-up effects to `execute`, and find the actor of a `Near` placement with `locate`."""
         self._host = host
-        self._system = system
+        self._node_calls = node_calls
         self._leader = leader
         self._execute = execute
         self._locate = locate
@@ -54,15 +54,15 @@ class HostChoice:
 
     def on_ring(self, row: RegistryRow) -> Identity | None:
         """Return the host of a row in the common case: the ring decides, and no other node has to be asked."""
-        kinds, (name, path) = self._host.kinds, row.id
-        owners = kinds.owners(kinds.named(name))
+        classes, (name, path) = self._host.classes, row.id
+        owners = classes.owners(classes.named(name))
         try:
             if not owners or self._placement(row) is not None:
                 return None
         except Unreachable:
             return None  # `_place_later` reports it
-        member = kinds.members.get(owners[partition_of(key_hash(name, (SPAWNED, path)))])
-        if member is None or self._system.peers.has_expired_certificate(member.id):
+        member = classes.members.get(owners[partition_of(key_hash(name, (SPAWNED, path)))])
+        if member is None or self._node_calls.peers.has_expired_certificate(member.id):
             return None
         return member.identity if member.id == self._host.node_id or member.has_secret else None
 
@@ -89,7 +89,7 @@ class HostChoice:
             else:
                 self._execute(self._leader.placed(row.id, None, why, monotonic()))
             return
-        member = self._host.kinds.members.get(host)
+        member = self._host.classes.members.get(host)
         identity = None if member is None else member.identity
         self._execute(self._leader.placed(row.id, identity, f"node {host} has left", monotonic()))
 
@@ -99,11 +99,11 @@ class HostChoice:
         Raises:
             CallError: If no node is suitable now. The error's `node` is set if waiting for a node may help.
         """
-        kinds = self._host.kinds
-        kind = kinds.named(row.type_name)
+        classes = self._host.classes
+        actor_class = classes.named(row.type_name)
         key = SPAWNED, row.path
         placement = self._placement(row)
-        ids = kinds.hosts(kind)
+        ids = classes.hosts(actor_class)
         if isinstance(placement, Near):
             try:
                 near = await self._locate(placement.ref)
@@ -113,9 +113,9 @@ class HostChoice:
                 if await self.is_unrestricted(near):
                     return near
         elif isinstance(placement, LeastLoaded) and ids:
-            able = kinds.fittest(kind, ids)
+            able = classes.fittest(actor_class, ids)
             loads = await asyncio.gather(
-                *(self._system.call(node, rpc.LOAD()) for node in able), return_exceptions=True
+                *(self._node_calls.call(node, rpc.LOAD()) for node in able), return_exceptions=True
             )
             known = [(load, node) for load, node in zip(loads, able, strict=True) if isinstance(load, int)]
             for _, node in sorted(known):
@@ -123,32 +123,32 @@ class HostChoice:
                     return node
         elif isinstance(placement, Labels):
             wanted = dict(placement.wanted)
-            fitting = self._with_labels(ids, wanted) or self._with_labels(kinds.possible_hosts(kind), wanted)
+            fitting = self._with_labels(ids, wanted) or self._with_labels(classes.possible_hosts(actor_class), wanted)
             if not fitting:
                 raise Unreachable(
-                    f"no member that hosts {kind.name} carries the labels {wanted}: start a node with "
+                    f"no member that hosts {actor_class.name} carries the labels {wanted}: start a node with "
                     f"Node(labels={wanted})",
                     certainty=NOT_SENT,
-                    actor=display(kind.name, key),
+                    actor=display(actor_class.name, key),
                     node="one with these labels",
                 )
             ids = tuple(fitting)
         if not ids:
-            return kinds.owner(kind, key, None)  # raises the error for a class that no member hosts
+            return classes.owner(actor_class, key, None)  # raises the error for a class that no member hosts
         while ids:
-            node = owners_of(kinds.fittest(kind, ids))[partition_of(key_hash(kind.name, key))]
+            node = owners_of(classes.fittest(actor_class, ids))[partition_of(key_hash(actor_class.name, key))]
             if await self.is_unrestricted(node):
                 return node
             ids = tuple(other for other in ids if other != node)
         raise Unreachable(
-            f"only limited nodes host {kind.name}, and they run no spawned actors: import its module on a node that "
+            f"only limited nodes host {actor_class.name}, and they run no spawned actors: import its module on a node that "
             f"has the cluster's secret",
             certainty=NOT_SENT,
-            actor=display(kind.name, key),
+            actor=display(actor_class.name, key),
         )
 
     def _with_labels(self, ids: tuple[str, ...], wanted: dict[str, str]) -> list[str]:
-        members = self._host.kinds.members
+        members = self._host.classes.members
         return [node for node in ids if wanted.items() <= {**members[node].labels, NODE_LABEL: node}.items()]
 
     async def is_unrestricted(self, node: str) -> bool:
@@ -157,13 +157,13 @@ class HostChoice:
         Raises:
             CallError: If the member has not presented its certificate yet and does not reply.
         """
-        peers, member = self._system.peers, self._host.kinds.members.get(node)
+        peers, member = self._node_calls.peers, self._host.classes.members.get(node)
         if peers.has_expired_certificate(node):
             return False
         if member is None or member.has_secret or node == self._host.node_id:
             return True
         if not peers.is_up(node):
-            await self._system.call(node, rpc.LOAD())
+            await self._node_calls.call(node, rpc.LOAD())
         return not peers.is_limited(node)
 
 

@@ -45,11 +45,11 @@ HeldMessage = tuple["PeerLink | None", Envelope, int, "str | None"]
 class Locator:
     """Looks up spawned actors for the messages of one node."""
 
-    def __init__(self, host: HostServices, router: Router, system: NodeCalls, registry: Registry) -> None:
+    def __init__(self, host: HostServices, router: Router, node_calls: NodeCalls, registry: Registry) -> None:
         self._host = host
         self._router = router
         self._routes = router.routes
-        self._system = system
+        self._node_calls = node_calls
         self._registry = registry
         self._held: dict[tuple[str, Any], list[HeldMessage]] = {}
         self._looked_up: set[tuple[str, Any]] = set()
@@ -57,7 +57,7 @@ class Locator:
         self._nowhere: PeerLink | None = None
         self._draining: dict[Route, bool] = {}
         """The routes that are leaving a former node, and whether they still wait for it."""
-        system.serve(rpc.DRAIN_ACTOR, self._on_drain)
+        node_calls.serve(rpc.DRAIN_ACTOR, self._on_drain)
 
     @property
     def is_clear(self) -> bool:
@@ -67,80 +67,80 @@ class Locator:
     # ---- held messages ---------------------------------------------------------------------------
 
     def seek(
-        self, link: PeerLink | None, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
+        self, link: PeerLink | None, actor_class: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
     ) -> None:
         """Hold a message until its actor is found."""
-        if self._registry.locations.has_stopped(kind.name, key):
-            self._routes.incoming.place(link, kind, key, envelope, hops, once)
+        if self._registry.locations.has_stopped(actor_class.name, key):
+            self._routes.incoming.place(link, actor_class, key, envelope, hops, once)
             return
         charge(envelope)
-        held = self._held.setdefault((kind.name, key), [])
+        held = self._held.setdefault((actor_class.name, key), [])
         held.append((link, envelope, hops, once))
         if self._has_handed_over:
-            self._pass_on(kind, key)
+            self._pass_on(actor_class, key)
         elif len(held) == 1:
-            self._host.background(self._seek(kind, key, held))
+            self._host.background(self._seek(actor_class, key, held))
 
-    async def _seek(self, kind: HostedClass, key: Any, held: list[HeldMessage]) -> None:
+    async def _seek(self, actor_class: HostedClass, key: Any, held: list[HeldMessage]) -> None:
         async def look_up() -> str | TryAgain | None:
-            host, _ = await self._registry.find(kind.name, key)
-            if host is not None and host[0] == self._host.node_id and key not in kind.cells:
+            host, _ = await self._registry.find(actor_class.name, key)
+            if host is not None and host[0] == self._host.node_id and key not in actor_class.cells:
                 return TryAgain()  # the leader does not know yet that the actor has left
             return None if host is None else host[0]
 
         where = None
         with contextlib.suppress(CallError):  # a failed lookup is treated as if the actor had ended
-            where = await self._system.repeat(look_up, RETRY_DELAY, despite=())
-        if self._held.get((kind.name, key)) is held:
-            self._release(kind, key, where)
+            where = await self._node_calls.repeat(look_up, RETRY_DELAY, despite=())
+        if self._held.get((actor_class.name, key)) is held:
+            self._release(actor_class, key, where)
 
     def hand_over(self) -> None:
         """Stop looking actors up, because this node is about to leave the view, and no leader would answer it then."""
         self._has_handed_over = True
         for name, key in list(self._held):
-            self._pass_on(self._host.kinds.named(name), key)
+            self._pass_on(self._host.classes.named(name), key)
 
-    def _pass_on(self, kind: HostedClass, key: Any) -> None:
+    def _pass_on(self, actor_class: HostedClass, key: Any) -> None:
         """Send the held messages to where the actor was last seen, or else to its row's leader, which looks it up."""
         leaders = self._registry.holders(partition_of_path(key[1]))
-        self._release(kind, key, self._registry.locations.node_of(kind.name, key, leaders[0] if leaders else ""))
+        self._release(actor_class, key, self._registry.locations.node_of(actor_class.name, key, leaders[0] if leaders else ""))
 
-    def started_here(self, kind: HostedClass, key: Any) -> None:
+    def started_here(self, actor_class: HostedClass, key: Any) -> None:
         """Deliver the held messages of an actor that has just got its cell, before later ones can overtake them."""
-        self._release(kind, key, self._host.node_id)
+        self._release(actor_class, key, self._host.node_id)
 
-    def _release(self, kind: HostedClass, key: Any, to: str | None) -> None:
+    def _release(self, actor_class: HostedClass, key: Any, to: str | None) -> None:
         incoming = self._routes.incoming
-        for link, envelope, hops, once in self._held.pop((kind.name, key), ()):
+        for link, envelope, hops, once in self._held.pop((actor_class.name, key), ()):
             uncharge(envelope)
             if incoming.drop_if_cancelled(link, key, envelope):
                 continue
-            if key in kind.cells or to is None or to == self._host.node_id:
-                incoming.place(link, kind, key, envelope, hops, once)  # refuses the message if the actor has ended
+            if key in actor_class.cells or to is None or to == self._host.node_id:
+                incoming.place(link, actor_class, key, envelope, hops, once)  # refuses the message if the actor has ended
                 continue
             if link is not None:
                 link.grant(envelope.message, key, 1)
             try:
-                self._router.forwarder.forward(kind, key, envelope, hops, once, to)
+                self._router.forwarder.forward(actor_class, key, envelope, hops, once, to)
             except CallError as error:
                 incoming.refuse(None, key, envelope, error)
 
     async def _on_drain(self, name: str, key: Any) -> None:
         """Return once the messages that have come here for an actor have reached its node."""
-        host, kind = self._host, self._host.kinds.named(name)
+        host, actor_class = self._host, self._host.classes.named(name)
         while (name, key) in self._held:
             await host.wait_for_view(RETRY_DELAY)
         node = self._registry.locations.node_of(name, key, "")
         if node is not None and node != host.node_id:
-            while self._routes.peers.link(node).is_forwarding(kind, key):
+            while self._routes.peers.link(node).is_forwarding(actor_class, key):
                 await host.wait_for_view(RETRY_DELAY)
-            await self._system.call(node, rpc.HAS(name, key))  # any call would do: it follows them on the connection
+            await self._node_calls.call(node, rpc.HAS(name, key))  # any call would do: it follows them on the connection
 
     # ---- routes that leave a former node ---------------------------------------------------------
 
     def keeps(self, route: Route, link: PeerLink) -> bool:
         """Return whether a route stays on its former link for now, sending nothing, until `RouteTable.drained`."""
-        member = self._host.kinds.members.get(link.peer)
+        member = self._host.classes.members.get(link.peer)
         if not link.is_up or member is None or member.leaving:
             return False
         if route not in self._draining:
@@ -154,7 +154,7 @@ class Locator:
             async with asyncio.timeout(DRAIN_TIMEOUT):
                 while route.link is link and route.blockers > 1:  # the call would overtake a large message
                     await self._host.wait_for_view(RETRY_DELAY)
-                await self._system.call(link.peer, rpc.DRAIN_ACTOR(route.kind.name, route.key))
+                await self._node_calls.call(link.peer, rpc.DRAIN_ACTOR(route.actor_class.name, route.key))
         self._draining[route] = False
         self._routes.drained(route, link)
         del self._draining[route]
@@ -173,8 +173,8 @@ class Locator:
                 routes.incoming,
                 self._host.codec,
                 lambda link: None,
-                self._host.kinds.learn,
-                self._host.kinds.blob,
+                self._host.classes.learn,
+                self._host.classes.blob,
             )
             self._nowhere.down_reason = (
                 "no node has it now. It is being started, or its class was imported just now, or it waits for a node "
@@ -184,26 +184,26 @@ class Locator:
 
     def look_up(self, route: Route) -> None:
         """Look up a route's destination in the background, then send its queued messages."""
-        actor = route.kind.name, route.key
+        actor = route.actor_class.name, route.key
         if actor not in self._looked_up:
             self._looked_up.add(actor)
-            self._host.background(self._look_up(route.kind, route.key))
+            self._host.background(self._look_up(route.actor_class, route.key))
 
-    async def _look_up(self, kind: HostedClass, key: Any) -> None:
+    async def _look_up(self, actor_class: HostedClass, key: Any) -> None:
         routes = self._routes
         try:
-            host, _ = await self._registry.find(kind.name, key)
+            host, _ = await self._registry.find(actor_class.name, key)
         except CallError as error:
-            for route in routes.unresolved(kind.name, key):
+            for route in routes.unresolved(actor_class.name, key):
                 routes.fail_queued(route, error)
             return
         finally:
-            self._looked_up.discard((kind.name, key))
+            self._looked_up.discard((actor_class.name, key))
         if host is not None:
-            routes.location_changed(kind.name, key)
+            routes.location_changed(actor_class.name, key)
             return
-        what, members = display(kind.name, key), self._host.kinds.members
-        for route in routes.unresolved(kind.name, key):
+        what, members = display(actor_class.name, key), self._host.classes.members
+        for route in routes.unresolved(actor_class.name, key):
             gone = ActorStopped(f"{what} has ended; spawn it again", certainty=NOT_SENT, actor=what)
             lost = Unreachable(
                 f"{what} ran on node {route.node}, which has left the cluster or was lost: spawn it again",

@@ -74,11 +74,11 @@ class HasEnded(Unreachable):
 class Registry:
     """One node's part of the registry of spawned actors."""
 
-    def __init__(self, host: Host, system: NodeCalls) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls) -> None:
         """Install the request handlers. The caller must set `starts.starter` before the node joins."""
-        self.locations = LocationCache(host.node_id, host.kinds)
+        self.locations = LocationCache(host.node_id, host.classes)
         self._host = host
-        self._system = system
+        self._node_calls = node_calls
         self._leader = Leader(host.node_id)
         self.on_fenced: Callable[[View, Iterable[RegistryRow]], None] = lambda view, rows: None
         """Gets the last view and this node's rows just before a fence drops them."""
@@ -98,12 +98,12 @@ class Registry:
         self._timer: asyncio.TimerHandle | None = None
         self._deadline = 0.0
         """The leader's deadline for which `_timer` is set."""
-        self._classes = ClassFetcher(host, system)
-        self.hosts = HostChoice(host, system, self._leader, self._execute, self.locate)
-        self.starts = Starts(host, system, self._leader, self._execute, self._classes)
-        self._server = RegistryServer(host, system, self._leader, self._execute, self._classes, self.hosts)
-        self.requests = Requests(host, system, self._leader.replicas, self._server)
-        system.serve(rpc.REGISTER, self._on_messages)
+        self._classes = ClassFetcher(host, node_calls)
+        self.hosts = HostChoice(host, node_calls, self._leader, self._execute, self.locate)
+        self.starts = Starts(host, node_calls, self._leader, self._execute, self._classes)
+        self._server = RegistryServer(host, node_calls, self._leader, self._execute, self._classes, self.hosts)
+        self.requests = Requests(host, node_calls, self._leader.replicas, self._server)
+        node_calls.serve(rpc.REGISTER, self._on_messages)
 
     # ---- views -----------------------------------------------------------------------------------
 
@@ -114,7 +114,7 @@ class Registry:
 
     def identity_of(self, node: str) -> Identity | None:
         """Return a node's incarnation in the current view; None if it is not a member."""
-        member = self._host.kinds.members.get(node)
+        member = self._host.classes.members.get(node)
         return None if member is None else member.identity
 
     def known_host(self, ref: ActorRef) -> str | None:
@@ -145,14 +145,14 @@ class Registry:
 
     @property
     def _is_limited(self) -> bool:
-        return self._system.peers.is_limited(self._host.node_id)
+        return self._node_calls.peers.is_limited(self._host.node_id)
 
     def exclude(self, node: str) -> None:
         """Exclude a member from replication if it is limited or its certificate is no longer valid.
 
         If this node is limited, any member is excluded.
         """
-        peers = self._system.peers
+        peers = self._node_calls.peers
         if self._is_limited or peers.is_limited(node) or peers.has_expired_certificate(node):
             self._outbox.pop(node, None)
             self._execute(self._leader.exclude(node, monotonic()))
@@ -178,7 +178,7 @@ class Registry:
     def shut_out(self, node: str) -> None:
         """Stop waiting for a member whose certificate is no longer valid, and fail the requests to it."""
         self.exclude(node)
-        self._system.give_up(node)
+        self._node_calls.give_up(node)
 
     def fenced(self) -> None:
         """Drop all rows because this node's incarnation has ended. Other members take them over."""
@@ -233,7 +233,7 @@ class Registry:
                 case Stopping(row):
                     if row.host is not None:
                         runs = partial(self._is_running, row)
-                        self._system.post(row.host[0], rpc.STOP(row.type_name, (SPAWNED, row.path)), repeat_while=runs)
+                        self._node_calls.post(row.host[0], rpc.STOP(row.type_name, (SPAWNED, row.path)), repeat_while=runs)
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._host.loop.call_soon(self._flush)
@@ -261,7 +261,7 @@ class Registry:
         self._timer = None if delay == float("inf") else self._host.loop.call_later(delay, self._tick)
 
     def _parts(self, message: Message, node: str) -> Iterator[Message]:
-        if not (isinstance(message, Rows) and rpc.reads_batches(self._host.kinds.members.get(node))):
+        if not (isinstance(message, Rows) and rpc.reads_batches(self._host.classes.members.get(node))):
             yield message
             return
         for part in message.parts(BATCH):
@@ -271,7 +271,7 @@ class Registry:
 
     def _send_some(self, node: str) -> None:
         """Send a member its next messages, with about one batch of rows in all."""
-        queue, as_table = self._outbox[node], rpc.reads_batches(self._host.kinds.members.get(node))
+        queue, as_table = self._outbox[node], rpc.reads_batches(self._host.classes.members.get(node))
         messages: list[Any] = []
         size = 0
         while queue and size <= BATCH:
@@ -281,7 +281,7 @@ class Registry:
                 messages.append(to_wire(message, as_table))
                 size += _size(message)
         if messages:
-            self._system.post(node, rpc.REGISTER(self._host.node_id, messages))
+            self._node_calls.post(node, rpc.REGISTER(self._host.node_id, messages))
         if queue:
             self._execute(())
         else:
@@ -290,7 +290,7 @@ class Registry:
     def _send_outbox(self, now: float) -> None:
         waits: list[float] = []
         for node in list(self._outbox):
-            if now < self._connect_at.get(node, 0.0) and not self._system.peers.is_up(node):
+            if now < self._connect_at.get(node, 0.0) and not self._node_calls.peers.is_up(node):
                 waits.append(self._connect_at[node])
             else:
                 self._send_some(node)
@@ -339,7 +339,7 @@ class Registry:
                 else "the actor of this call is stopped if it starts late"
             )
             raise CallTimeout(
-                f"{what} was not started within {self._system.timeout:g} s: node {' and node '.join(nodes)} {part}, "
+                f"{what} was not started within {self._node_calls.timeout:g} s: node {' and node '.join(nodes)} {part}, "
                 f"and does not answer. Where code blocks that node's event loop, its log names the code. Spawn "
                 f"{what} again: {retry}",
                 certainty=MAYBE_EXECUTED,
@@ -360,7 +360,7 @@ class Registry:
         try:
             async with asyncio.timeout(GRACE):
                 for node in leader:
-                    nodes, part = await self._system.call(node, rpc.ROW_AWAITS([*row_id]))
+                    nodes, part = await self._node_calls.call(node, rpc.ROW_AWAITS([*row_id]))
                     if nodes:
                         return nodes, part
         except (TimeoutError, CallError):
@@ -369,7 +369,7 @@ class Registry:
 
     async def _end_unwanted(self, row_id: RowId) -> None:
         """Stop an unnamed actor whose spawn timed out, because no caller has a ref to it."""
-        ref = self._host.kinds.ref_by_name(row_id[0], (SPAWNED, row_id[1]), "")
+        ref = self._host.classes.ref_by_name(row_id[0], (SPAWNED, row_id[1]), "")
         with contextlib.suppress(CallError):
             await self.starts.starter.stop(ref)
 
@@ -400,11 +400,11 @@ class Registry:
             HasEnded: If a spawned actor has ended.
             CallError: If the leader of its row cannot be queried.
         """
-        kinds = self._host.kinds
+        classes = self._host.classes
         name, key, hint = ref._type_name, ref._key, ref._node
         if hint is None:
-            await self._host.wait_until_hosted(kinds.named(name))
-            return kinds.owner(kinds.named(name), key, None)
+            await self._host.wait_until_hosted(classes.named(name))
+            return classes.owner(classes.named(name), key, None)
         known = None if afresh else self.known_host(ref)
         if known is not None:
             return known

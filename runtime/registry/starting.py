@@ -75,7 +75,7 @@ class Starts:
     def __init__(
         self,
         host: HostServices,
-        system: NodeCalls,
+        node_calls: NodeCalls,
         leader: Leader,
         execute: Callable[[Iterable[Effect]], None],
         classes: ClassFetcher,
@@ -83,20 +83,20 @@ class Starts:
         """Install the request handler. Follow-up effects go to `execute`. The caller must set `starter`."""
         self.starter: Starter
         self._host = host
-        self._system = system
+        self._node_calls = node_calls
         self._leader = leader
         self._execute = execute
         self._classes = classes
         self._limit = STARTS
         self._pace = asyncio.Lock()
         self._window: tuple[float, int] = (0.0, 0)
-        system.serve(rpc.BEGIN, self._on_begin)
+        node_calls.serve(rpc.BEGIN, self._on_begin)
 
     async def send(self, order: Begin) -> None:
         """Tell a host to start actors, and report the results to the leader."""
         view = self._leader.replicas.view
         number = 0 if view is None else view.number
-        as_table = rpc.reads_batches(self._host.kinds.members.get(order.host[0]))
+        as_table = rpc.reads_batches(self._host.classes.members.get(order.host[0]))
         is_local = order.host[0] == self._host.node_id
         try:
             if is_local:
@@ -111,7 +111,7 @@ class Starts:
                 )
                 rows = rows_to_wire(due, as_table)
                 held = [[*row_id] for row_id in sorted(order.held)]
-                outcomes = await self._system.call(
+                outcomes = await self._node_calls.call(
                     order.host[0], rpc.BEGIN(self._host.node_id, number, rows, children, held, order.is_restart)
                 )
         except CallError as error:
@@ -173,12 +173,12 @@ class Starts:
             await self._classes.ensure(name, sender)
         for count, row in enumerate(new, 1):
             name, path = row.id
-            cells = self._host.kinds.named(name).cells
+            cells = self._host.classes.named(name).cells
             if count % TASKS_PER_SLICE == 0:
                 await asyncio.sleep(0)
             if is_restart:
                 await self._throttle()
-            if view < self._host.view_number and sender not in self._host.kinds.members:
+            if view < self._host.view_number and sender not in self._host.classes.members:
                 # The rows may have been lost with their leader, and this node has already said which actors it runs.
                 raise CallError(f"node {self._host.node_id} has another view", certainty=NOT_SENT)
             # A leaving node confirms the actors that it already has, and hands them over when it stops them.

@@ -49,7 +49,7 @@ def awaited(cell: Cell) -> list[Awaited]:
     found: list[Awaited] = []
     for call in sorted(calls, key=lambda call: call.number)[:LISTED_MAX]:
         node = host.node_id if call.link is None else call.link.peer
-        known = node if node in host.kinds.members else None
+        known = node if node in host.classes.members else None
         found.append({"actor": call.route.name, "method": call.message.name, "node": known})
     return found
 
@@ -87,7 +87,7 @@ def _running_task(cell: Cell) -> Any:
 def _calls(futures: list[Any]) -> set[OutstandingCall]:
     """Return the pending asks behind some futures."""
     calls = (future for future in _followed(futures) if isinstance(future, OutstandingCall))
-    return {call for call in calls if not call.done() and call.route.kind.name != SYSTEM}
+    return {call for call in calls if not call.done() and call.route.actor_class.name != SYSTEM}
 
 
 def _followed(futures: list[Any]) -> Iterator[Any]:

@@ -45,31 +45,31 @@ class Largest(Generic[T]):
 class Census:
     """The result of one walk. Call `count` for each class."""
 
-    def __init__(self, lifecycle: ActorLifecycle, tree_rows: int) -> None:
+    def __init__(self, supervision: ActorLifecycle, tree_rows: int) -> None:
         """Start a walk that keeps up to `tree_rows` rows of the supervision tree."""
         self.slices = Slices()
         self.supervised: dict[object, SiblingGroup] = {}
-        self._lifecycle = lifecycle
+        self._supervision = supervision
         self._tree_rows = tree_rows
         self._queues, self._failing, self._slow = (Largest["Cell"](QUEUES_MAX) for _ in range(3))
-        unplaced = lifecycle.registry.waiting()
+        unplaced = supervision.registry.waiting()
         self.without_node = len(unplaced)
         self._unplaced = [_bounded(rows.describe_row(*entry)) for entry in unplaced[:QUEUES_MAX]]
         for row in self._unplaced:
             siblings = _siblings(row["supervisor"], row["class"])
             self.supervised[row["actor"]] = {**siblings, "count": 1, "inactive": 1, "listed": [row]}
 
-    async def count(self, kind: HostedClass) -> ClassReport:
+    async def count(self, actor_class: HostedClass) -> ClassReport:
         """Walk over the activations of a class. The durations in the result are left empty."""
         found: ClassReport = {
-            "name": kind.name,
-            "by_value": "@" in kind.name,
-            "actors": len(kind.cells),
+            "name": actor_class.name,
+            "by_value": "@" in actor_class.name,
+            "actors": len(actor_class.cells),
             "spawned": 0,
-            "turns": kind.ended_turns,  # read first, so that an activation that ends meanwhile is not counted twice
-            "failures": kind.failures,
-            "errors": kind.handler_errors,
-            "remote_messages": kind.remote_messages,
+            "turns": actor_class.ended_turns,  # read first, so that an activation that ends meanwhile is not counted twice
+            "failures": actor_class.failures,
+            "errors": actor_class.handler_errors,
+            "remote_messages": actor_class.remote_messages,
             "waiting": 0,
             "waiting_max": 0,
             "running_seconds_max": 0.0,
@@ -77,7 +77,7 @@ class Census:
             "handlers": {},
             "calls": None,
         }
-        async for cells in self.slices.over(kind.pages.walk()):
+        async for cells in self.slices.over(actor_class.pages.walk()):
             found["turns"] += sum([cell.number - 1 for cell in cells if cell.number])  # the first is the start
             for cell in cells:
                 if cell.queue or cell.current or cell.side or cell.life.failures:
@@ -91,7 +91,7 @@ class Census:
         """Describe the actors with the longest queues, and those that are in trouble."""
         found = list(self._unplaced)
         for cell in dict.fromkeys([*self._failing.items(), *self._queues.items(), *self._slow.items()]):
-            found.append(_bounded(rows.describe_cell(cell, self._lifecycle)))
+            found.append(_bounded(rows.describe_cell(cell, self._supervision)))
             await self.slices.pause()
         return found
 
@@ -105,23 +105,23 @@ class Census:
             found["running_seconds_max"] = max(found["running_seconds_max"], longest)
             if any(map(rows.is_near_limit, running)):
                 self._slow.add(longest, cell)
-        if cell.life.failures and (rows.keeps_failing(cell) or rows.state(cell, self._lifecycle) == "failing"):
+        if cell.life.failures and (rows.keeps_failing(cell) or rows.state(cell, self._supervision) == "failing"):
             self._failing.add(cell.life.failures, cell)
 
     def _note_spawned(self, cell: Cell) -> None:
         spawn_state = require_spawn_state(cell)
-        family = None if spawn_state.is_orphan else spawn_state.parent, cell.kind
+        family = None if spawn_state.is_orphan else spawn_state.parent, cell.actor_class
         siblings = self.supervised.get(family)
         if siblings is None:
             if self._tree_rows <= 0:
                 return
-            siblings = self.supervised[family] = _siblings(supervisor_of(cell), cell.kind.name)
+            siblings = self.supervised[family] = _siblings(supervisor_of(cell), cell.actor_class.name)
         siblings["count"] += 1
         siblings["restarts"] += spawn_state.restarts
         siblings["inactive"] += cell.actor is None
         if siblings["count"] <= SIBLINGS_MAX and self._tree_rows > 0:
             self._tree_rows -= 1
-            siblings["listed"].append(_bounded(rows.describe_cell(cell, self._lifecycle)))
+            siblings["listed"].append(_bounded(rows.describe_cell(cell, self._supervision)))
 
 
 def _siblings(supervisor: str | None, class_name: str) -> SiblingGroup:

@@ -58,15 +58,15 @@ def unknown(actor: str) -> ActorDetail:
 async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
     """Describe the actor of this name. The state is ``unknown`` if another node has to be asked."""
     wanted, (key, *_) = parse_actor(name)
-    kind, kinds, me = node.kind(wanted), node.host.kinds, node.host.node_id
-    if (cell := kind.cells.get(key)) is not None and cell.queue:
+    actor_class, classes, me = node.actor_class(wanted), node.host.classes, node.host.node_id
+    if (cell := actor_class.cells.get(key)) is not None and cell.queue:
         meter.keep_on()
-        if meter.mean_seconds(kind.name) is None:
+        if meter.mean_seconds(actor_class.name) is None:
             await asyncio.sleep(FIRST_SAMPLES)
-    found = unknown(display(kind.name, key))
-    cell = kind.cells.get(key)
+    found = unknown(display(actor_class.name, key))
+    cell = actor_class.cells.get(key)
     if not is_spawned(key):
-        _place_keyed(found, kinds, kind, key)
+        _place_keyed(found, classes, actor_class, key)
         if cell is None and found["node"] == me:
             found["state"] = found["placement"] = "inactive"
         elif cell is not None and found["node"] != me:
@@ -74,43 +74,43 @@ async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
     elif cell is not None:
         found["placement"], found["why_there"] = _place_spawned(cell)
     else:
-        for row, why in node.lifecycle.registry.waiting():
-            if row.id == (kind.name, key[1]):
+        for row, why in node.supervision.registry.waiting():
+            if row.id == (actor_class.name, key[1]):
                 found["state"], found["why_there"] = "nowhere", why
-    if kind.is_here and any(message.options.resumable for message in kind.actor.messages.values()):
+    if actor_class.is_here and any(message.options.resumable for message in actor_class.actor.messages.values()):
         its = cell.runs if isinstance(cell, DurableCell) else None
         found["runs"] = [] if its is None else [runs.run_row(run) for run in its.describe(runs.LISTED)]
         found["run_count"] = len(its or ())
-    if (checkpoint := node.checkpoints.size_and_age(kind, key)) is not None:
+    if (checkpoint := node.checkpoints.size_and_age(actor_class, key)) is not None:
         size, age = checkpoint
         found["checkpoint"] = {"bytes": size, "age_seconds": age}
     if cell is not None:
-        _add_activation(found, cell, node, meter.mean_seconds(kind.name))
-    if (member := kinds.members.get(found["node"] or "")) is not None:
+        _add_activation(found, cell, node, meter.mean_seconds(actor_class.name))
+    if (member := classes.members.get(found["node"] or "")) is not None:
         found["address"] = member.address
     return found
 
 
-def _place_keyed(found: ActorDetail, kinds: HostedClasses, kind: HostedClass, key: Any) -> None:
-    placement = kind.actor.options.placement if kind.is_here else None
-    found["node"] = owner = kinds.owner_or_none(kind, key)
+def _place_keyed(found: ActorDetail, classes: HostedClasses, actor_class: HostedClass, key: Any) -> None:
+    placement = actor_class.actor.options.placement if actor_class.is_here else None
+    found["node"] = owner = classes.owner_or_none(actor_class, key)
     if owner is None:
-        missing = f"imports {kind.name}"
+        missing = f"imports {actor_class.name}"
         if isinstance(placement, Labels):
             missing += f" and carries the labels {_labels(placement)}"
         found["state"], found["why_there"] = "nowhere", f"no member hosts its class: start a node that {missing}"
-        if len(kinds.members) < kinds.groups.quorum:
-            found["why_there"] = f"no actor runs until the cluster has {kinds.groups.quorum} members: start more nodes"
+        if len(classes.members) < classes.groups.quorum:
+            found["why_there"] = f"no actor runs until the cluster has {classes.groups.quorum} members: start more nodes"
         return
-    found["partition"] = partition = partition_of(key_hash(kind.name, key))
+    found["partition"] = partition = partition_of(key_hash(actor_class.name, key))
     ring = f"its key falls into partition {partition} of {PARTITIONS:,}, which the ring gives to this node"
     if isinstance(placement, Labels):
         found["placement"], found["why_there"] = (
             "labels",
-            f"its class needs {_carried(placement, kinds, owner)}; {ring}",
+            f"its class needs {_carried(placement, classes, owner)}; {ring}",
         )
     else:
-        hosts = counted(len(kinds.hosts(kind)), "member hosts", "members host")
+        hosts = counted(len(classes.hosts(actor_class)), "member hosts", "members host")
         found["placement"], found["why_there"] = "ring", f"{ring} ({hosts} the class)"
 
 
@@ -120,7 +120,7 @@ def _place_spawned(cell: Cell) -> tuple[str, str]:
         return "spawned", "it was spawned on this node with a local placement, and ends with the node"
     match placement_from_wire(host.codec.unpack(row.spec)[1]):
         case Labels() as labels:
-            return "labels", f"it was spawned for {_carried(labels, host.kinds, host.node_id)}"
+            return "labels", f"it was spawned for {_carried(labels, host.classes, host.node_id)}"
         case Near() as near:
             how = f"it was placed near {repr(near.ref)[5:-1]}"
         case LeastLoaded():
@@ -134,15 +134,15 @@ def _labels(placement: Labels) -> str:
     return ", ".join(f"{name}={value}" for name, value in placement.wanted)
 
 
-def _carried(placement: Labels, kinds: HostedClasses, owner: str) -> str:
+def _carried(placement: Labels, classes: HostedClasses, owner: str) -> str:
     wanted = set(placement.wanted)
-    others = [one.id for one in kinds.members.values() if one.id != owner and wanted <= set(one.labels.items())]
+    others = [one.id for one in classes.members.values() if one.id != owner and wanted <= set(one.labels.items())]
     who = f"this node and {clipped(', '.join(others))} carry" if others else "only this node carries"
     return f"the labels {_labels(placement)}, which {who}"
 
 
 def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds: float | None) -> None:
-    found["node"], found["state"] = cell.host.node_id, rows.state(cell, node.lifecycle)
+    found["node"], found["state"] = cell.host.node_id, rows.state(cell, node.supervision)
     found["doing"], found["waits_for"] = activities(cell), awaited(cell)
     if functions := awaited_functions(cell):
         found["waits_for_tasks"] = functions

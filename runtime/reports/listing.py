@@ -42,25 +42,25 @@ def matches(row: Mapping[str, Any], state: str | None, waiting: int) -> bool:
     return state in (None, row["state"].partition(":")[0]) and row["mailbox"] >= waiting
 
 
-def _has_state(cell: Cell, lifecycle: ActorLifecycle, state: str) -> bool:
-    return rows.state(cell, lifecycle) == state or (state == "failing" and bool(rows.failing_reminders(cell)))
+def _has_state(cell: Cell, supervision: ActorLifecycle, state: str) -> bool:
+    return rows.state(cell, supervision) == state or (state == "failing" and bool(rows.failing_reminders(cell)))
 
 
-async def list_actors(kinds: HostedClasses, lifecycle: ActorLifecycle, request: Mapping[str, Any]) -> dict[str, Any]:
+async def list_actors(classes: HostedClasses, supervision: ActorLifecycle, request: Mapping[str, Any]) -> dict[str, Any]:
     """Answer an ``actors`` request with the number of matching actors, and up to ``limit`` rows."""
     wanted, state, sort = request.get("class"), request.get("state"), request.get("sort")
     least, limit = int(request.get("waiting", 0)), min(int(request.get("limit", MAX_LISTED)), MAX_LISTED)
     score = None if sort is None else SORTS[sort][0]
     slices, best, first = Slices(), Largest["Cell"](limit), list["Cell"]()
     counts: dict[str, int] = {}
-    for kind in list(kinds.by_name.values()):
-        if wanted is not None and not is_named(kind.name, wanted):
+    for actor_class in list(classes.by_name.values()):
+        if wanted is not None and not is_named(actor_class.name, wanted):
             continue
-        async for batch in slices.over(kind.pages.walk()):
+        async for batch in slices.over(actor_class.pages.walk()):
             cells = [cell for cell in batch if cell.queue and rows.waiting(cell) >= least] if least else batch
             if state is not None:
-                cells = [cell for cell in cells if _has_state(cell, lifecycle, state)]
-            counts[kind.name] = counts.get(kind.name, 0) + len(cells)
+                cells = [cell for cell in cells if _has_state(cell, supervision, state)]
+            counts[actor_class.name] = counts.get(actor_class.name, 0) + len(cells)
             first += cells[: max(limit - len(first), 0)]
             if score is not None:
                 for cell in cells:
@@ -68,9 +68,9 @@ async def list_actors(kinds: HostedClasses, lifecycle: ActorLifecycle, request: 
                         best.add(score(cell), cell)
     listed: list[ActorRow] = []
     for cell in list(dict.fromkeys(best.items() + first))[:limit]:
-        listed.append(rows.describe_cell(cell, lifecycle))
+        listed.append(rows.describe_cell(cell, supervision))
         await slices.pause()
-    for entry in lifecycle.registry.waiting():
+    for entry in supervision.registry.waiting():
         row = rows.describe_row(*entry)
         if (wanted is None or is_named(row["class"], wanted)) and matches(row, state, least):
             counts[row["class"]] = counts.get(row["class"], 0) + 1

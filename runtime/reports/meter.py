@@ -63,7 +63,7 @@ class Meter:
         """Measure from now until `LINGER` seconds after the last call."""
         self._until = monotonic() + LINGER
         if self._task is None and self._host.ended is None:
-            me = self._host.kinds.members.get(self._host.node_id)
+            me = self._host.classes.members.get(self._host.node_id)
             for actor in imported_types():
                 if me is not None and actor.name in me.hosts:
                     self._add_probes(actor)
@@ -91,8 +91,8 @@ class Meter:
         sampled, self._sampled = self._sampled, {}
         return [
             {"actor": clipped(cell.name), "turns": cell.number, "turn_seconds": seconds / turns}
-            for (kind, key), (seconds, turns) in heapq.nlargest(BUSIEST, sampled.items(), key=lambda item: item[1])
-            if (cell := kind.cells.get(key)) is not None
+            for (actor_class, key), (seconds, turns) in heapq.nlargest(BUSIEST, sampled.items(), key=lambda item: item[1])
+            if (cell := actor_class.cells.get(key)) is not None
         ]
 
     # ---- the schedule ----------------------------------------------------------------------------
@@ -127,9 +127,9 @@ class Meter:
                 self.stop()
 
     def _start_second(self) -> None:
-        for kind in self._host.kinds.by_name.values():
-            if kind.cells:
-                self._add_probes(kind.actor)
+        for actor_class in self._host.classes.by_name.values():
+            if actor_class.cells:
+                self._add_probes(actor_class.actor)
         for probe in self._probes():
             probe.renew()
 
@@ -160,9 +160,9 @@ class Meter:
 
     def _turn_done(self, message: Message, samples: Samples, cell: Cell, seconds: float, on_loop: float) -> None:
         samples[message.name].add(seconds, on_loop)
-        total, turns = self._sampled.get((cell.kind, cell.key), (0.0, 0))
+        total, turns = self._sampled.get((cell.actor_class, cell.key), (0.0, 0))
         if not message.options.read_only and (turns or len(self._sampled) < SAMPLED_ACTORS_MAX):
-            self._sampled[cell.kind, cell.key] = total + seconds, turns + 1
+            self._sampled[cell.actor_class, cell.key] = total + seconds, turns + 1
 
     def call_sent(self, class_name: str, call: Any, began: float) -> None:
         """Time an ask if its probe is on; see `Instrument`."""

@@ -67,16 +67,16 @@ class Reporter:
             case "actor":
                 return await describe(self._parts, self.meter, details["name"])
             case "actors":
-                return await list_actors(self._host.kinds, self._parts.lifecycle, details)
+                return await list_actors(self._host.classes, self._parts.supervision, details)
             case "tree":
-                census = Census(self._parts.lifecycle, MAX_LISTED)
-                spawned = sum([(await census.count(kind))["spawned"] for kind in self._kinds()])
+                census = Census(self._parts.supervision, MAX_LISTED)
+                spawned = sum([(await census.count(actor_class))["spawned"] for actor_class in self._classes()])
                 return {"total": spawned + census.without_node, "supervised": list(census.supervised.values())}
             case _:
                 raise ValueError(f"it asks for {what!r:.50}; there are {', '.join(REQUESTS)}")
 
-    def _kinds(self) -> list[HostedClass]:
-        return [kind for kind in self._host.kinds.by_name.values() if kind.name != SYSTEM]
+    def _classes(self) -> list[HostedClass]:
+        return [actor_class for actor_class in self._host.classes.by_name.values() if actor_class.name != SYSTEM]
 
     async def _report(self) -> NodeReport:
         parts, node = self._parts, self._parts.node
@@ -84,12 +84,12 @@ class Reporter:
         stats, clock, cpu_seconds = node.stats(), monotonic(), time.thread_time()
         self.meter.calls.extrapolate(int(stats["calls"]))
         store = self._store(int(stats["state_saves"]))
-        census = Census(parts.lifecycle, TREE_ROWS)
+        census = Census(parts.supervision, TREE_ROWS)
         classes, actors = await self._classes(census), await census.notable()
         view, waits_for = parts.standing()
         errors: Counter[str] = Counter()
-        for kind in self._kinds():
-            errors.update(kind.call_errors)
+        for actor_class in self._classes():
+            errors.update(actor_class.call_errors)
         leaving, suspect = sum(one.leaving for one in view.members), int(stats.get("membership_members_suspect", 0))
         return {
             "id": node.id,
@@ -143,13 +143,13 @@ class Reporter:
 
     async def _classes(self, census: Census) -> list[ClassReport]:
         classes: list[ClassReport] = []
-        for kind in self._kinds():
-            calls = self.meter.calls.totals.get(kind.name)
-            if not (kind.cells or kind.ended_turns or kind.failures or calls or kind.name in self._turns):
+        for actor_class in self._classes():
+            calls = self.meter.calls.totals.get(actor_class.name)
+            if not (actor_class.cells or actor_class.ended_turns or actor_class.failures or calls or actor_class.name in self._turns):
                 continue
-            found = await census.count(kind)
-            found["turns"] = self._turns[kind.name] = max(found["turns"], self._turns.get(kind.name, 0))
-            estimate = self.meter.handlers[kind.name]
+            found = await census.count(actor_class)
+            found["turns"] = self._turns[actor_class.name] = max(found["turns"], self._turns.get(actor_class.name, 0))
+            estimate = self.meter.handlers[actor_class.name]
             estimate.extrapolate(found["turns"])
             found["handlers"] = {method: tally.histogram() for method, tally in estimate.totals.items()}
             found["loop_seconds"] = sum(tally.loop_seconds for tally in estimate.totals.values())
@@ -161,10 +161,10 @@ class Reporter:
         return classes
 
     def _share(self, view: View) -> float:
-        kinds, me = self._host.kinds, self._host.kinds.members.get(self._host.node_id)
+        classes, me = self._host.classes, self._host.classes.members.get(self._host.node_id)
         if me is None:
             return 0.0
-        shares = kinds.groups.shares_of(view, me.id)
+        shares = classes.groups.shares_of(view, me.id)
         groups = [name for name in self._turns if name in me.hosts] or list(me.hosts)
         if not groups:
             # Every node has a share of the ring for classes that are sent by value. That share is worth showing only

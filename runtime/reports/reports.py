@@ -103,11 +103,11 @@ class ReportedParts(Protocol):
 
     config: NodeConfig
     host: Host
-    lifecycle: ActorLifecycle
+    supervision: ActorLifecycle
     checkpoints: CheckpointService
     store: NodeStore
     durable: DurableLayer
-    system: NodeCalls
+    node_calls: NodeCalls
     tasks: TaskService
     shared: Shared
     trust: Trust
@@ -129,19 +129,19 @@ class Reports:
         longest_stall: Callable[[], float],
     ) -> None:
         """Register the RPC method. Nothing is measured until a report is requested."""
-        self.node, self.host, self.lifecycle, self.store = node, parts.host, parts.lifecycle, parts.store
+        self.node, self.host, self.supervision, self.store = node, parts.host, parts.supervision, parts.store
         self.longest_stall, self.may_found = longest_stall, parts.options.may_found
         self.checkpoints = parts.checkpoints
         self._shows_values = parts.config.dashboard_values
         self.lacks_listen = parts.options.lacks_listen
         self.tasks, self.shared, self.durable = parts.tasks, parts.shared, parts.durable
-        self._system, self._trust, self._membership = parts.system, parts.trust, membership
+        self._node_calls, self._trust, self._membership = parts.node_calls, parts.trust, membership
         self._marks: list[tuple[int, float]] = [(0, 0.0)]
         """The number of actors started so far, and the Unix time; see `mark`."""
         self.responses = Counter[int]()
         """The responses of the HTTP gateways on this node, by status."""
         self._reporter: Reporter | None = None
-        parts.system.serve(rpc.OBSERVE, self.answer)
+        parts.node_calls.serve(rpc.OBSERVE, self.answer)
 
     async def report(self) -> NodeReport:
         """Return this node's report, which is at most a second old. Callers share it, and must not change it."""
@@ -179,7 +179,7 @@ class Reports:
 
     def standing(self) -> tuple[View, str]:
         """Return the installed view (or the last known one), and what the node waits for if it is not ready."""
-        installed, reason = self.host.kinds.view, self._membership.waiting_reason
+        installed, reason = self.host.classes.view, self._membership.waiting_reason
         return installed if installed is not None else reason.view, "" if self.node.ready else reason.waits_for
 
     def member_rows(self) -> list[MemberRow]:
@@ -207,7 +207,7 @@ class Reports:
         limit = answer_within(PEER_TIMEOUT, self._trust, member["address"], node)
         try:
             async with contextlib.nullcontext() if node == self.host.node_id else limit:
-                return await self._system.call(node, rpc.OBSERVE(what, dict(details)))
+                return await self._node_calls.call(node, rpc.OBSERVE(what, dict(details)))
         except NoAnswerError:
             raise
         except (Unreachable, NodeStopped, TimeoutError) as error:
@@ -215,22 +215,22 @@ class Reports:
         except Exception as error:  # whatever the other node raised
             raise RefusedError(str(error)) from None
 
-    def kind(self, wanted: str) -> HostedClass:
+    def actor_class(self, wanted: str) -> HostedClass:
         """Return the class with this full or short name; see `full_name`."""
         from .names import full_name, is_named
 
-        kinds = self.host.kinds
-        names = {name for member in kinds.members.values() for name in member.hosts} | kinds.by_name.keys()
+        classes = self.host.classes
+        names = {name for member in classes.members.values() for name in member.hosts} | classes.by_name.keys()
         if not any(is_named(name, wanted) for name in names):  # it may be imported, but need labels that nobody has
             placed = (actor for actor in imported_types() if isinstance(actor.options.placement, Labels))
             names |= {actor.name for actor in placed if is_named(actor.name, wanted)}
-        return kinds.named(full_name(wanted, names - {SYSTEM}))
+        return classes.named(full_name(wanted, names - {SYSTEM}))
 
     def run_desk(self, wanted: str) -> OperatorRequests:
         """Return the access to the runs of the class with this name."""
         from ..durable.workflows.operator_requests import OperatorRequests
 
-        return OperatorRequests(self.host, self.store, self.durable.runs, self.kind(wanted))
+        return OperatorRequests(self.host, self.store, self.durable.runs, self.actor_class(wanted))
 
     # ---- when actors started ---------------------------------------------------------------------
 

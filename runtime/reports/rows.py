@@ -69,28 +69,28 @@ def is_near_limit(turn: RunningTurn) -> bool:
 
 def keeps_failing(cell: Cell) -> bool:
     """Return whether an actor has failed several times, and has not stayed up for long since."""
-    life, within = cell.life, cell.kind.actor.options.supervision.within
+    life, within = cell.life, cell.actor_class.actor.options.supervision.within
     return life.failures >= KEEPS_FAILING and monotonic() - life.not_before < within
 
 
-def state(cell: Cell, lifecycle: ActorLifecycle) -> str:
+def state(cell: Cell, supervision: ActorLifecycle) -> str:
     """Return the `state` of an activation's row."""
     if cell.life.is_ending_permanently:
         return "ending"
-    if lifecycle.is_failing(cell, monotonic()):
+    if supervision.is_failing(cell, monotonic()):
         return "failing"
     if cell.actor is not None and not cell.life.is_ending:
         return "active"
     return "restarting" if cell.life.failures or restarts(cell) else "starting"
 
 
-def describe_cell(cell: Cell, lifecycle: ActorLifecycle) -> ActorRow:
+def describe_cell(cell: Cell, supervision: ActorLifecycle) -> ActorRow:
     """Describe an activation."""
     spawn_state = spawn_state_of(cell)
     row: ActorRow = {
         "actor": cell.name,
-        "class": cell.kind.name,
-        "state": state(cell, lifecycle),
+        "class": cell.actor_class.name,
+        "state": state(cell, supervision),
         "mailbox": waiting(cell),
         "running": running(cell),
         "supervisor": supervisor_of(cell),

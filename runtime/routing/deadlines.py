@@ -220,7 +220,7 @@ class DeadlineSweeper:
             if seconds_left <= 0:
                 error = expired_in_queue(route, tell.message, self._node_id)
                 accepted.set_exception(error)
-                route.kind.count_error(error)
+                route.actor_class.count_error(error)
                 yield 2 * UPDATE
         if not newly_slow:
             return

@@ -41,7 +41,7 @@ class EarlyMessage(NamedTuple):
 
     Attributes:
         link: The link over which it came, or None if it comes from this node.
-        kind: The actor's class.
+        actor_class: The actor's class.
         key: The actor's key.
         envelope: The message.
         hops: How often it has been forwarded.
@@ -50,7 +50,7 @@ class EarlyMessage(NamedTuple):
     """
 
     link: PeerLink | None
-    kind: HostedClass
+    actor_class: HostedClass
     key: Any
     envelope: Envelope
     hops: int
@@ -73,19 +73,19 @@ class EarlyMessages:
         self._held: deque[_Held] = deque()
         self._has_timer_task = False
 
-    def is_early(self, kind: HostedClass, key: Any, view: int) -> bool:
+    def is_early(self, actor_class: HostedClass, key: Any, view: int) -> bool:
         """Return whether a keyed actor is not this node's, but a view that is on its way may assign it here.
 
         A view is on its way if the sender's, numbered `view`, is newer, or if this node has just announced the class.
         """
-        kinds = self._host.kinds
-        is_view_expected = view > self._host.view_number or kinds.is_about_to_host(kind)
-        return is_view_expected and kinds.owner_or_none(kind, key) != self._host.node_id
+        classes = self._host.classes
+        is_view_expected = view > self._host.view_number or classes.is_about_to_host(actor_class)
+        return is_view_expected and classes.owner_or_none(actor_class, key) != self._host.node_id
 
     def hold(self, early: EarlyMessage) -> None:
         """Keep a message until it is no longer early, or its time is up."""
         charge(early.envelope)  # its bytes count towards the sender's backpressure, as they would in a mailbox
-        seconds = HOLD_FIRST if self._host.kinds.view is None else HOLD
+        seconds = HOLD_FIRST if self._host.classes.view is None else HOLD
         self._held.append(_Held(monotonic() + seconds, early))
         if not self._has_timer_task:
             self._has_timer_task = True
@@ -97,7 +97,7 @@ class EarlyMessages:
         self._held = deque()
         latest = monotonic() + HOLD  # the node has a view now, so the longer `HOLD_FIRST` no longer applies
         for until, early in held:
-            if self.is_early(early.kind, early.key, early.view):
+            if self.is_early(early.actor_class, early.key, early.view):
                 self._held.append(_Held(min(until, latest), early))
             else:
                 self._release(early)
@@ -124,4 +124,4 @@ class EarlyMessages:
         try:
             self._place(early)
         except Exception:  # one bad message must not block later ones, or the view
-            self._host.log.exception("a message could not be delivered", actor=display(early.kind.name, early.key))
+            self._host.log.exception("a message could not be delivered", actor=display(early.actor_class.name, early.key))

@@ -56,7 +56,7 @@ class ForwardedCalls:
         self,
         host: HostServices,
         calls: dict[int, OutstandingCall],
-        system: NodeCalls,
+        node_calls: NodeCalls,
         give_up: Callable[[OutstandingCall], None],
     ) -> None:
         """Serve the RPC methods of the search.
@@ -69,15 +69,15 @@ class ForwardedCalls:
         """
         self._host = host
         self._calls = calls
-        self._system = system
+        self._node_calls = node_calls
         self._give_up = give_up
         self._client_tells: WeakValueDictionary[tuple[str, int], SealedReplies] = WeakValueDictionary()
         """The sinks of forwarded tells, by gateway and call number. An entry goes when no queue has its message."""
         self._watched: set[int] = set()
         """The numbers of this node's calls that are searched for."""
         self._is_searching = False
-        system.serve(rpc.HELD_TELLS, self._held_tells)
-        system.serve(rpc.HELD_CALLS, self._held_calls)
+        node_calls.serve(rpc.HELD_TELLS, self._held_tells)
+        node_calls.serve(rpc.HELD_CALLS, self._held_calls)
 
     # ---- answering a search ------------------------------------------------------------------------
 
@@ -99,8 +99,8 @@ class ForwardedCalls:
         """Return the numbers of the node `caller`'s tells here, and of its calls that wait or run at `actors`."""
         held = await self._held_tells(caller)
         for class_name, key in actors:
-            kind = self._host.kinds.by_name.get(class_name)
-            cell = None if kind is None else kind.cells.get(key)
+            actor_class = self._host.classes.by_name.get(class_name)
+            cell = None if actor_class is None else actor_class.cells.get(key)
             if cell is None:
                 continue
             for envelope in cell.calls():
@@ -126,7 +126,7 @@ class ForwardedCalls:
             while self._watched:
                 await asyncio.sleep(SEARCH_EVERY)
                 missing = self._still_sent(self._watched)
-                members = self._host.kinds.members.keys()
+                members = self._host.classes.members.keys()
                 # First ask the nodes to which the calls were forwarded. Usually no other has to be asked.
                 likely = {self._expected_node(number) for number in missing}
                 missing = await self._not_held_by(likely & members, missing)
@@ -164,18 +164,18 @@ class ForwardedCalls:
     async def _ask_member(self, node: str, numbers: set[int]) -> _MemberAnswer:
         """Ask one member which of some calls it holds, with the newest RPC method that it answers."""
         own_id = self._host.node_id
-        kinds = self._host.kinds
+        classes = self._host.classes
         calls = [self._calls[number] for number in sorted(numbers)]
-        actors = list(dict.fromkeys((call.route.kind.name, kinds.wire_key(call.route.key)) for call in calls))
+        actors = list(dict.fromkeys((call.route.actor_class.name, classes.wire_key(call.route.key)) for call in calls))
         with contextlib.suppress(RingcastError, TypeError):  # a limited node may answer anything
-            held = await self._system.call(node, rpc.HELD_CALLS(own_id, actors))
+            held = await self._node_calls.call(node, rpc.HELD_CALLS(own_id, actors))
             return _MemberAnswer(held=numbers.intersection(held), unknown=set())
 
         # Release 0.3 can still say which tells it holds.
         tells = {call.number for call in calls if call.is_told}
         if tells:
             with contextlib.suppress(RingcastError, TypeError):
-                held = await self._system.call(node, rpc.HELD_TELLS(own_id))
+                held = await self._node_calls.call(node, rpc.HELD_TELLS(own_id))
                 return _MemberAnswer(held=tells.intersection(held), unknown=numbers - tells)
         return _MemberAnswer(held=set(), unknown=set(numbers))
 

@@ -7,7 +7,7 @@ A message is packed only when it is sent, because pickle support and the maximum
 that cannot be packed fails alone: later messages follow, and the actor's handover is not blocked.
 
 A message's *sink* is where its reply goes, and names the caller's node as its `peer`; a tell has none. A client's call
-has a `SealedReplies`, and its arguments are *sealed*: packed separately, so that only the owner decodes them. `kind` is
+has a `SealedReplies`, and its arguments are *sealed*: packed separately, so that only the owner decodes them. `actor_class` is
 the node's record of the actor's class.
 """
 
@@ -57,7 +57,7 @@ class Forwarder:
 
     def forward(
         self,
-        kind: HostedClass,
+        actor_class: HostedClass,
         key: Any,
         envelope: Envelope,
         hops: int,
@@ -67,7 +67,7 @@ class Forwarder:
         """Forward a message that has just arrived, or that was in the mailbox of an actor which has moved.
 
         Args:
-            kind: The actor's class.
+            actor_class: The actor's class.
             key: The actor's key.
             envelope: The message.
             hops: How often the message has been forwarded before.
@@ -81,13 +81,13 @@ class Forwarder:
         if isinstance(sink, IdempotentCall):
             # Calls with one idempotency key were merged here. Each is forwarded, and the new owner merges them again.
             for caller_sink, number in sink.waiting():
-                self.forward(kind, key, replace(envelope, sink=caller_sink, number=number), hops, sink.key, to)
+                self.forward(actor_class, key, replace(envelope, sink=caller_sink, number=number), hops, sink.key, to)
             return
-        owner = self._host.kinds.owner(kind, key, None) if to is None else to
+        owner = self._host.classes.owner(actor_class, key, None) if to is None else to
         if hops >= wire.MAX_HOPS:
-            raise self._too_many_hops(display(kind.name, key), envelope.message.name, hops)
+            raise self._too_many_hops(display(actor_class.name, key), envelope.message.name, hops)
         link = self._routes.peers.link(owner)
-        outbound = ForwardedMessage(self._host, link, kind, key, envelope, hops + 1, idempotency_key)
+        outbound = ForwardedMessage(self._host, link, actor_class, key, envelope, hops + 1, idempotency_key)
         if link.is_up and not outbound.pack():
             return  # the caller has been sent the error
         if sink is not None:
@@ -130,7 +130,7 @@ class ForwardedMessage(BacklogMessage):
         self,
         host: HostServices,
         link: PeerLink,
-        kind: HostedClass,
+        actor_class: HostedClass,
         key: Any,
         envelope: Envelope,
         hops: int,
@@ -141,7 +141,7 @@ class ForwardedMessage(BacklogMessage):
         Args:
             host: This node's services.
             link: The link to the new owner, connected or not.
-            kind: The actor's class.
+            actor_class: The actor's class.
             key: The actor's key.
             envelope: The message.
             hops: How often the message has been forwarded, including this time.
@@ -156,7 +156,7 @@ class ForwardedMessage(BacklogMessage):
         self.is_sent = False
         self.is_nested = False
         self.limit = None
-        self.kind = kind
+        self.actor_class = actor_class
         self.key = key
         self.envelope = envelope
         self.hops = hops
@@ -185,14 +185,14 @@ class ForwardedMessage(BacklogMessage):
         link = self._link
         try:
             self.frame, self.buffers = link.pack_parts(self._unpacked_frame())
-            error = link.refusal(self, self.kind.name) if link.is_up else None
+            error = link.refusal(self, self.actor_class.name) if link.is_up else None
         except CodecError as codec_error:
             error = codec_error
         except Exception as other_error:  # application code, such as a `__reduce__`, may raise anything
             error = CodecError(f"{type(other_error).__name__}: {other_error}")
         if error is None:
             return True
-        handler = f"{display(self.kind.name, self.key)}.{self.envelope.message.name}"
+        handler = f"{display(self.actor_class.name, self.key)}.{self.envelope.message.name}"
         why = (
             f"{handler} was not begun: the actor has moved from node {self._host.node_id} to node "
             f"{link.peer}, and the message cannot travel there: {error}"
@@ -211,7 +211,7 @@ class ForwardedMessage(BacklogMessage):
         sink = envelope.sink
         arguments = [list(envelope.args), envelope.kwargs or {}]
         view = self._host.view_number
-        key = self._host.kinds.wire_key(self.key)
+        key = self._host.classes.wire_key(self.key)
         ttl_ms = self._milliseconds_left()
 
         if sink is None:
@@ -227,7 +227,7 @@ class ForwardedMessage(BacklogMessage):
             # The arguments are still sealed, unless the call has been in a mailbox here.
             sealed = sink.seals.seal(arguments) if envelope.sealed is None else envelope.sealed
             options = [sealed, sink.packed, sink.is_told, *routing]
-            return [wire.FOR_CLIENT, envelope.number, self.kind.name, message.name, key, ttl_ms, view, options]
+            return [wire.FOR_CLIENT, envelope.number, self.actor_class.name, message.name, key, ttl_ms, view, options]
         chain = [list(entry) for entry in envelope.chain]
         return [wire.REQUEST_X, envelope.number, message.number, key, ttl_ms, view, [*arguments, chain, *routing]]
 

@@ -33,14 +33,14 @@ class _Stream(NamedTuple):
 class GoneReaders:
     """Both ends of the RPC method `AWAITED_CALLS`, which asks a node whether it still waits for some calls."""
 
-    def __init__(self, host: Host, calls: dict[int, OutstandingCall], system: NodeCalls) -> None:
+    def __init__(self, host: Host, calls: dict[int, OutstandingCall], node_calls: NodeCalls) -> None:
         """Serve the RPC method. `calls` are this node's own outstanding calls, by number."""
         self._host = host
         self._calls = calls
-        self._system = system
+        self._node_calls = node_calls
         self._unchecked: defaultdict[str, list[_Stream]] = defaultdict(list)
         """The streams about which no answer has come yet, by the reader's node. Each entry has a task that asks."""
-        system.serve(rpc.AWAITED_CALLS, self._awaited_calls)
+        node_calls.serve(rpc.AWAITED_CALLS, self._awaited_calls)
 
     async def _awaited_calls(self, numbers: list[int]) -> list[int]:
         """Return those of the given call numbers for which this node still waits."""
@@ -68,10 +68,10 @@ class GoneReaders:
     async def _stop_unread(self, node: str, streams: list[_Stream]) -> bool:
         """Stop the streams for which `node` does not wait, which are all if it has left. Return False to ask again."""
         awaited: set[int] = set()
-        if node in self._host.kinds.members:
+        if node in self._host.classes.members:
             request = rpc.AWAITED_CALLS([stream.number for stream in streams])
             try:
-                awaited = set(await self._system.call(node, request))
+                awaited = set(await self._node_calls.call(node, request))
             except (Unreachable, CallTimeout):
                 return False
             except (RingcastError, TypeError):

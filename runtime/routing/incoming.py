@@ -14,7 +14,7 @@ A `CodecError` that is raised to the link ends the connection. That is for frame
 
 A *sink* is where a call's reply goes; a tell has none. A *gateway* is the node that makes a client's calls, whose
 values are *sealed*: packed separately, so that only the actor's node decodes them. A *limited* node has a credential
-that restricts what it may call. `kind` is the node's record of an actor class, and `kinds` its table of them, which
+that restricts what it may call. `actor_class` is the node's record of an actor class, and `classes` its table of them, which
 also knows the members and the owner of each key.
 """
 
@@ -93,13 +93,13 @@ class IncomingMessages:
         self.rpc_handlers: dict[str, RpcHandler] = {}
         self.early = EarlyMessages(host, self._place_early)
         self.forwarded = 0
-        self._kinds = host.kinds
+        self._classes = host.classes
         self._routes = router.routes
         self._forwarder = router.forwarder
 
     # ---- from a frame to an envelope ---------------------------------------------------------------
 
-    def message(self, link: PeerLink | None, kind: HostedClass, message: Message, frame: list[Any]) -> None:
+    def message(self, link: PeerLink | None, actor_class: HostedClass, message: Message, frame: list[Any]) -> None:
         """Check the frame of an ask or a tell, and deliver or forward its message.
 
         Raises:
@@ -136,24 +136,24 @@ class IncomingMessages:
         if kwargs and not _ONLY_STRINGS.issuperset(map(type, kwargs)):
             raise CodecError("a message with malformed arguments")
         self._check_header(number, ttl_ms, trace, origin, hops, idempotency_key)
-        if key not in kind.cells and not is_spawned(key):
+        if key not in actor_class.cells and not is_spawned(key):
             check_key(key)
         if message.function is None:
             # The handler was unknown when the peer defined the message, but its class may have been imported since.
-            known = kind.message(message.name)
+            known = actor_class.message(message.name)
             if known is not None:
                 message = known
 
         sink = self._sink_for_reply(link, origin, number) if code in _ASKS else None
         envelope = Envelope(message, args, kwargs or None, sink, number, math.inf, chain, trace)
         if link is not None:
-            kind.remote_messages += 1
+            actor_class.remote_messages += 1
             if sink is None:
                 # If the tell is forwarded later, the next owner's `authorize` hook is to see who told it: the
                 # sender that a forwarded frame names, or else this peer.
                 envelope.teller = wire.teller_in(frame) or link.packed_peer
         _set_weight_and_deadline(envelope, link, ttl_ms)
-        self._place(link, kind, key, envelope, view, hops, idempotency_key)
+        self._place(link, actor_class, key, envelope, view, hops, idempotency_key)
 
     def for_client(self, link: PeerLink | None, frame: list[Any]) -> None:
         """Check the frame of a call that a gateway makes for a client, and deliver or forward it.
@@ -171,8 +171,8 @@ class IncomingMessages:
         if not is_spawned(key):
             check_key(key)
 
-        kind = self._kinds.named(class_name)
-        message = kind.message(method) or named_message(class_name, method)
+        actor_class = self._classes.named(class_name)
+        message = actor_class.message(method) or named_message(class_name, method)
         to_gateway = self._sink_for_reply(link, origin, number)
         sink = SealedReplies(to_gateway, message, packed_caller, is_told, self.seals)
         if idempotency_key is not None:
@@ -183,9 +183,9 @@ class IncomingMessages:
         if hops:
             self._forwarder.forwarded_calls.track_client_tell(envelope)
         if link is not None:
-            kind.remote_messages += 1
+            actor_class.remote_messages += 1
         _set_weight_and_deadline(envelope, link, ttl_ms)
-        self._place(link, kind, key, envelope, view, hops, idempotency_key)
+        self._place(link, actor_class, key, envelope, view, hops, idempotency_key)
 
     def _check_header(self, number: Any, ttl_ms: Any, trace: Any, origin: Any, hops: Any, idempotency_key: Any) -> None:
         """Check the types and sizes of a message's header fields now, so that they cannot cause failures later.
@@ -203,7 +203,7 @@ class IncomingMessages:
         ):
             raise CodecError("a message with an invalid number, timeout, trace, origin, hop count or idempotency key")
         needs_new_link = origin is not None and origin != self.node_id and origin not in self.peers.links
-        if needs_new_link and len(self.peers.links) > len(self._kinds.members) + STRANGERS_MAX:
+        if needs_new_link and len(self.peers.links) > len(self._classes.members) + STRANGERS_MAX:
             # A few unknown origins may be members of a newer view. This many must be forged.
             raise CodecError(f"a message of node {origin!r:.100}, which is not a member")
 
@@ -230,7 +230,7 @@ class IncomingMessages:
 
     def _client_tell_failed(self, gateway: str, message: Message, key: Any, error: BaseException) -> None:
         """Record a client's failed tell as a dead letter here, if its gateway has gone and cannot report it."""
-        if gateway not in self._kinds.members:
+        if gateway not in self._classes.members:
             self.host.dead.record(message, key, error)
 
     # ---- placing a message -------------------------------------------------------------------------
@@ -238,7 +238,7 @@ class IncomingMessages:
     def _place(
         self,
         link: PeerLink | None,
-        kind: HostedClass,
+        actor_class: HostedClass,
         key: Any,
         envelope: Envelope,
         view: int,
@@ -248,23 +248,23 @@ class IncomingMessages:
         """Like `place`, but first drop a cancelled call, and first look up a spawned actor that is not here."""
         if link is not None and link.cancelled and self.drop_if_cancelled(link, key, envelope):
             return
-        if key not in kind.cells and is_spawned(key):
+        if key not in actor_class.cells and is_spawned(key):
             # The locator holds the message while it asks the registry where the actor runs.
-            self._routes.locator.seek(link, kind, key, envelope, hops, idempotency_key)
+            self._routes.locator.seek(link, actor_class, key, envelope, hops, idempotency_key)
             return
-        self.place(link, kind, key, envelope, hops, idempotency_key, view)
+        self.place(link, actor_class, key, envelope, hops, idempotency_key, view)
 
     def _place_early(self, early: EarlyMessage) -> None:
         """Place a message that has waited for a view."""
         if self.guard.review is not None:
             # Re-authorization stops when it finds no pending call, and it did not see this one while it was held.
             self.guard.review.begin()
-        self._place(early.link, early.kind, early.key, early.envelope, HAS_WAITED, early.hops, early.idempotency_key)
+        self._place(early.link, early.actor_class, early.key, early.envelope, HAS_WAITED, early.hops, early.idempotency_key)
 
     def place(
         self,
         link: PeerLink | None,
-        kind: HostedClass,
+        actor_class: HostedClass,
         key: Any,
         envelope: Envelope,
         hops: int,
@@ -275,7 +275,7 @@ class IncomingMessages:
 
         Args:
             link: The link over which the message came, or None if it comes from this node.
-            kind: The actor's class.
+            actor_class: The actor's class.
             key: The actor's key.
             envelope: The message.
             hops: How often it has been forwarded.
@@ -283,19 +283,19 @@ class IncomingMessages:
             view: The number of the sender's view, or `HAS_WAITED`.
         """
         message = envelope.message
-        cell = kind.cells.get(key)
+        cell = actor_class.cells.get(key)
         try:
-            if cell is None and not is_spawned(key) and self._kinds.owner_or_none(kind, key) != self.node_id:
-                self._hold_or_forward(EarlyMessage(link, kind, key, envelope, hops, idempotency_key, view))
+            if cell is None and not is_spawned(key) and self._classes.owner_or_none(actor_class, key) != self.node_id:
+                self._hold_or_forward(EarlyMessage(link, actor_class, key, envelope, hops, idempotency_key, view))
                 return
 
             # The actor belongs here.
             if message.function is None:
-                raise self._unknown_handler(kind, key, message)
+                raise self._unknown_handler(actor_class, key, message)
             if envelope.sealed is not None:
                 self._unseal(envelope, envelope.sealed, key)
             if cell is None:
-                cell = self.host.activate(kind, key)
+                cell = self.host.activate(actor_class, key)
 
             if link is None:
                 self._admit_from_this_node(cell, envelope, idempotency_key)
@@ -321,16 +321,16 @@ class IncomingMessages:
         Raises:
             Unreachable: If the actor has no owner, or the message has been forwarded too often.
         """
-        link, kind, key, envelope, hops, idempotency_key, view = received
+        link, actor_class, key, envelope, hops, idempotency_key, view = received
         may_wait = view != HAS_WAITED and hops < wire.MAX_HOPS
-        if may_wait and self.early.is_early(kind, key, view):
+        if may_wait and self.early.is_early(actor_class, key, view):
             self.early.hold(received)
             return
-        self._kinds.owner(kind, key, None)  # raises if the actor has no owner
+        self._classes.owner(actor_class, key, None)  # raises if the actor has no owner
         if link is not None:
             link.grant(envelope.message, key, 1)
         self.forwarded += 1
-        self._forwarder.forward(kind, key, envelope, hops, idempotency_key)
+        self._forwarder.forward(actor_class, key, envelope, hops, idempotency_key)
 
     def _unseal(self, envelope: Envelope, sealed: bytes, key: Any) -> None:
         """Check that a client may call the handler, and only then decode its arguments into the envelope.
@@ -387,13 +387,13 @@ class IncomingMessages:
         else:
             self.host.refuse(envelope, key, error)
 
-    def _unknown_handler(self, kind: HostedClass, key: Any, message: Message) -> CallError:
+    def _unknown_handler(self, actor_class: HostedClass, key: Any, message: Message) -> CallError:
         """Return the error for a message whose class or handler this node does not have."""
-        if not kind.is_here:
-            why = f"node {self.node_id}, which owns it, {kind.why_not_here}"
+        if not actor_class.is_here:
+            why = f"node {self.node_id}, which owns it, {actor_class.why_not_here}"
         else:
-            why = f"{kind.name} has no message {message.name!r} on node {self.node_id}; is its code older there?"
-        actor = display(kind.name, key)
+            why = f"{actor_class.name} has no message {message.name!r} on node {self.node_id}; is its code older there?"
+        actor = display(actor_class.name, key)
         return Unreachable(
             f"{actor}.{message.name}: {why}", certainty=NOT_SENT, actor=actor, method=message.name, node=self.node_id
         )
@@ -403,24 +403,24 @@ class IncomingMessages:
     def place_again(self, outbound: OutboundMessage) -> None:
         """Find a new owner for a message that was waiting to be forwarded to a node which is no longer a member."""
         assert isinstance(outbound, ForwardedMessage), "a link's backlog holds only forwarded messages"
-        self._place(None, outbound.kind, outbound.key, outbound.envelope, 0, outbound.hops, outbound.idempotency_key)
+        self._place(None, outbound.actor_class, outbound.key, outbound.envelope, 0, outbound.hops, outbound.idempotency_key)
 
     def undeliverable(self, outbound: OutboundMessage, reason: str, certainty: Certainty = NOT_SENT) -> None:
         """Fail a message that cannot be forwarded with `Unreachable`. A tell becomes a dead letter."""
         assert isinstance(outbound, ForwardedMessage), "a link's backlog holds only forwarded messages"
-        actor = display(outbound.kind.name, outbound.key)
+        actor = display(outbound.actor_class.name, outbound.key)
         method = outbound.envelope.message.name
         outbound.fail(Unreachable(f"{actor}: {reason}", certainty=certainty, actor=actor, method=method))
 
     # ---- cancellations -----------------------------------------------------------------------------
 
-    def cancel(self, link: PeerLink, kind: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
+    def cancel(self, link: PeerLink, actor_class: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
         """Cancel a peer's call, whose timeout has `expired` or whose caller has stopped waiting.
 
         If the actor does not have the call, the cancellation is remembered for a while. It may have overtaken a large
         or forwarded message, which is then dropped when it arrives.
         """
-        was_found = self.host.cancel(kind, key, link, number, expired)
+        was_found = self.host.cancel(actor_class, key, link, number, expired)
         if was_found:
             return
         now = monotonic()

@@ -25,10 +25,10 @@ STOPPED_MAX = 10_000
 class LocationCache:
     """The known locations of the spawned actors that this node calls. An actor is given by its class name and key."""
 
-    def __init__(self, node_id: str, kinds: HostedClasses) -> None:
-        """Create an empty cache. `kinds` has this node's activations and the current members."""
+    def __init__(self, node_id: str, classes: HostedClasses) -> None:
+        """Create an empty cache. `classes` has this node's activations and the current members."""
         self._node_id = node_id
-        self._kinds = kinds
+        self._classes = classes
         self._locations: OrderedDict[tuple[str, Any], Identity] = OrderedDict()
         """The node id and the incarnation of each actor's node."""
         self._stopped: OrderedDict[tuple[str, Any], None] = OrderedDict()
@@ -38,18 +38,18 @@ class LocationCache:
 
         For an actor that has stopped here for good, that is this node, which then tells the caller so.
         """
-        kind = self._kinds.by_name.get(name)
-        runs_here = kind is not None and key in kind.cells
+        actor_class = self._classes.by_name.get(name)
+        runs_here = actor_class is not None and key in actor_class.cells
         if runs_here or (name, key) in self._stopped:
             return self._node_id
         cached = self._locations.get((name, key))
         if cached is not None:
             node_id, incarnation = cached
-            member = self._kinds.members.get(node_id)
+            member = self._classes.members.get(node_id)
             if member is not None and member.incarnation == incarnation:
                 return node_id
         # A hint that names this node is out of date, since the actor does not run here.
-        if hint != self._node_id and hint in self._kinds.members:
+        if hint != self._node_id and hint in self._classes.members:
             return hint
         return None
 

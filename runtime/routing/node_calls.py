@@ -81,7 +81,7 @@ class NodeCalls:
         self._node_id = node_id
         self._router = router
         self._host = host
-        self._kinds = host.kinds
+        self._classes = host.classes
         self._posts: set[asyncio.Task[None]] = set()
         """The tasks of the RPCs that nobody awaits."""
 
@@ -103,7 +103,7 @@ class NodeCalls:
 
     def can_call(self, node: str, method: RpcMethod[P, R]) -> bool:
         """Return whether this node and another are members that both have the feature which an RPC method needs."""
-        return all(method.is_offered_by(self._kinds.members.get(one)) for one in (self._node_id, node))
+        return all(method.is_offered_by(self._classes.members.get(one)) for one in (self._node_id, node))
 
     async def call(self, node: str, request: RpcRequest[R], *, seconds: float | None = None) -> R:
         """Run an RPC method on a node and return its result, within `seconds` or the default timeout.
@@ -116,7 +116,7 @@ class NodeCalls:
             raise NodeStopped(self._host.ended, certainty=NOT_SENT, node=self._node_id)
         if node == self._node_id:
             return cast("R", await self.rpc_handlers[request.method](*request.args))
-        if node not in self._kinds.members:
+        if node not in self._classes.members:
             raise Unreachable(f"node {node} is not a member of the cluster", certainty=NOT_SENT, node=node)
 
         number, call = self._send(node, request, seconds)
@@ -236,10 +236,10 @@ class NodeCalls:
         Raises:
             NodeStopped: If this node has stopped.
         """
-        addressee = self._kinds.members.get(node)
+        addressee = self._classes.members.get(node)
 
         def should_continue() -> bool:
-            member = self._kinds.members.get(node)
+            member = self._classes.members.get(node)
             is_same_run = addressee is not None and member is not None and member.identity == addressee.identity
             return is_same_run and is_due()
 

@@ -140,7 +140,7 @@ class OverloadControl:
         load.refused(TELLS, now)
         self.refused += 1
         error = no_room_in_time(route, outbound.message, ahead, expected_wait, timeout, self._node_id)
-        route.kind.count_error(error)
+        route.actor_class.count_error(error)
         raise error
 
 

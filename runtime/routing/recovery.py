@@ -68,7 +68,7 @@ class CallRecovery:
         to_fail_later: list[OutstandingCall] = []
         failed = 0
         # Nothing is forwarded to a silent peer, so a forwarding node may still have the call and find it a new owner.
-        may_be_rerouted = link.is_silent and link.peer not in self._host.kinds.members
+        may_be_rerouted = link.is_silent and link.peer not in self._host.classes.members
         for call in list(self._calls.values()):
             if call.link is not link or call.is_waiting:
                 continue
@@ -153,7 +153,7 @@ class CallRecovery:
             return
         self.forwarded_calls.watch(call)
         routes = self._routes
-        member = self._host.kinds.members.get(node)
+        member = self._host.classes.members.get(node)
         if member is None:
             # If the peer's view is older, the node has been removed since. Otherwise it has just joined.
             if view < routes.view_number:
@@ -163,8 +163,8 @@ class CallRecovery:
         route = call.route
         if route.node is not None and routes.has_registry:
             # A spawned actor has moved, and later messages are to go straight to its new node.
-            routes.locations.learn(route.kind.name, route.key, member.identity)
-            routes.location_changed(route.kind.name, route.key)
+            routes.locations.learn(route.actor_class.name, route.key, member.identity)
+            routes.location_changed(route.actor_class.name, route.key)
             routes.resolve_or_fail(route)  # now, so that the former node has drained before the next message
 
     def peer_gone(self, link: PeerLink) -> None:

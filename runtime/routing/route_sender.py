@@ -100,7 +100,7 @@ class RouteSender:
                 self._refuse_for_lost_lease(route)
             else:
                 link.connect_soon()
-        elif route.kind.name == SYSTEM:
+        elif route.actor_class.name == SYSTEM:
             # RPCs enter no mailbox, so they need no credit, and nobody grants any for them. They wait only if the
             # link is congested, that is held for another reason than the peer's full mailboxes.
             while waiting and not (route.blockers or link.is_congested):
@@ -230,7 +230,7 @@ class RouteSender:
         # A peer of an earlier release cannot decode records that were packed compactly, as columns.
         if not link.reads_columns:
             outbound.frame = link.readable(outbound.frame)
-        too_large = link.refusal(outbound, route.kind.name)
+        too_large = link.refusal(outbound, route.actor_class.name)
         if too_large is not None:
             self.refuse(outbound, too_large)
             return False
@@ -238,7 +238,7 @@ class RouteSender:
         self._mark_sent(outbound, link)
         if outbound.is_large:
             route.blockers += 1  # until `bulk_sent`, or small messages would overtake its pieces
-            obeys_backpressure = not outbound.is_nested and route.kind.name != SYSTEM
+            obeys_backpressure = not outbound.is_nested and route.actor_class.name != SYSTEM
             link.send_bulk(outbound, route, may_be_held=obeys_backpressure)
         else:
             link.send(outbound.message, outbound.frame)
@@ -249,7 +249,7 @@ class RouteSender:
         try:
             frame = self._host.codec.unpack_parts(outbound.frame, outbound.buffers or ())
             self._mark_sent(outbound, None)
-            self._routes.incoming.message(None, route.kind, outbound.message, frame)
+            self._routes.incoming.message(None, route.actor_class, outbound.message, frame)
         except CodecError as error:
             handler = f"{route.name}.{outbound.message.name}"
             why = f"{handler}: the arguments could not be decoded on node {self._host.node_id}: {error}"
@@ -324,7 +324,7 @@ class RouteSender:
         """Raise `error` in the sender of a message that was not sent, whether it is a tell or an ask."""
         if outbound.taken is not None and not outbound.taken.done():
             outbound.taken.set_exception(error)
-            self._host.kinds.named(outbound.message.class_name).count_error(error)
+            self._host.classes.named(outbound.message.class_name).count_error(error)
         if outbound.number:
             call = self._calls.pop(outbound.number, None)
             if call is not None:
@@ -363,7 +363,7 @@ class RouteSender:
         for route in list(self._queueing):
             if not route.waiting:
                 continue
-            is_rpc_route = route.kind.name == SYSTEM
+            is_rpc_route = route.actor_class.name == SYSTEM
             outdated = [outbound for outbound in route.waiting if outbound.is_nested or is_rpc_route]
             route.waiting = deque(outbound for outbound in route.waiting if not (outbound.is_nested or is_rpc_route))
             for outbound in outdated:

@@ -8,7 +8,7 @@ table's `version`, and each is resolved again on its next use. A route with queu
 these go to the new owner. The queues are the job of `route_sender`.
 
 A route's *credit* is the number of further messages that it may send, and its `blockers` count what those must wait
-behind, such as a large message. `kind` is the node's record of an actor class. `kinds` is its table of them, which also
+behind, such as a large message. `actor_class` is the node's record of an actor class. `classes` is its table of them, which also
 knows the members and the owner of each key.
 """
 
@@ -64,7 +64,7 @@ class LocatorPort(Protocol):
         ...
 
     def seek(
-        self, link: PeerLink | None, kind: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
+        self, link: PeerLink | None, actor_class: HostedClass, key: Any, envelope: Envelope, hops: int, once: str | None
     ) -> None:
         """Hold a received message until its actor is found. `once` is the message's idempotency key."""
         ...
@@ -136,9 +136,9 @@ class RouteTable:
         """
         route = self._routes.get((type_name, key, node))
         if route is None:
-            kinds = self.host.kinds
-            route = Route(kinds.named(type_name), key, node)
-            if node is None and kinds.owner_or_none(route.kind, key) == self._node_id:
+            classes = self.host.classes
+            route = Route(classes.named(type_name), key, node)
+            if node is None and classes.owner_or_none(route.actor_class, key) == self._node_id:
                 # A route to a local keyed actor has no credit or queue that callers must share, so it is not stored.
                 route.version = self.version
                 return route
@@ -148,11 +148,11 @@ class RouteTable:
 
     def store(self, route: Route) -> Route:
         """Return the table's route to the same actor as `route`. If it has none, `route` becomes that route."""
-        table_key = (route.kind.name, route.key, route.node)
+        table_key = (route.actor_class.name, route.key, route.node)
         if table_key not in self._routes:
             self._routes[table_key] = route
             if route.node is not None:
-                self._spawned.setdefault((route.kind.name, route.key), []).append(route)
+                self._spawned.setdefault((route.actor_class.name, route.key), []).append(route)
             if self._idle_timer is None:
                 self._idle_timer = self.loop.call_later(IDLE, self._drop_idle)
         return self._routes[table_key]
@@ -191,7 +191,7 @@ class RouteTable:
             # Frames are packed with the route's key. While a member is of the release that cannot take enum members in
             # keys, `wire_key` gives their values instead. Doing that here spares each message the test. The two keys
             # are equal and hash alike, so the table still finds the route.
-            route.key = self.host.kinds.wire_key(route.key)
+            route.key = self.host.classes.wire_key(route.key)
         route.last_used = monotonic()
         if link is not route.link or route.version == Route.UNRESOLVED:
             # Credit and load estimates belong to a mailbox on one node, so the route starts afresh.
@@ -226,19 +226,19 @@ class RouteTable:
         Raises:
             Unreachable: If no member hosts the actor.
         """
-        kinds = self.host.kinds
+        classes = self.host.classes
         if route.node is None:
             # A keyed actor, which is the common case.
-            owner = kinds.owner_or_none(route.kind, route.key)
+            owner = classes.owner_or_none(route.actor_class, route.key)
             if owner is not None:
                 return owner
-            if kinds.is_about_to_host(route.kind):
+            if classes.is_about_to_host(route.actor_class):
                 return None  # this node has just imported the class, and the next view will say that it hosts it
-            return kinds.owner(route.kind, route.key, None)  # raises the error that says why there is none
+            return classes.owner(route.actor_class, route.key, None)  # raises the error that says why there is none
         if not self.has_registry or not is_spawned(route.key):
             # A client's route, or one for RPCs to a node.
-            return kinds.owner(route.kind, route.key, route.node)
-        return self.locations.node_of(route.kind.name, route.key, route.node)
+            return classes.owner(route.actor_class, route.key, route.node)
+        return self.locations.node_of(route.actor_class.name, route.key, route.node)
 
     def invalidate(self) -> None:
         """Make all routes stale, so that each ref resolves its route again for its next message."""
@@ -290,13 +290,13 @@ class RouteTable:
         if route.waiting or route.blockers:
             return False
         self.sender.forget(route)
-        table_key = (route.kind.name, route.key, route.node)
+        table_key = (route.actor_class.name, route.key, route.node)
         if self._routes.get(table_key) is route:
             route.version = Route.STALE
             route.detach()
             del self._routes[table_key]
             if route.node is not None:
-                actor = (route.kind.name, route.key)
+                actor = (route.actor_class.name, route.key)
                 self._spawned[actor].remove(route)
                 if not self._spawned[actor]:
                     del self._spawned[actor]
@@ -304,7 +304,7 @@ class RouteTable:
 
     def _drop_idle(self) -> None:
         """Start dropping the idle routes, and schedule the next round unless the table is empty."""
-        self.host.kinds.forget_refs()
+        self.host.classes.forget_refs()
         self.host.run_in_slices(self._forget_idle(monotonic()))
         self._idle_timer = self.loop.call_later(IDLE, self._drop_idle) if self._routes else None
 

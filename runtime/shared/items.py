@@ -103,7 +103,7 @@ class StoredItems(Items):
         store = shared_of(actor).store
         self._actor, self._cell = actor, cast("DurableCell", cell_of(actor))
         self._store = store.item_store()
-        self._row = store.row_of(self._cell.kind.actor, self._cell.key)
+        self._row = store.row_of(self._cell.actor_class.actor, self._cell.key)
 
     @property
     def head(self) -> dict[str, Any]:

@@ -140,7 +140,7 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
                 self._follow_view()
             return TryAgain()
 
-        return await self._shared.system.repeat(attempt, RETRY, wait=asyncio.sleep)
+        return await self._shared.node_calls.repeat(attempt, RETRY, wait=asyncio.sleep)
 
 
 class OwnerLink(Generic[S]):
@@ -235,8 +235,8 @@ class OwnerLink(Generic[S]):
     @property
     def owner(self) -> str | None:
         """The id of the owner's node under the current view."""
-        kinds = self._service.host.kinds
-        return kinds.owner_or_none(kinds.named(self.ref._type_name), self.ref._key)
+        classes = self._service.host.classes
+        return classes.owner_or_none(classes.named(self.ref._type_name), self.ref._key)
 
 
 class OwnedService(SharedObjectService, Generic[S]):
@@ -248,7 +248,7 @@ class OwnedService(SharedObjectService, Generic[S]):
     def __init__(self, shared: Shared, state: Callable[[], S]) -> None:
         """Start with no links. `state` creates the state for one shard."""
         super().__init__(shared)
-        self.peers = shared.system.peers
+        self.peers = shared.node_calls.peers
         self.owners: dict[int, Owner[Any]] = {}
         self.links: dict[int, OwnerLink[S]] = {}
         self._new_state = state

@@ -95,23 +95,23 @@ class Shared:
         self._services: dict[str, SharedObjectService] = {}
         self._warned: set[tuple[object, ...]] = set()
 
-    def attach(self, host: Host, router: Router, system: NodeCalls, durable: DurableLayer) -> None:
+    def attach(self, host: Host, router: Router, node_calls: NodeCalls, durable: DurableLayer) -> None:
         """Use the parts of a new run of the node."""
-        self.host, self.router, self.system = host, router, system
+        self.host, self.router, self.node_calls = host, router, node_calls
         self.durable, self.store = durable, durable.store
         self._services = {}
         self._inventory: Inventory | None = None
         self._guarded: set[tuple[str, str]] = set()
         self._limited: set[str] = set()
         """Members that announce the feature, but whose certificates have turned out to be limited."""
-        host.shared, host.kinds.built_in_class = self, built_in_class
-        host.kinds.pool_ref = partial(self.open, "pool_ref")
-        system.serve(rpc.SHARED, self._answer)
+        host.shared, host.classes.built_in_class = self, built_in_class
+        host.classes.pool_ref = partial(self.open, "pool_ref")
+        node_calls.serve(rpc.SHARED, self._answer)
 
     @property
     def cluster(self) -> str:
         """The name of the node's cluster."""
-        return self.system.peers.trust.cluster
+        return self.node_calls.peers.trust.cluster
 
     @property
     def inventory(self) -> Inventory:
@@ -150,7 +150,7 @@ class Shared:
 
     def ref(self, cls: type[A], key: Any) -> A:
         """Return the ref of a built-in keyed actor."""
-        return cast(A, self.host.kinds.ref(cls, key))
+        return cast(A, self.host.classes.ref(cls, key))
 
     def service(self, cls: type[S]) -> S:
         """Return this run's instance of a service, creating it on first use."""
@@ -162,7 +162,7 @@ class Shared:
     @property
     def members(self) -> list[Member]:
         """The members that can use shared objects: all except limited nodes and those of release 0.1."""
-        members = self.host.kinds.members.values()
+        members = self.host.classes.members.values()
         return [member for member in members if rpc.SHARED.is_offered_by(member) and member.id not in self._limited]
 
     def require_member(self, what: str) -> Member:
@@ -177,7 +177,7 @@ class Shared:
             raise NodeStopped(f"{what}: {self.router.stopped}", certainty=NOT_SENT, node=node)
         if asyncio.get_running_loop() is not self.host.loop:
             raise RuntimeError(f"{what} was used outside the event loop of node {node}: use run_coroutine_threadsafe")
-        me = self.host.kinds.members[node]
+        me = self.host.classes.members[node]
         if SHARED not in me.features:
             raise NotAllowed(
                 f"{what}: node {node} cannot use it, because its credential is limited or it has the maximum number "
@@ -191,8 +191,8 @@ class Shared:
         Raises:
             NotAllowed: If the reply comes from a limited node, which `members` omits from then on.
         """
-        link = self.system.peers.link(node) if node != self.host.node_id and node in self.host.kinds.members else None
-        reply: R = await self.system.call(node, rpc.SHARED(service.name, request.method, *request.args))
+        link = self.node_calls.peers.link(node) if node != self.host.node_id and node in self.host.classes.members else None
+        reply: R = await self.node_calls.call(node, rpc.SHARED(service.name, request.method, *request.args))
         if link is not None and link.identity is not None and link.identity.allow is not None:
             self._limited.add(node)
             raise NotAllowed(f"node {node} is limited, and may not take part in shared objects")
@@ -200,7 +200,7 @@ class Shared:
 
     def post(self, node: str, service: type[SharedObjectService], request: RpcRequest[R]) -> None:
         """Like `call`, without waiting for the result; see `NodeCalls.post`."""
-        self.system.post(node, rpc.SHARED(service.name, request.method, *request.args))
+        self.node_calls.post(node, rpc.SHARED(service.name, request.method, *request.args))
 
     async def _answer(self, service: str, method: str, *args: Any) -> Any:
         run = self.service(load(SERVICES[service])).rpc_handlers.get(method) if service in SERVICES else None
@@ -221,7 +221,7 @@ class Shared:
 
     def view_changed(self, view: View) -> None:
         """Pass a new view to the services."""
-        self._limited &= self.host.kinds.members.keys()
+        self._limited &= self.host.classes.members.keys()
         if self.store.store_id is not None or self._inventory is not None:
             self.inventory.view_changed()
         for service in list(self._services.values()):

@@ -129,7 +129,7 @@ async def survey_node(node: Node) -> WorkSurvey:
 async def _due_inactive_actors(node: Node) -> list[str]:
     """Describe the actors that the node is about to activate, such as those with runs from before its start."""
     durable = node._parts.durable
-    classes = node._host.kinds
+    classes = node._host.classes
     store = await durable.store.opened()
     await durable.enqueuing.was_prepared()
     lines: list[str] = []

@@ -589,7 +589,7 @@ class Simulation:
         members = sorted((node._membership.me.id, node._membership.me.incarnation) for node in self.nodes.values())
         opened: dict[str, int] = {}
         for name, node in self.nodes.items():
-            view = node._host.kinds.view
+            view = node._host.classes.view
             if view is None or sorted(member.identity for member in view.members) != members:
                 return f"{name} does not have the view of all: {self.views()}"
             if not self.lease_left(name):
@@ -624,7 +624,7 @@ class Simulation:
 
     def agree(self, count: int) -> bool:
         """Return whether all running nodes have the same view, with `count` members."""
-        views = [node._host.kinds.view for node in self.nodes.values()]
+        views = [node._host.classes.view for node in self.nodes.values()]
         first = views[0] if views else None
         return (
             first is not None
@@ -642,7 +642,7 @@ class Simulation:
             members = ",".join(names.get(member.id, member.id) for member in view.members)
             return f"{view.lineage}/{view.number} [{members}]"
 
-        return "; ".join(f"{name}: {text(node._host.kinds.view)}" for name, node in self.nodes.items())
+        return "; ".join(f"{name}: {text(node._host.classes.view)}" for name, node in self.nodes.items())
 
 
 @contextlib.contextmanager

@@ -87,7 +87,7 @@ class ForwardingCaller:
 
     def own(self, ref: ActorRef) -> ActorRef:
         """Return the node's own ref of the same actor."""
-        caller = self._node._kinds.ref_by_name(ref._type_name, ref._key, ref._node)._caller  # a pool has its own
+        caller = self._node._classes.ref_by_name(ref._type_name, ref._key, ref._node)._caller  # a pool has its own
         return type(ref)(caller, ref._type_name, ref._key, ref._node, ref._options)
 
     def wrap_refs(self, value: T) -> T:

@@ -53,60 +53,60 @@ if TYPE_CHECKING:
 class ActorLifecycle:
     """Spawns, supervises and watches the actors of one node. Its parts find each other through it."""
 
-    def __init__(self, host: Host, router: Router, system: NodeCalls, root: Strategy, stop_timeout: float) -> None:
+    def __init__(self, host: Host, router: Router, node_calls: NodeCalls, root: Strategy, stop_timeout: float) -> None:
         """Create the parts.
 
         Args:
             host: Holds the activations.
             router: Sends messages to actors.
-            system: Sends requests to other nodes.
+            node_calls: Sends requests to other nodes.
             root: The strategy for actors that have no parent.
             stop_timeout: Seconds that a running turn, and `on_stop`, may take once an actor has to stop.
         """
         self._host = host
-        self._system = system
+        self._node_calls = node_calls
         self.stop_timeout = stop_timeout
 
         # Where spawned actors run.
-        self.registry = Registry(host, system)
-        self.locator = Locator(host, router, system, self.registry)
+        self.registry = Registry(host, node_calls)
+        self.locator = Locator(host, router, node_calls, self.registry)
         self.row_writer = RowWriter(host, self.registry)
-        self.survivors = SurvivorRepair(host, system, self.registry)
+        self.survivors = SurvivorRepair(host, node_calls, self.registry)
 
         # Creating and stopping them.
-        self.spawner = Spawner(host, router, system, self)
-        self.hosting = SpawnedCells(host, system, self)
-        self.stopper = ActorStopper(host, system, self)
+        self.spawner = Spawner(host, router, node_calls, self)
+        self.hosting = SpawnedCells(host, node_calls, self)
+        self.stopper = ActorStopper(host, node_calls, self)
         self.departures = DepartureReports(host, router.routes, self)
-        self.first_starts = FirstStarts(host, system, self)
+        self.first_starts = FirstStarts(host, node_calls, self)
         self.registry.starts.starter = self.hosting
 
         # Supervision trees.
-        self.relatives = RelativeLocator(host, system, self)
-        self.supervisors = SupervisorSide(host, system, self, root)
-        self.report_handler = ReportHandler(host, system, self)
-        self.executor = DirectiveExecutor(host, system, self)
-        self.absent_children = AbsentChildren(host, system, self)
-        self.child_reports = ChildReports(host, system, self)
-        self.child_side = ChildSide(host, system, self)
+        self.relatives = RelativeLocator(host, node_calls, self)
+        self.supervisors = SupervisorSide(host, node_calls, self, root)
+        self.report_handler = ReportHandler(host, node_calls, self)
+        self.executor = DirectiveExecutor(host, node_calls, self)
+        self.absent_children = AbsentChildren(host, node_calls, self)
+        self.child_reports = ChildReports(host, node_calls, self)
+        self.child_side = ChildSide(host, node_calls, self)
         self.declarer = ChildDeclarer(host, self)
-        self.redeclarer = ChildRedeclarer(host, system, self)
-        self.moved_children = MovedChildren(host, system, self)
+        self.redeclarer = ChildRedeclarer(host, node_calls, self)
+        self.moved_children = MovedChildren(host, node_calls, self)
         self.child_lookups = ChildLookups()
 
         # Watches.
-        self.recent_stops = RecentStops(host, system)
-        self.watchers = WatcherSide(host, system, self)
-        self.watched = WatchedSide(host, system, self)
-        self.watch_backups = WatchBackups(host, system, self)
-        self.always_on = AlwaysOnActors(host, system, self)
-        self.pins = PinExchange(host, router.routes, system, self.watchers)
+        self.recent_stops = RecentStops(host, node_calls)
+        self.watchers = WatcherSide(host, node_calls, self)
+        self.watched = WatchedSide(host, node_calls, self)
+        self.watch_backups = WatchBackups(host, node_calls, self)
+        self.always_on = AlwaysOnActors(host, node_calls, self)
+        self.pins = PinExchange(host, router.routes, node_calls, self.watchers)
 
         # Rejoining after a fence.
-        self.stop_exchange = StopExchange(host, system, self)
-        self.revival = ActorRevival(host, system, self)
-        self.tree_changes = TreeChanges(host, system, self)
-        self.provisional = ProvisionalActors(host, system, self)
+        self.stop_exchange = StopExchange(host, node_calls, self)
+        self.revival = ActorRevival(host, node_calls, self)
+        self.tree_changes = TreeChanges(host, node_calls, self)
+        self.provisional = ProvisionalActors(host, node_calls, self)
 
         # The host calls these methods of the parts directly; see `activation.interfaces.LifecyclePort`.
         self.spawn = self.spawner.spawn
@@ -128,11 +128,11 @@ class ActorLifecycle:
 
     def supports(self, node: str, method: RpcMethod[..., Any]) -> bool:
         """Return whether an RPC method can be called on a node. This one has all, even if it does not announce them."""
-        return node == self._host.node_id or self._system.can_call(node, method)
+        return node == self._host.node_id or self._node_calls.can_call(node, method)
 
     def local_cell(self, type_name: str, key: Any) -> Cell | None:
         """Return the cell that an actor has on this node, if any."""
-        return self._host.kinds.named(type_name).cells.get(key)
+        return self._host.classes.named(type_name).cells.get(key)
 
     def stop_timeout_of(self, cell: Cell) -> float:
         """Return the seconds that an actor's running turn, and its `on_stop`, may take once it must stop."""
@@ -184,11 +184,11 @@ class ActorLifecycle:
 
     def seek(self, cell: Cell, envelope: Envelope) -> None:
         """Forward a message to the node on which the spawned actor of `cell` continues."""
-        self.locator.seek(None, cell.kind, cell.key, envelope, 0, None)
+        self.locator.seek(None, cell.actor_class, cell.key, envelope, 0, None)
 
     def removed(self, cell: Cell, reason: str) -> None:
         """Update the watches of and on an actor whose cell was removed from this node."""
         if cell.spawn_state is None:
-            self.watched.keyed_cell_removed(cell.kind.name, cell.key, reason)
+            self.watched.keyed_cell_removed(cell.actor_class.name, cell.key, reason)
             self.always_on.cell_removed(cell, reason)
         self.watchers.cell_removed(cell, reason)

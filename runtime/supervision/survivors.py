@@ -47,10 +47,10 @@ class RecordsLost(Exception):
 class SurvivorRepair:
     """Looks after the spawned actors of one node when the registry has lost their rows."""
 
-    def __init__(self, host: Host, system: NodeCalls, registry: Registry) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, registry: Registry) -> None:
         """Have the registry report each such loss."""
         self._host = host
-        self._system = system
+        self._node_calls = node_calls
         self._registry = registry
         self._repairs: dict[Cell, asyncio.Task[None]] = {}
         self._certainly_lost: set[Cell] = set()
@@ -61,7 +61,7 @@ class SurvivorRepair:
         """Start a repair for each local actor in these partitions, unless one is in progress."""
         for partition in sorted(partitions):
             for row in self._registry.running.rows(partition):
-                cell = self._host.kinds.named(row.type_name).cells.get((SPAWNED, row.path))
+                cell = self._host.classes.named(row.type_name).cells.get((SPAWNED, row.path))
                 if cell is None:
                     continue  # a fence is removing it
                 if is_certain:
@@ -80,23 +80,23 @@ class SurvivorRepair:
         is_here = partial(self._is_still_here, cell, me)
 
         async def lacks_row() -> bool:
-            host, _ = await self._registry.find(cell.kind.name, cell.key)
+            host, _ = await self._registry.find(cell.actor_class.name, cell.key)
             return host != me
 
         try:
             # The answer comes only once the leader has heard from all members. So by then, this node's view lacks
             # the nodes that were lost together with the rows.
-            must_claim = await self._system.repeat(lacks_row, RETRY_DELAY, while_=is_here)
+            must_claim = await self._node_calls.repeat(lacks_row, RETRY_DELAY, while_=is_here)
             if not is_here() or not (must_claim or cell in self._certainly_lost):
                 return
             if self._has_lost_its_parent(row):
-                self._system.post(self._host.node_id, rpc.STOP(cell.kind.name, cell.key))
+                self._node_calls.post(self._host.node_id, rpc.STOP(cell.actor_class.name, cell.key))
                 return
             if must_claim:
-                await self._system.repeat(partial(self._claim_again, cell, me), RETRY_DELAY, while_=is_here)
-            if cell.kind.supervises:
+                await self._node_calls.repeat(partial(self._claim_again, cell, me), RETRY_DELAY, while_=is_here)
+            if cell.actor_class.supervises:
                 restart = partial(_restart_supervisor, cell)
-                self._host.background(self._system.repeat(restart, RETRY_DELAY, while_=is_here))
+                self._host.background(self._node_calls.repeat(restart, RETRY_DELAY, while_=is_here))
         finally:
             del self._repairs[cell]
             self._certainly_lost.discard(cell)

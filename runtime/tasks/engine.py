@@ -52,7 +52,7 @@ class Engine:
         """Create the parts; `install` must be called next. `codec` must not use pickle."""
         self._me = me = host.node_id
         self._pool = pool = WorkerPool(me, data_dir)
-        self._packer = packer = Packer(me, pool.files, host.kinds.ref_by_name)
+        self._packer = packer = Packer(me, pool.files, host.classes.ref_by_name)
         self.channels = channels = Channels(host, calls, codec, lambda node: self.roster.answered(node))
         apps = installed_apps(tuple(map(str, sys.path)) if pool.has_processes else ())  # a simulation reads no files
         hello = hello.with_apps({name: app.digest for name, app in apps.items()})

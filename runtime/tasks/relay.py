@@ -174,7 +174,7 @@ def through_members(host: HostServices, calls: NodeCalls, codec: Codec) -> Send:
 
     async def send(name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
         sealed, number = codec.pack([args, kwargs]), next(numbers)
-        members = [one for one in host.kinds.members.values() if rpc.RUN_TASK.is_offered_by(one) and not one.leaving]
+        members = [one for one in host.classes.members.values() if rpc.RUN_TASK.is_offered_by(one) and not one.leaving]
         for member in [member for member in members if member.has_secret] or members:
             try:
                 result = await calls.call(member.id, rpc.RUN_TASK(number, name, sealed), seconds=TIMEOUT_MAX)

@@ -59,11 +59,11 @@ class TaskService:
     def is_current(self) -> bool:
         """Whether the node runs on the caller's event loop."""
         host = self._host
-        return host.ended is None and host.kinds.view is not None and host.loop is running_loop()
+        return host.ended is None and host.classes.view is not None and host.loop is running_loop()
 
     def closeness(self, node: str) -> int:
         """Return 2 if this node is `node`, 1 if it can fetch from it, and otherwise 0."""
-        can_fetch = node in self._host.kinds.members and self._hello.allows_pickle and not self._trust.is_limited
+        can_fetch = node in self._host.classes.members and self._hello.allows_pickle and not self._trust.is_limited
         return 2 if node == self._host.node_id else int(can_fetch)
 
     def dispatcher(self) -> Dispatcher:
@@ -154,13 +154,13 @@ class TaskService:
 
             if self._trust.is_limited:
                 raise NotAllowed(f"node {host.node_id} has a limited credential: it runs no tasks and keeps no values")
-            assert host.kinds.view is not None, "only members use tasks"
+            assert host.classes.view is not None, "only members use tasks"
             codec = self._make_codec()
             self._engine = Engine(host, self._calls, codec, self._hello, self._config.task_bytes, self._data_dir)
-            self._engine.install(host.kinds.view)
+            self._engine.install(host.classes.view)
             if host.is_leaving:
                 self._engine.runner.leave()
         return self._engine
 
     async def _deliver(self, node: str, session: str, offset: int, piece: bytes) -> bool:
-        return node in self._host.kinds.members and self._started().channels.receive(node, session, offset, piece)
+        return node in self._host.classes.members and self._started().channels.receive(node, session, offset, piece)

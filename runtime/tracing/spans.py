@@ -83,10 +83,10 @@ def is_traced(class_name: str) -> bool:
 class Spans:
     """Starts the spans of one node."""
 
-    def __init__(self, node_id: str, kinds: HostedClasses, *, has_keys: bool) -> None:
+    def __init__(self, node_id: str, classes: HostedClasses, *, has_keys: bool) -> None:
         """Use the global tracer provider, which the application may also set later."""
         self._tracer = get_tracer("ringcast", __version__)
-        self._node_id, self._kinds, self._has_keys = node_id, kinds, has_keys
+        self._node_id, self._classes, self._has_keys = node_id, classes, has_keys
 
     def message(
         self, kind: SpanKind, message: Message, key: Any, origin: Context, owner: str | None = None
@@ -95,7 +95,7 @@ class Spans:
         cause = get_current_span(origin).get_span_context()
         name = f"{_dotted(message.class_name)}/{message.name}"
         attributes: dict[str, str | int] = {"rpc.system.name": "ringcast", "rpc.method": name}
-        if (member := self._kinds.members.get(owner or self._node_id)) is not None:
+        if (member := self._classes.members.get(owner or self._node_id)) is not None:
             attributes["server.address"], attributes["server.port"] = split_address(member.address)
         if (operation := _OPERATIONS.get(kind)) is not None:
             attributes["messaging.system"], attributes["messaging.destination.name"] = "ringcast", name

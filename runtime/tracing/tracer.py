@@ -93,11 +93,11 @@ class CallSpan(OpenSpan):
 class Tracer:
     """The tracing hook of one node; `activation.tracer.Tracer` describes its methods."""
 
-    def __init__(self, node_id: str, kinds: HostedClasses, *, has_keys: bool) -> None:
+    def __init__(self, node_id: str, classes: HostedClasses, *, has_keys: bool) -> None:
         """Record spans of the node `node_id`, with the actors' keys if it `has_keys`."""
         self.context: Any = current_context
         self.chain_name, self.log_fields = chain_name, trace_ids
-        self._spans = Spans(node_id, kinds, has_keys=has_keys)
+        self._spans = Spans(node_id, classes, has_keys=has_keys)
         self._failed_in: WeakKeyDictionary[Cell, Context] = WeakKeyDictionary()
         """The context of the turn that failed an actor, until the restart."""
         self._unsampled: CallSpan | None = None
@@ -176,7 +176,7 @@ class Tracer:
                 return invoke(cell, envelope)
             if not cause.has_span:
                 return in_context(cell, envelope, cause.origin)
-            return in_span(cell, envelope, cause) if is_traced(cell.kind.name) else invoke(cell, envelope)
+            return in_span(cell, envelope, cause) if is_traced(cell.actor_class.name) else invoke(cell, envelope)
 
         return tracing
 
@@ -189,17 +189,17 @@ class Tracer:
 
     def step(self, step: TracedStep, cell: Cell) -> OpenSpan | None:
         """Start the span of a load, a start or a save, if that gets one."""
-        if not is_traced(cell.kind.name):
+        if not is_traced(cell.actor_class.name):
             return None
         if step in ("load", "save"):
             parent = _first_waiting(cell) if step == "load" else _saving_in(cell)
             return (
-                self._spans.storage(step, cell.kind.name, cell.key, parent) if parent and is_sampled(parent) else None
+                self._spans.storage(step, cell.actor_class.name, cell.key, parent) if parent and is_sampled(parent) else None
             )
         if not _start_has_span(step, cell):
             return None
         cause = self._failed_in.pop(cell, None) or _first_waiting(cell)
-        return self._spans.message(SpanKind.INTERNAL, cell.kind.hooks["on_start"], cell.key, cause)
+        return self._spans.message(SpanKind.INTERNAL, cell.actor_class.hooks["on_start"], cell.key, cause)
 
 
 def _kind_of(envelope: Envelope, cause: Cause) -> SpanKind:
@@ -214,8 +214,8 @@ def _kind_of(envelope: Envelope, cause: Cause) -> SpanKind:
 def _start_has_span(step: TracedStep, cell: Cell) -> bool:
     """Return whether a step is the one that stands for a restart, or an `on_start` hook that has a cause."""
     if step == "make":  # the only step of a class that can start inline
-        return cell.life.failures > 0 and cell.kind.can_start_inline
-    has_hook = cell.kind.actor.cls.on_start is not Actor.on_start
+        return cell.life.failures > 0 and cell.actor_class.can_start_inline
+    has_hook = cell.actor_class.actor.cls.on_start is not Actor.on_start
     return cell.life.failures > 0 or (has_hook and (cell.spawn_state is not None or is_sampled(_first_waiting(cell))))
 
 

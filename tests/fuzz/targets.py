@@ -244,8 +244,8 @@ class Bench:
         assert not link.is_up
         for cell in list(node._host.cells()):
             cell.retire("stopped")
-        for kind in [kind for kind in node._host.kinds.by_name.values() if not kind.is_here]:
-            del node._host.kinds.by_name[kind.name]
+        for kind in [kind for kind in node._host.classes.by_name.values() if not kind.is_here]:
+            del node._host.classes.by_name[kind.name]
 
 
 def _nothing(*_: Any) -> None:

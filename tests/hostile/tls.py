@@ -299,7 +299,7 @@ class Impostor:
 async def dial_for_an_actor(secret: Secret, victim: Node, other: Node) -> Attempt:
     """Have the node dial an impostor where it expects the member `other`."""
     async with Impostor(secret) as impostor:
-        members = victim._host.kinds.members
+        members = victim._host.classes.members
         member = members[other.id]
         members[other.id] = replace(member, address=impostor.address)
         link = victim._parts.peers.link(other.id)

@@ -142,7 +142,7 @@ async def test_a_limited_node_refuses_such_a_handler(tmp_path: Path) -> None:
                 rpc.RUN_LIMITS("", None, ""),
             ):
                 with pytest.raises(NotAllowed):
-                    await limited._parts.system.call(full.id, request)
+                    await limited._parts.node_calls.call(full.id, request)
 
 
 @contextlib.asynccontextmanager

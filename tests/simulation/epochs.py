@@ -83,10 +83,10 @@ class Epochs(Checker):
         if cell.spawn_state is not None:
             return  # a spawned actor's name includes its node
         self.made += 1
-        name = cell.kind.name.rpartition(":")[2]
+        name = cell.actor_class.name.rpartition(":")[2]
         view = self._sim.lineage_of(machine)
         self._generations[(machine, run), (name, str(cell.key)), cell.epoch] = view
-        places = self._active.setdefault((cell.kind.name, cell.key), {})
+        places = self._active.setdefault((cell.actor_class.name, cell.key), {})
         for other, made in places.items():
             left = self._sim.lease_left(other[0]) if other[0] != machine else 0.0
             if made.generation == view and left > 0:
@@ -98,7 +98,7 @@ class Epochs(Checker):
 
     def deactivated(self, now: float, machine: str, run: int, cell: Cell) -> None:
         """Forget an activation."""
-        self._active.get((cell.kind.name, cell.key), {}).pop((machine, run), None)
+        self._active.get((cell.actor_class.name, cell.key), {}).pop((machine, run), None)
 
     def ended(self, now: float, machine: str, run: int) -> None:
         """Forget all activations of an ended process."""

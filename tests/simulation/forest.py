@@ -101,7 +101,7 @@ class Forest(Checker):
         view, node_id = self._views[machine, run]
         me = view.member(node_id)
         assert me is not None, "a node is in its view"
-        places = self._places.setdefault((cell.kind.name, cell.key[1]), {})
+        places = self._places.setdefault((cell.actor_class.name, cell.key[1]), {})
         for (other, _), place in places.items():
             left = self._sim.lease_left(other) if other != machine else 0.0
             has_lease = self._sim.lease_left(machine) > 0  # an activation without a lease has no effect
@@ -124,7 +124,7 @@ class Forest(Checker):
 
     def deactivated(self, now: float, machine: str, run: int, cell: Cell) -> None:
         """Record a deactivation."""
-        place = self._places.get((cell.kind.name, cell.key[1]) if cell.spawn_state else ("", ""), {}).get(
+        place = self._places.get((cell.actor_class.name, cell.key[1]) if cell.spawn_state else ("", ""), {}).get(
             (machine, run)
         )
         if place is not None:
@@ -158,8 +158,8 @@ class Forest(Checker):
     def _machines(self, row_id: RowId) -> list[str]:
         found: list[str] = []
         for machine, node in self._sim.nodes.items():
-            kind = node._host.kinds.by_name.get(row_id[0])
-            cell = None if kind is None else kind.cells.get((SPAWNED, row_id[1]))
+            actor_class = node._host.classes.by_name.get(row_id[0])
+            cell = None if actor_class is None else actor_class.cells.get((SPAWNED, row_id[1]))
             if cell is not None and cell.actor is not None:
                 found.append(machine)
         return found

@@ -43,8 +43,8 @@ async def _harness(sim: Simulation, count: int) -> AsyncIterator[Harness]:
 
 def _owner_by(node: Node, key: str) -> str:
     """Return the id of a counter's owner, by a node's view."""
-    kinds = node._host.kinds
-    return kinds.owner(kinds.named(require_ref(kinds.ref(Counter, key), "owner")._type_name), key, None)
+    classes = node._host.classes
+    return classes.owner(classes.named(require_ref(classes.ref(Counter, key), "owner")._type_name), key, None)
 
 
 def _owner(sim: Simulation, key: str = KEY) -> str:

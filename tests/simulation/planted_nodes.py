@@ -75,10 +75,10 @@ def unlocked_partition(patch: Patch) -> None:
     """Checking that a partition is open and counting the activation are not atomic."""
 
     def look_and_count(self: PartitionOwnership, cell: Cell) -> bool:
-        kind = cell.kind
-        self._kinds.owners(kind)
-        share = kind.share or self._share(kind)
-        partition = partition_of(key_hash(kind.name, cell.key))
+        actor_class = cell.actor_class
+        self._classes.owners(actor_class)
+        share = actor_class.share or self._share(actor_class)
+        partition = partition_of(key_hash(actor_class.name, cell.key))
         if share is None or not share.open >> partition & 1:
             return False
         number = share.number

@@ -237,7 +237,7 @@ async def test_the_listing_shows_it() -> None:
 
         async def describe(_: object) -> dict[str, bool]:
             cells = node._host.cells()
-            return {cell.key: "keeps_running" in describe_cell(cell, node._parts.lifecycle) for cell in cells}
+            return {cell.key: "keeps_running" in describe_cell(cell, node._parts.supervision) for cell in cells}
 
         assert await c.node(0).run(describe) == {"a": True, "b": False}
 

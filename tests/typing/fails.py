@@ -161,10 +161,10 @@ async def blob_of(name: str) -> bytes:
     return name.encode()
 
 
-async def between_nodes(system: NodeCalls) -> str:
-    system.serve(rpc.BLOB, blob_of)
-    system.serve(rpc.END_OF, blob_of)  # error: a handler takes the arguments of its operation
-    system.serve(rpc.EXPOSES, blob_of)  # error: and returns its result
-    await system.call("node", rpc.HALT("shop:Cart"))  # error: a request has all arguments
-    await system.call("node", rpc.ENDED("1", "lost"))  # error: of the declared types
-    return await system.call("node", rpc.LOAD())  # error: a call has the result of its operation
+async def between_nodes(node_calls: NodeCalls) -> str:
+    node_calls.serve(rpc.BLOB, blob_of)
+    node_calls.serve(rpc.END_OF, blob_of)  # error: a handler takes the arguments of its operation
+    node_calls.serve(rpc.EXPOSES, blob_of)  # error: and returns its result
+    await node_calls.call("node", rpc.HALT("shop:Cart"))  # error: a request has all arguments
+    await node_calls.call("node", rpc.ENDED("1", "lost"))  # error: of the declared types
+    return await node_calls.call("node", rpc.LOAD())  # error: a call has the result of its operation

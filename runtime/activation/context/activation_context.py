@@ -89,7 +89,7 @@ class ActivationContext:
     @property
     def provided(self) -> Mapping[str, object]:
         """The values of the node's providers, by the names of their types."""
-        return self._cell.host.kinds.provided
+        return self._cell.host.classes.provided
 
     async def reopen(self, name: str, failed: object) -> object:
         """Have the node open a provider again, whose value `failed` no longer works. Return the new value."""
@@ -97,7 +97,7 @@ class ActivationContext:
 
     def ref(self, cls: type[Any], key: Any) -> Any:
         """Return the ref of a keyed actor."""
-        return self._cell.host.kinds.ref(cls, key)
+        return self._cell.host.classes.ref(cls, key)
 
     def open(self, what: str, /, *args: Any, **options: Any) -> Any:
         """Create a handle to a shared object of the sort `what`, such as a lock or a topic."""
@@ -143,19 +143,19 @@ class ActivationContext:
     async def spawn(self, props: Any, name: str | None, restart: Any, on: Any) -> Any:
         """Spawn a child of this actor, and return its ref."""
         await self._wait_for_lease()
-        return await self._cell.host.lifecycle.spawn(props, name, restart, on, self._cell)
+        return await self._cell.host.supervision.spawn(props, name, restart, on, self._cell)
 
     async def add_child(self, spec: Any, wait: bool) -> Any:
         """Spawn a child of this supervisor from a `ChildSpec`. With `wait`, raise the error of its first start."""
         await self._wait_for_lease()
-        return await self._cell.host.lifecycle.add_child(self._cell, spec, wait)
+        return await self._cell.host.supervision.add_child(self._cell, spec, wait)
 
     async def supervise(self, cls: type[Any], name: str | None) -> Any:
         """Find or start a supervisor under the cluster's root."""
         await self._wait_for_lease()
         token = current_turn.set(None)  # a transaction would defer the start, and the caller wants to ask it now
         try:
-            return await self._cell.host.lifecycle.supervise(cls, name)
+            return await self._cell.host.supervision.supervise(cls, name)
         finally:
             current_turn.reset(token)
 
@@ -167,11 +167,11 @@ class ActivationContext:
         if ref == cell.me:
             cell.retire("ended")
         elif self._is_ancestor(ref):
-            host.background(host.lifecycle.stop(ref))  # awaiting would deadlock: an ancestor waits for this turn
+            host.background(host.supervision.stop(ref))  # awaiting would deadlock: an ancestor waits for this turn
         else:
             await host.stops.wait()  # only a few stops begin in each loop iteration
             await self._wait_for_lease()
-            await host.lifecycle.stop(ref, by=cell)
+            await host.supervision.stop(ref, by=cell)
 
     def _is_ancestor(self, ref: Any) -> bool:
         """Return whether `ref` is above this actor in its supervision tree."""
@@ -182,12 +182,12 @@ class ActivationContext:
     async def watch(self, ref: Any) -> None:
         """Have this actor's `on_terminated` called when the actor of `ref` ends."""
         check_not_fenced(self._cell)
-        await self._cell.host.lifecycle.watch_for(self._cell, ref)
+        await self._cell.host.supervision.watch_for(self._cell, ref)
 
     async def unwatch(self, ref: Any) -> None:
         """End this actor's watch of `ref`."""
         check_not_fenced(self._cell)
-        await self._cell.host.lifecycle.unwatch_for(self._cell, ref)
+        await self._cell.host.supervision.unwatch_for(self._cell, ref)
 
     async def keep_running(self, is_wanted: bool) -> None:
         """Turn always-on mode on or off: a keyed actor then never goes idle, and restarts without a message."""
@@ -207,11 +207,11 @@ class ActivationContext:
     async def _keep_running(self, is_wanted: bool) -> None:
         """Carry out a valid `keep_running`. A durable actor overrides this, to store the wish with its state."""
         cell = self._cell
-        always_on = cell.host.lifecycle.always_on
+        always_on = cell.host.supervision.always_on
         if is_wanted:
             await always_on.keep(cell)
         else:
-            always_on.end((cell.kind.name, cell.key))
+            always_on.end((cell.actor_class.name, cell.key))
 
     async def _wait_for_lease(self) -> None:
         """Wait until the node holds its lease, so that the actor may cause effects.
@@ -277,7 +277,7 @@ class ActivationContext:
     def cancel(self, method: Callable[..., Any], children: bool) -> int:
         """Cancel the running calls of a handler, except the one that asks for it, and return their number."""
         cell = self._cell
-        message = own_message(cell.kind.actor, cell.actor, method)
+        message = own_message(cell.actor_class.actor, cell.actor, method)
         if message is None:
             raise TypeError(f"context.cancel takes a message of the actor itself, such as self.reply, not {method!r}")
         refuse_between_steps("context.cancel()")

@@ -171,11 +171,11 @@ class ExplicitTurn:
 
     def _stand_in_envelope(self, origin: Turn | None) -> Envelope:
         """Return the message that calls the stand-in. In logs it has the name and the trace of the block's origin."""
-        kind = self._cell.kind
+        actor_class = self._cell.actor_class
         name = "turn" if origin is None else origin.envelope.message.name
         trace = None if origin is None else origin.envelope.trace
         message = Message(
-            kind.name, name, self._stand_in, streams=False, options=HandlerOptions(), is_transaction=kind.is_durable
+            actor_class.name, name, self._stand_in, streams=False, options=HandlerOptions(), is_transaction=actor_class.is_durable
         )
         return Envelope(message, sink=self, trace=trace)
 

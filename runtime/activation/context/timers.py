@@ -70,7 +70,7 @@ class CellTimer(Timer):
         Raises:
             TypeError: If the method is not a handler of the actor or cannot take `args`, or a delay is invalid.
         """
-        message = own_message(cell.kind.actor, cell.actor, method)
+        message = own_message(cell.actor_class.actor, cell.actor, method)
         if message is None or message.streams:
             raise TypeError(f"a timer takes a message of the actor itself, such as self.flush, not {method!r}")
         if not _are_valid_delays(first, every):

@@ -28,24 +28,24 @@ class FencedActors:
 
     def add(self, cell: Cell) -> None:
         """Record that a cell with a running actor was fenced."""
-        has_cleanup = cell.kind.actor.cls.on_stop is not Actor.on_stop or cell.lifespan is not None
-        if cell.kind.is_durable and not has_cleanup:
+        has_cleanup = cell.actor_class.actor.cls.on_stop is not Actor.on_stop or cell.lifespan is not None
+        if cell.actor_class.is_durable and not has_cleanup:
             # Its saves are refused anyway. A handler that hangs on a dead connection must not delay the next start.
             return
-        deadline = monotonic() + cell.host.lifecycle.stop_timeout_of(cell) + CANCELLATION_GRACE
-        self.stopping[cell.kind.name, cell.key] = cell.epoch, deadline
+        deadline = monotonic() + cell.host.supervision.stop_timeout_of(cell) + CANCELLATION_GRACE
+        self.stopping[cell.actor_class.name, cell.key] = cell.epoch, deadline
 
     def stopped(self, cell: Cell) -> None:
         """Record that the actor of a fenced cell has stopped, and wake its successor."""
-        epoch, _ = self.stopping.get((cell.kind.name, cell.key), (None, 0.0))
+        epoch, _ = self.stopping.get((cell.actor_class.name, cell.key), (None, 0.0))
         if epoch != cell.epoch:
             return  # the record is about another activation of this actor
-        del self.stopping[cell.kind.name, cell.key]
-        successor = cell.kind.cells.get(cell.key)
+        del self.stopping[cell.actor_class.name, cell.key]
+        successor = cell.actor_class.cells.get(cell.key)
         if successor is not None:
             successor.wake()
 
     def earliest_start(self, cell: Cell) -> float:
         """Return the monotonic time until which a new cell waits for its predecessor; 0 if there is none."""
-        _, deadline = self.stopping.get((cell.kind.name, cell.key), (None, 0.0))
+        _, deadline = self.stopping.get((cell.actor_class.name, cell.key), (None, 0.0))
         return deadline

@@ -52,7 +52,7 @@ def _with_parents_first(cell: Cell) -> Iterator[Cell]:
     """Yield a cell after its supervisors on this node, so that none of them reacts to its end. Skip removed cells."""
     parent_ref = None if cell.spawn_state is None else cell.spawn_state.parent
     if parent_ref is not None:
-        parent_class = cell.host.kinds.named(parent_ref._type_name)
+        parent_class = cell.host.classes.named(parent_ref._type_name)
         parent = parent_class.cells.get(parent_ref._key)
         if parent is not None and parent.children is not None:
             yield from _with_parents_first(parent)
@@ -76,7 +76,7 @@ def _fence(cell: Cell) -> int:
 
     # Remove the cell, which redelivers its queued messages.
     cell.life.cut(FENCED)
-    host.lifecycle.abandon_children(cell)
+    host.supervision.abandon_children(cell)
     if cell.is_always_on:
         # An always-on actor comes back by itself, unless the other nodes have stopped it meanwhile. A periodic tick
         # that waits in its mailbox would be redelivered, and start it again even then.
@@ -87,7 +87,7 @@ def _fence(cell: Cell) -> int:
     host.remove(cell, FENCED)
     if cell.spawn_state is not None:
         # Tell the registry and the watchers that the actor has left this node.
-        host.lifecycle.released(cell, FENCED)
+        host.supervision.released(cell, FENCED)
         cost += 2 * UPDATE
 
     # Shut the actor down. A busy cell does that in its own task, once its turns have ended.

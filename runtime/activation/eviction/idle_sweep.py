@@ -3,7 +3,7 @@
 One task scans all cells periodically, which is far cheaper than a timer for each. So an actor goes somewhat later than
 its timeout says: by a quarter of the shortest timeout on the node, or more if there are very many actors.
 
-`kind` is the node's record of one actor class. A `Job` is a generator that yields the estimated cost of its work, such
+`actor_class` is the node's record of one actor class. A `Job` is a generator that yields the estimated cost of its work, such
 as `CHECK` for one inspection, so that it can be run in slices.
 """
 
@@ -65,10 +65,10 @@ class IdleSweep:
             self._rescheduled.clear()
             timeouts = self._timeouts()
             self.shortest_timeout = min([SWEEPS_PER_TIMEOUT * MAX_INTERVAL, *timeouts.values()])
-            self._host.kinds.forget_refs()
+            self._host.classes.forget_refs()
             await run_to_end(self._sweep(timeouts))
 
-            cells = sum(len(kind.cells) for kind in timeouts)
+            cells = sum(len(actor_class.cells) for actor_class in timeouts)
             interval = max(self.shortest_timeout / SWEEPS_PER_TIMEOUT, cells / CHECKS_PER_SECOND, MIN_INTERVAL)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(interval):
@@ -77,17 +77,17 @@ class IdleSweep:
     def _timeouts(self) -> dict[HostedClass, float]:
         """Return the ``idle_after`` of each class that has one, and has activations here."""
         timeouts: dict[HostedClass, float] = {}
-        for kind in self._host.kinds.by_name.values():
-            idle_after = kind.actor.options.idle_after if kind.cells else None
+        for actor_class in self._host.classes.by_name.values():
+            idle_after = actor_class.actor.options.idle_after if actor_class.cells else None
             if idle_after is not None:
-                timeouts[kind] = idle_after
+                timeouts[actor_class] = idle_after
         return timeouts
 
     def _sweep(self, timeouts: dict[HostedClass, float]) -> Job:
         """Retire the actors of these classes that have been idle for longer than their timeout, in slices."""
-        for kind, idle_after in timeouts.items():
+        for actor_class, idle_after in timeouts.items():
             has_expired = partial(_may_go_idle, monotonic() - idle_after)
-            yield from self._host.retire_each(kind.pages.walk(), "idle", has_expired)
+            yield from self._host.retire_each(actor_class.pages.walk(), "idle", has_expired)
             yield CHECK
 
 
@@ -98,5 +98,5 @@ def _may_go_idle(cutoff: float, cell: Cell) -> bool:
     if cell.spawn_state is not None or cell.life.is_ending or cell.is_always_on:
         return False
     # A built-in actor whose data is only in memory stays while it has any.
-    holds_data = cell.kind.traits.may_hold_data and getattr(cell.actor, "__holds_data__", False)
+    holds_data = cell.actor_class.traits.may_hold_data and getattr(cell.actor, "__holds_data__", False)
     return not holds_data

@@ -6,8 +6,8 @@ from leaving, in two ways: they *revive* an actor that has ended, or *refill* th
 a few of either, their asks are refused. An ask that a turn waits for is not, because that turn must finish.
 
 An actor *lingers* if its key is *pinned* to this node until its long work is done. A *feed* is a stream without a real
-time limit. A class that `leaves_last` is a built-in one whose data is only in memory, such as that of locks. `kind` is
-the node's record of an actor class, and `kinds` its table of them.
+time limit. A class that `leaves_last` is a built-in one whose data is only in memory, such as that of locks. `actor_class` is
+the node's record of an actor class, and `classes` its table of them.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class NodeDrain:
         await run_to_end(self._cancel_remaining())
         for _ in range(FINAL_POLLS):
             # `is_clear`: no key is pinned here, and the members have heard of each release.
-            if not self._host.count() and self._host.kinds.pins.is_clear:
+            if not self._host.count() and self._host.classes.pins.is_clear:
                 break
             await asyncio.sleep(POLL_INTERVAL)
 
@@ -110,7 +110,7 @@ class NodeDrain:
         # `QUIET` is how long a silent feed may delay an actor that moves.
         warn_at = began + 2 * QUIET
         while True:
-            host.lifecycle.refuse_spawns()
+            host.supervision.refuse_spawns()
             self.retired.clear()
             activations_before = host.activations
             must_poll = await self._retire_all()
@@ -142,22 +142,22 @@ class NodeDrain:
         """Retire the activations that need not stay any longer. Return whether some must be checked again soon."""
         host = self._host
         must_poll = False
-        has_application_actors = any(kind.cells and not kind.traits.leaves_last for kind in host.kinds.by_name.values())
+        has_application_actors = any(actor_class.cells and not actor_class.traits.leaves_last for actor_class in host.classes.by_name.values())
 
         def may_retire(cell: Cell) -> bool:
             nonlocal must_poll
-            if cell.life.is_ending_permanently or host.lifecycle.stops_with_its_parent(cell):
+            if cell.life.is_ending_permanently or host.supervision.stops_with_its_parent(cell):
                 return False
-            if host.kinds.pins.is_mine((cell.kind.name, cell.key)):
+            if host.classes.pins.is_mine((cell.actor_class.name, cell.key)):
                 return False  # it lingers, and is retired when its long work is done
             if long_side_turn(cell) is not None:
                 must_poll = True
                 return False
             # The last turns may need their locks and topics. A pool must not wait, because it stops its children.
-            if has_application_actors and cell.kind.traits.leaves_last and cell.spawn_state is None:
+            if has_application_actors and cell.actor_class.traits.leaves_last and cell.spawn_state is None:
                 return False
             # If no other member can take over, an actor first handles its queued messages, new local calls included.
-            if cell.queue and not host.lifecycle.has_successors():
+            if cell.queue and not host.supervision.has_successors():
                 is_in_backoff = cell.pause is not None
                 if not is_in_backoff:
                     must_poll = True
@@ -170,37 +170,37 @@ class NodeDrain:
 
     def _cancel_remaining(self) -> Job:
         """Retire the activations that have outlasted the drain, and cancel their turns."""
-        lifecycle = self._host.lifecycle
+        supervision = self._host.supervision
         for cell in self._host.walk():
             if cell.is_registered:
-                if not cell.life.is_ending_permanently and not lifecycle.stops_with_its_parent(cell):
+                if not cell.life.is_ending_permanently and not supervision.stops_with_its_parent(cell):
                     cell.retire("leaving")
                 cell.cancel_turns()
             yield 2 * TASK
 
     # ---- callers that would keep the last node from leaving --------------------------------------
 
-    def count_revival(self, kind: HostedClass, key: Any) -> None:
+    def count_revival(self, actor_class: HostedClass, key: Any) -> None:
         """Record that a keyed actor is activated although the node is leaving."""
-        self._revivals[kind, key] += 1
+        self._revivals[actor_class, key] += 1
 
     def refuse_if_insistent(self, cell: Cell, envelope: Envelope) -> bool:
         """Refuse an ask to the last node if its actor was revived or refilled too often. Return whether it was."""
         is_overfilled = self._count_refill(cell)
-        is_revived_too_often = self._revivals[cell.kind, cell.key] > REVIVALS_MAX
+        is_revived_too_often = self._revivals[cell.actor_class, cell.key] > REVIVALS_MAX
         if not (is_overfilled or is_revived_too_often):
             return False
         # A message from an outbox is not refused, and nor is any while another member can take over.
-        if isinstance(envelope.sink, DeliveryAttempt) or self._host.lifecycle.has_successors():
+        if isinstance(envelope.sink, DeliveryAttempt) or self._host.supervision.has_successors():
             return False
         self._host.refuse(envelope, cell.key, self.not_begun(cell.name, envelope))
         return True
 
     def _count_refill(self, cell: Cell) -> bool:
         """Count an ask if it comes from outside any turn. Return whether it is one, and the actor takes no more."""
-        if cell.kind.traits.leaves_last or current_turn.get() is not None:
+        if cell.actor_class.traits.leaves_last or current_turn.get() is not None:
             return False
-        actor = (cell.kind, cell.key)
+        actor = (cell.actor_class, cell.key)
         now = monotonic()
         self._refills[actor] += 1
         is_busy = (cell.queue or cell.current) and not cell.life.is_ending

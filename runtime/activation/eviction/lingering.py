@@ -14,7 +14,7 @@ A leaving node waits no longer than `Host.drain` allows. If a member does not ho
 in time, the work gets `Host.move_seconds` like any other.
 
 A *feed* is a stream without a real time limit. A *share* has this node's partitions of one group of classes, and counts
-the activations in each. `kind` is the node's record of an actor class, and `kinds` its table of them, which also has
+the activations in each. `actor_class` is the node's record of an actor class, and `classes` its table of them, which also has
 the view and the pins.
 """
 
@@ -58,7 +58,7 @@ class LingeringActors:
         self.on_changed: Callable[[bool], None] = lambda has_moved: None
         """Called when there may be updates to send. The argument says whether owners have changed."""
         self._host = host
-        self._pins = host.kinds.pins
+        self._pins = host.classes.pins
         self._pinned_at: dict[Cell, float] = {}
         """The lingering actors, with the monotonic time at which each was pinned."""
         self._partitions: dict[Key, tuple[Share, int]] = {}
@@ -85,18 +85,18 @@ class LingeringActors:
 
     def keeps(self, cell: Cell) -> bool:
         """Return whether a keyed actor whose partition has moved stays here. If it has long work, pin it now."""
-        kind = cell.kind
-        key = (kind.name, cell.key)
+        actor_class = cell.actor_class
+        key = (actor_class.name, cell.key)
         if self._pins.is_mine(key):
             return True
-        if not self._may_linger or not _has_long_work(cell) or kind.share is None or not kind.traits.may_linger:
+        if not self._may_linger or not _has_long_work(cell) or actor_class.share is None or not actor_class.traits.may_linger:
             return False
 
-        partition = partition_of(key_hash(kind.name, cell.key))
+        partition = partition_of(key_hash(actor_class.name, cell.key))
         self._pinned_at[cell] = monotonic()
         self._still_counted[cell] = None
-        self._partitions[key] = (kind.share, partition)
-        self._pin_counts.setdefault(kind.share, Counter())[partition] += 1
+        self._partitions[key] = (actor_class.share, partition)
+        self._pin_counts.setdefault(actor_class.share, Counter())[partition] += 1
         self._pins.pin(key)
         self._retire_unless_busy(cell)
         self._pins_changed(has_moved=True)
@@ -131,7 +131,7 @@ class LingeringActors:
         """Release the key of a lingering actor that has ended, once the output of its turns is written."""
         if self._pinned_at.pop(cell, None) is not None:
             self._still_counted.pop(cell, None)
-            key = (cell.kind.name, cell.key)
+            key = (cell.actor_class.name, cell.key)
             self._host.ownership.after_output(partial(self._release, key))
 
     def _release(self, key: Key) -> None:
@@ -157,7 +157,7 @@ class LingeringActors:
         if not unaware or host.ended is not None:
             return
         class_name, _ = key
-        owners = host.kinds.owners(host.kinds.named(class_name))
+        owners = host.classes.owners(host.classes.named(class_name))
         if owners and owners[partition] in unaware:
             host.loop.call_later(RELEASE_TIMEOUT, self._stop_waiting_for_members, key, partition)
         else:
@@ -171,10 +171,10 @@ class LingeringActors:
         Also decide whether actors may linger under this view. If they no longer may, those that do are retired.
         """
         host = self._host
-        kinds = host.kinds
-        view = kinds.view
+        classes = host.classes
+        view = classes.view
         assert view is not None, "a view was installed"
-        me = kinds.members[host.node_id]
+        me = classes.members[host.node_id]
         # Members that honour pins announce the feature `HOSTING`; those of earlier releases lack it. `install` drops
         # the pins of members that have gone, and stops waiting for their acknowledgements. It returns the keys that
         # have thereby lost a holder.
@@ -184,7 +184,7 @@ class LingeringActors:
         # A pin is safe only if every member honours it, which is what `is_agreed` checks. Any other member would start
         # a second activation. Below the quorum no partition has an owner.
         could_linger = self._may_linger
-        has_quorum = len(view.members) >= kinds.groups.quorum
+        has_quorum = len(view.members) >= classes.groups.quorum
         self._are_pins_honoured = is_agreed(view) and has_quorum and not self.is_limited()
         if could_linger and not self._may_linger:
             self.check_all()
@@ -212,10 +212,10 @@ class LingeringActors:
         host = self._host
         for class_name, key in keys:
             cost = CHECK
-            kind = host.kinds.by_name.get(class_name)
-            cell = None if kind is None else kind.cells.get(key)
+            actor_class = host.classes.by_name.get(class_name)
+            cell = None if actor_class is None else actor_class.cells.get(key)
             if cell is not None and cell.partition == NOT_ADMITTED and not cell.life.is_ending:
-                if host.kinds.owner_or_none(cell.kind, key) != host.node_id:
+                if host.classes.owner_or_none(cell.actor_class, key) != host.node_id:
                     cost += UPDATE * cell.waiting
                     host.retire_now(cell, "moved")
                 elif cell.task is None:
@@ -237,7 +237,7 @@ class LingeringActors:
             self._announce_timer.cancel()
         self._announce_timer = None
         self._is_overdue = False
-        view = self._host.kinds.view
+        view = self._host.classes.view
         if view is None or not self._are_pins_honoured or not self._partitions:
             return
 
@@ -250,7 +250,7 @@ class LingeringActors:
         # membership thread check which partitions have now drained.
         ownership = self._host.ownership
         for cell in newly_announced:
-            share, partition = self._partitions[cell.kind.name, cell.key]
+            share, partition = self._partitions[cell.actor_class.name, cell.key]
             ownership.pin(cell, share, partition)
         for share in self._pin_counts:
             share.pins_known_in = view.number

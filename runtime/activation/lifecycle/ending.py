@@ -6,7 +6,7 @@ activation holds, and a durable actor's last save.
 The cell's task may be cancelled at any point, because the end is overdue. That only cuts the current wait short: the
 remaining steps still run, unless the node has stopped.
 
-`lifecycle` is the node's supervision. A *side turn* is a call that runs beside others. A cell's `requests` are turns
+`supervision` is the node's supervision. A *side turn* is a call that runs beside others. A cell's `requests` are turns
 that go ahead of its mailbox, and its `lifespan` is the task that ran `on_start`. `FENCED` is the reason to end when the
 node was declared lost. A `Job` yields the estimated cost of its work, and a whole `BUDGET` ends its slice.
 """
@@ -50,13 +50,13 @@ async def recover(cell: Cell) -> None:
     life.recovering()
     await _deactivate(cell, "failed")
 
-    cell.kind.failures += 1
-    has_moved = not life.is_spawned and host.kinds.owner_or_none(cell.kind, cell.key) != host.node_id
-    strategy = cell.kind.actor.options.supervision
+    cell.actor_class.failures += 1
+    has_moved = not life.is_spawned and host.classes.owner_or_none(cell.actor_class, cell.key) != host.node_id
+    strategy = cell.actor_class.actor.options.supervision
     action = life.recovered(monotonic(), strategy, host.rng, has_moved=has_moved)
     # A spawned actor is now down, and its supervisor decides. Any other cell continues by itself.
     if action is NextAction.REPORT:
-        host.lifecycle.report_down(cell, "failed", description, fault)
+        host.supervision.report_down(cell, "failed", description, fault)
 
 
 async def stop(cell: Cell) -> None:
@@ -78,7 +78,7 @@ async def finish(cell: Cell) -> None:
 
     cell.task = None
     event = "halted" if reason == "restarting" else reason
-    cell.host.lifecycle.report_down(cell, event, reason)
+    cell.host.supervision.report_down(cell, event, reason)
     if cell.task is None and cell.queue:  # otherwise an actor that is down needs no task
         cell.start()
 
@@ -115,7 +115,7 @@ async def _deactivate(cell: Cell, reason: str) -> None:
     try:
         cell.cancel_timers()
         # This stops the children, unless they are kept for the actor's next start.
-        await cell.host.lifecycle.close(cell, reason)
+        await cell.host.supervision.close(cell, reason)
         await _run_on_stop(cell, reason)
         await _end_tasks(cell)
         await cell.save_leftovers()
@@ -135,10 +135,10 @@ async def _run_on_stop(cell: Cell, reason: str) -> None:
     if actor is None or type(actor).on_stop is Actor.on_stop:
         return
     cell.number += 1
-    current_turn.set(Turn(cell, cell.number, Envelope(cell.kind.hooks["on_stop"])))
+    current_turn.set(Turn(cell, cell.number, Envelope(cell.actor_class.hooks["on_stop"])))
     hook = partial(cell.run_on_stop, actor, reason)
     try:
-        async with asyncio.timeout(host.lifecycle.stop_timeout_of(cell)):
+        async with asyncio.timeout(host.supervision.stop_timeout_of(cell)):
             if cell.lifespan is None:
                 await hook()
             else:
@@ -216,7 +216,7 @@ async def _remove(cell: Cell, reason: str) -> None:
     """Remove the cell of a deactivated actor from the host, and tell supervision that a spawned actor has gone."""
     host = cell.host
     # Stop the children that were kept for a restart, which will not come.
-    await host.lifecycle.close(cell, reason if cell.life.is_ending_permanently else "stopped")
+    await host.supervision.close(cell, reason if cell.life.is_ending_permanently else "stopped")
     if cell.waiting > REFUSED_AT_ONCE and is_final(cell, reason):
         with contextlib.suppress(asyncio.CancelledError):  # the node must stop: `Host.remove` fails the others
             await run_to_end(_refuse_in_slices(cell))
@@ -225,7 +225,7 @@ async def _remove(cell: Cell, reason: str) -> None:
         return  # fencing has already removed the cell
     host.remove(cell, reason)
     if cell.spawn_state is not None:
-        host.lifecycle.released(cell, reason)
+        host.supervision.released(cell, reason)
 
 
 def _refuse_in_slices(cell: Cell) -> Job:

@@ -96,7 +96,7 @@ class Lifespan:
         stack = self._stack
         try:
             if stack is not None:
-                async with asyncio.timeout(host.lifecycle.stop_timeout_of(self._cell)):
+                async with asyncio.timeout(host.supervision.stop_timeout_of(self._cell)):
                     await self.run(stack.aclose)
         except (Exception, SystemExit, BaseExceptionGroup) as error:
             host.log.error("a context manager of an actor failed", actor=self._cell.name, exc_info=error)

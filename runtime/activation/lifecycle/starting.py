@@ -72,16 +72,16 @@ async def start_actor(cell: Cell) -> bool:
         if type(cell.actor).on_start is not Actor.on_start:
             # It may enter a task group that `on_stop` exits, so both must run in one task.
             await lifespan_of(cell).start(partial(_run_on_start, cell, cell.actor))
-        elif not cell.kind.can_start_inline:
+        elif not cell.actor_class.can_start_inline:
             await _run_on_start(cell, cell.actor)  # the hook is empty, but a durable cell has work around it
         has_run_on_start = True
 
         # A supervisor starts the children that it declares. Any other parent takes over those that still run.
         if isinstance(cell.actor, Supervisor):
-            await host.lifecycle.declare(cell, cell.actor)
+            await host.supervision.declare(cell, cell.actor)
         elif cell.children is not None:
-            host.lifecycle.adopt_children(cell)
-        if cell.kind.is_durable:
+            host.supervision.adopt_children(cell)
+        if cell.actor_class.is_durable:
             await cell.resume_work()
     except asyncio.CancelledError:
         if life.is_ending and not host.runners.is_closed and cell.task is not None:
@@ -103,7 +103,7 @@ async def start_actor(cell: Cell) -> bool:
 def can_create_inline(cell: Cell) -> bool:
     """Return whether a keyed actor can be instantiated at once. If so, the cell is now counted in its partition."""
     return (
-        cell.kind.can_start_inline
+        cell.actor_class.can_start_inline
         and cell.spawn_state is None
         and not cell.life.not_before  # it has failed before, and has a backoff
         and not (cell.host.fenced_actors.stopping and cell.host.fenced_actors.earliest_start(cell))
@@ -144,14 +144,14 @@ def _instantiate(cell: Cell, now: float) -> None:
     cell.turn = number
     cell.first_turn = number
     cell.since = now
-    cell.current = Envelope(cell.kind.hooks["on_start"])
+    cell.current = Envelope(cell.actor_class.hooks["on_start"])
     set_turn(Turn(cell, number, cell.current))
 
-    cls = cell.kind.actor.cls
+    cls = cell.actor_class.actor.cls
     actor = cls.__new__(cls)
     actor.context = Context(cell)
     cell.load_state(actor)
-    needs_check = cell.kind.needs_state_check
+    needs_check = cell.actor_class.needs_state_check
     loaded_state = vars(actor).get("state") if needs_check else None
     if cell.spawn_state is None:
         actor.__init__()  # type: ignore[misc]
@@ -159,7 +159,7 @@ def _instantiate(cell: Cell, now: float) -> None:
         actor.__init__(*cell.spawn_state.args, **cell.spawn_state.kwargs)  # type: ignore[misc]
     cell.actor = actor
     if needs_check:
-        cell.kind.needs_state_check = False
+        cell.actor_class.needs_state_check = False
         check_first_state(cell, actor, loaded_state)
 
 
@@ -168,7 +168,7 @@ def _begin_start_turn(cell: Cell, now: float) -> None:
     cell.number += 1
     cell.turn = cell.number
     cell.since = now
-    cell.current = Envelope(cell.kind.hooks["on_start"])
+    cell.current = Envelope(cell.actor_class.hooks["on_start"])
     set_turn(Turn(cell, cell.turn, cell.current))
 
 

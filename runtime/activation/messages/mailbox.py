@@ -56,12 +56,12 @@ class CreditGranter(Protocol):
 class Mailbox:
     """The waiting messages of one activation. Each collection is None until it is needed."""
 
-    __slots__ = ("host", "key", "kind", "parked", "queue", "task", "unsent_credit", "withheld_credit")
+    __slots__ = ("host", "key", "actor_class", "parked", "queue", "task", "unsent_credit", "withheld_credit")
 
-    def __init__(self, host: Host, kind: HostedClass, key: Any) -> None:
+    def __init__(self, host: Host, actor_class: HostedClass, key: Any) -> None:
         self.host = host
         # The actor's class.
-        self.kind = kind
+        self.actor_class = actor_class
         self.key = key
         self.queue: Queue | None = None
         # The task that is draining the mailbox, if any. An `InlineSave` may stand in for it, and has only `cancel`.
@@ -76,7 +76,7 @@ class Mailbox:
     @property
     def name(self) -> str:
         """The actor's name in logs and errors."""
-        return display(self.kind.actor.name, self.key)
+        return display(self.actor_class.actor.name, self.key)
 
     @property
     def waiting(self) -> int:
@@ -131,7 +131,7 @@ class Mailbox:
         if granter is None or (weight is not None and weight.repay is not None):
             return
         unsent = self.unsent_credit
-        if len(queue) > self.kind.bound:
+        if len(queue) > self.actor_class.bound:
             if self.withheld_credit is None:
                 self.withheld_credit = deque()
             self.withheld_credit.append(granter)
@@ -170,9 +170,9 @@ class Mailbox:
     def use_freed_room(self) -> None:
         """After a message has left the queue, return one withheld credit, and queue the parked messages that fit."""
         if self.withheld_credit:
-            self.return_credit(self.withheld_credit.popleft(), self.kind.any_message)
+            self.return_credit(self.withheld_credit.popleft(), self.actor_class.any_message)
         parked = self.parked
-        while parked and self.queue is not None and len(self.queue) < self.kind.bound:
+        while parked and self.queue is not None and len(self.queue) < self.actor_class.bound:
             _, (envelope, accepted) = parked.popitem(last=False)
             if accepted is not None:
                 if accepted.done():
@@ -184,10 +184,10 @@ class Mailbox:
     def flush_credit(self) -> None:
         """Send all withheld and unsent credit now, because the cell is being removed."""
         for granter in self.withheld_credit or ():
-            self.return_credit(granter, self.kind.any_message)
+            self.return_credit(granter, self.actor_class.any_message)
         for granter, count in (self.unsent_credit or {}).items():
             if count:
-                granter.grant(self.kind.any_message, self.key, count)
+                granter.grant(self.actor_class.any_message, self.key, count)
         self.withheld_credit = None
         self.unsent_credit = None
 
@@ -284,7 +284,7 @@ class Mailbox:
                 taken.append((envelope, None))
                 uncharge(envelope)
                 if self.withheld_credit:
-                    self.return_credit(self.withheld_credit.popleft(), self.kind.any_message)
+                    self.return_credit(self.withheld_credit.popleft(), self.actor_class.any_message)
             elif parked:
                 _, (envelope, accepted) = parked.popitem(last=False)
                 has_given_up = accepted is not None and accepted.done()

@@ -8,7 +8,7 @@ agreed list of members: it comes from a hash ring over the members that host the
 with the same hosts form a *group*, and share a ring (`discovery.partitions.groups`). The exception is a *pinned* key,
 which belongs to the node where its actor is still finishing long work.
 
-A variable `kind` holds a `HostedClass`, the node's record of one actor class. Elsewhere `kinds` is the node's
+A variable `actor_class` holds a `HostedClass`, the node's record of one actor class. Elsewhere `kinds` is the node's
 `HostedClasses`. A member's *features* are labels by which it announces what its release and configuration support.
 """
 
@@ -250,9 +250,9 @@ class HostedClasses:
         Raises:
             CodecError: If the name is new, and `KINDS_MAX` are known already.
         """
-        kind = self.by_name.get(name)
-        if kind is not None and (kind.is_here or monotonic() < kind.next_search):
-            return kind
+        actor_class = self.by_name.get(name)
+        if actor_class is not None and (actor_class.is_here or monotonic() < actor_class.next_search):
+            return actor_class
 
         built_in = self.built_in_class(name)
         if built_in is not None:
@@ -261,40 +261,40 @@ class HostedClasses:
         if actor is not None:
             return self.of(actor)
 
-        if kind is None:
+        if actor_class is None:
             if len(self.by_name) >= KINDS_MAX:
                 raise CodecError(f"peers have referred to more than {KINDS_MAX} classes; {name!r:.100} is one too many")
-            kind = HostedClass(name, None)
-            self.by_name[name] = kind
-        kind.next_search = monotonic() + SEARCH_INTERVAL
-        return kind
+            actor_class = HostedClass(name, None)
+            self.by_name[name] = actor_class
+        actor_class.next_search = monotonic() + SEARCH_INTERVAL
+        return actor_class
 
     def of(self, actor: ActorType) -> HostedClass:
         """Return the record of a class that is in this process, and create or update it if necessary."""
-        kind = self.by_name.get(actor.name)
-        if kind is None:
-            kind = HostedClass(actor.name, actor)
-            self.by_name[actor.name] = kind
+        actor_class = self.by_name.get(actor.name)
+        if actor_class is None:
+            actor_class = HostedClass(actor.name, actor)
+            self.by_name[actor.name] = actor_class
             if actor.by_value and is_of_hidden_script(actor.cls):
                 get_logger("ringcast").warning(
                     "Python cannot import this script, so each process that runs it has its own actors of this class",
                     actor_class=actor.cls.__qualname__,
                     advice="move the class into a module, or put the script's folder on PYTHONPATH",
                 )
-            return kind
-        if kind.actor is actor:
-            return kind
+            return actor_class
+        if actor_class.actor is actor:
+            return actor_class
 
         # The class was known by name until now, or it has been defined again.
-        if kind.is_here:
-            if are_script_copies(kind.actor.cls, actor.cls):
+        if actor_class.is_here:
+            if are_script_copies(actor_class.actor.cls, actor.cls):
                 # A script that imports itself defines each class twice. The copy that was used first stays, because
                 # the handlers of one copy cannot run on instances of the other.
-                return kind
+                return actor_class
             # Its module was reloaded, so `ref` must validate it again.
-            self._keyed = {cls: known for cls, known in self._keyed.items() if known[1] != kind.name}
-        kind.replace(actor)
-        return kind
+            self._keyed = {cls: known for cls, known in self._keyed.items() if known[1] != actor_class.name}
+        actor_class.replace(actor)
+        return actor_class
 
     def learn(self, name: str, blob: bytes | None) -> HostedClass:
         """Return the record of a class that a peer refers to. `blob` is its pickle, if it was sent by value.
@@ -302,27 +302,27 @@ class HostedClasses:
         Raises:
             CodecError: If the pickle is needed and cannot be loaded.
         """
-        kind = self.named(name)
-        if blob is None or kind.is_here or not self._allow_pickle:
-            return kind
+        actor_class = self.named(name)
+        if blob is None or actor_class.is_here or not self._allow_pickle:
+            return actor_class
         try:
             return self.of(actor_type(class_from_blob(name, blob)))
         except CodecError as error:
-            kind.why_not_here = f"could not load it: {error}"
+            actor_class.why_not_here = f"could not load it: {error}"
             raise
 
     def blob(self, name: str) -> bytes | None:
         """Return the pickle of a class that is sent by value, or None if it is sent by name."""
-        kind = self.named(name)
-        if kind.is_here and kind.actor.by_value:
-            return class_blob(kind.actor.cls)
+        actor_class = self.named(name)
+        if actor_class.is_here and actor_class.actor.by_value:
+            return class_blob(actor_class.actor.cls)
         return None
 
     def is_known(self, name: str) -> bool:
         """Return whether a class is imported here or hosted by a member. Clients may refer only to these."""
         # `named` would record any name that a client makes up. It is used only to import this one built-in class.
-        kind = self.named(name) if name == TOPIC_ENDPOINT else self.by_name.get(name)
-        if kind is not None and kind.is_here:
+        actor_class = self.named(name) if name == TOPIC_ENDPOINT else self.by_name.get(name)
+        if actor_class is not None and actor_class.is_here:
             return True
         return any(name in member.hosts for member in self.members.values())
 
@@ -375,8 +375,8 @@ class HostedClasses:
                 f"{cls.__qualname__} needs {', '.join(actor.required)} to be made, so it cannot be activated by its "
                 f"name; give the constructor defaults, or start it with spawn(props({cls.__qualname__}, …))"
             )
-        kind = self.of(actor)
-        self._keyed[cls] = (ref_class(kind.actor), actor.name, {})
+        actor_class = self.of(actor)
+        self._keyed[cls] = (ref_class(actor_class.actor), actor.name, {})
         return self._keyed[cls]
 
     def ref_by_name(self, name: str, key: Any, node: str | None) -> ActorRef:
@@ -388,8 +388,8 @@ class HostedClasses:
         # would call that supervisor. The pool's own ref has the methods of the pool's actors, and calls those.
         if name == POOL and self.pool_ref is not None and is_spawned(key):
             return self.pool_ref(key, node)
-        kind = self.named(name)
-        cls = ref_class(kind.actor) if kind.is_here else UnknownRef
+        actor_class = self.named(name)
+        cls = ref_class(actor_class.actor) if actor_class.is_here else UnknownRef
         return cls(self._caller, name, key, node)
 
     def ref_from_wire(self, parts: list[Any]) -> ActorRef:
@@ -444,10 +444,10 @@ class HostedClasses:
         """Whether the node has started without a view, because nodes that it cannot reach serve its cluster."""
         return self.view is not None and self.view.number == 0
 
-    def hosts(self, kind: HostedClass) -> tuple[str, ...]:
+    def hosts(self, actor_class: HostedClass) -> tuple[str, ...]:
         """Return the ids of the members that may run a class, ascending. This also updates the class's `group`."""
-        group = self._group(kind)
-        kind.group = group
+        group = self._group(actor_class)
+        actor_class.group = group
         if group is None:  # each node runs its own, as long as the cluster is large enough to run anything
             return (self._node_id,) if len(self.members) >= self.groups.quorum else ()
         ids = self._hosts.get(group)
@@ -456,27 +456,27 @@ class HostedClasses:
             ids = self._hosts.setdefault(group, ())
         return ids or ()
 
-    def possible_hosts(self, kind: HostedClass) -> tuple[str, ...]:
+    def possible_hosts(self, actor_class: HostedClass) -> tuple[str, ...]:
         """Like `hosts`, but with the members that get no keys of the class because another has not reached them."""
-        ids = self.hosts(kind)
-        if kind.group is None or self.view is None:
+        ids = self.hosts(actor_class)
+        if actor_class.group is None or self.view is None:
             return ids
-        return self.groups.possible_hosts(self.view).get(kind.group, ())
+        return self.groups.possible_hosts(self.view).get(actor_class.group, ())
 
-    def fittest(self, kind: HostedClass, ids: tuple[str, ...]) -> tuple[str, ...]:
+    def fittest(self, actor_class: HostedClass, ids: tuple[str, ...]) -> tuple[str, ...]:
         """Return those of a class's hosts that run its fullest version, when they differ during a deployment."""
-        return self._versions.fittest(kind.name, ids)
+        return self._versions.fittest(actor_class.name, ids)
 
-    def _group(self, kind: HostedClass) -> str | None:
+    def _group(self, actor_class: HostedClass) -> str | None:
         """Return the name of a class's partition group; None if each node runs its own actors of the class."""
-        if kind.name == TOPIC_ENDPOINT:
+        if actor_class.name == TOPIC_ENDPOINT:
             return None
-        if kind.traits.group is not None:
-            return kind.traits.group
-        actor = kind.actor if kind.is_here else None
-        is_by_value = "@" in kind.name if actor is None else actor.by_value  # only such a class has "@" in its name
+        if actor_class.traits.group is not None:
+            return actor_class.traits.group
+        actor = actor_class.actor if actor_class.is_here else None
+        is_by_value = "@" in actor_class.name if actor is None else actor.by_value  # only such a class has "@" in its name
         if not is_by_value:
-            return kind.name
+            return actor_class.name
 
         # No member announces a class that is sent by value. Any can run it that has the labels and providers it needs.
         wanted: Wanted = ()
@@ -490,46 +490,46 @@ class HostedClasses:
         # Classes that want the same labels share a group, which is registered at its first use.
         return self.groups.learn(wanted)
 
-    def is_about_to_host(self, kind: HostedClass) -> bool:
+    def is_about_to_host(self, actor_class: HostedClass) -> bool:
         """Return whether a class has no host yet, but this node has just imported it and will announce that."""
         me = self.members.get(self._node_id)
-        if not kind.is_here or me is None or kind.name in me.hosts:
+        if not actor_class.is_here or me is None or actor_class.name in me.hosts:
             return False
-        return not self.owners(kind) and self.is_wanted(kind.actor)
+        return not self.owners(actor_class) and self.is_wanted(actor_class.actor)
 
     # ---- owners ----------------------------------------------------------------------------------
 
-    def owners(self, kind: HostedClass) -> tuple[str, ...]:
+    def owners(self, actor_class: HostedClass) -> tuple[str, ...]:
         """Return the owner's id for each partition of a class; empty if no member hosts it. Cached for each view."""
-        if kind.version != self.version:
-            kind.version = self.version
-            ids = self.fittest(kind, self.hosts(kind))
-            kind.owners = owners_of(ids)
-            kind.is_alone = len(ids) == 1
-        return kind.owners
+        if actor_class.version != self.version:
+            actor_class.version = self.version
+            ids = self.fittest(actor_class, self.hosts(actor_class))
+            actor_class.owners = owners_of(ids)
+            actor_class.is_alone = len(ids) == 1
+        return actor_class.owners
 
-    def owner_or_none(self, kind: HostedClass, key: Any) -> str | None:
+    def owner_or_none(self, actor_class: HostedClass, key: Any) -> str | None:
         """Return the id of the member that owns a keyed actor; None if nobody hosts its class."""
-        if self._pin_holders and (holders := self._pin_holders.get((kind.name, key))):
+        if self._pin_holders and (holders := self._pin_holders.get((actor_class.name, key))):
             node_id, _ = holders[0]  # the actor is finishing long work on a former owner
             return node_id
-        owners = kind.owners if kind.version == self.version else self.owners(kind)
+        owners = actor_class.owners if actor_class.version == self.version else self.owners(actor_class)
 
         # Hashing the key is the expensive part. It is not needed with one host, or if the actor is active here.
-        if kind.is_alone:
+        if actor_class.is_alone:
             return owners[0]
         if not owners:
             return None
-        cell = kind.cells.get(key)
+        cell = actor_class.cells.get(key)
         if cell is not None and cell.partition >= 0:
             return owners[cell.partition]
-        return owners[partition_of(key_hash(kind.name, key))]
+        return owners[partition_of(key_hash(actor_class.name, key))]
 
-    def owner(self, kind: HostedClass, key: Any, node: str | None) -> str:
+    def owner(self, actor_class: HostedClass, key: Any, node: str | None) -> str:
         """Return the id of the node where an actor belongs.
 
         Args:
-            kind: Its class.
+            actor_class: Its class.
             key: Its key.
             node: For a spawned actor, the node where it was started. None for a keyed actor.
 
@@ -539,15 +539,15 @@ class HostedClasses:
         if node is not None:
             if node in self.members or node == self._node_id:
                 return node
-            raise _node_is_gone(kind, key, node)
-        owner = self.owner_or_none(kind, key)
+            raise _node_is_gone(actor_class, key, node)
+        owner = self.owner_or_none(actor_class, key)
         if owner is None:
-            raise self._no_owner(kind, key)
+            raise self._no_owner(actor_class, key)
         return owner
 
-    def _no_owner(self, kind: HostedClass, key: Any) -> Unreachable:
+    def _no_owner(self, actor_class: HostedClass, key: Any) -> Unreachable:
         """Return the error that says why no member can run a keyed actor, and what to do."""
-        actor = display(kind.name, key)
+        actor = display(actor_class.name, key)
         size = len(self.members)
         quorum = self.groups.quorum
         if size < quorum:
@@ -557,15 +557,15 @@ class HostedClasses:
             )
         else:
             advice = "import its module on a node (`ringcast up MODULE`), and check Node(hosts=…) and the labels"
-            if kind.is_here:  # this node may only be missing a provider
-                advice = lack(needs_of(kind.actor.cls), self.provided) or advice
-            what = f"no member of the cluster hosts {kind.name}, so {actor} cannot run: {advice}"
+            if actor_class.is_here:  # this node may only be missing a provider
+                advice = lack(needs_of(actor_class.actor.cls), self.provided) or advice
+            what = f"no member of the cluster hosts {actor_class.name}, so {actor} cannot run: {advice}"
         return Unreachable(what, certainty=NOT_SENT, actor=actor)
 
 
-def _node_is_gone(kind: HostedClass, key: Any, node: str) -> Unreachable:
+def _node_is_gone(actor_class: HostedClass, key: Any, node: str) -> Unreachable:
     """Return the error for a ref that is bound to a node which is no longer a member."""
-    actor = display(kind.name, key)
+    actor = display(actor_class.name, key)
     if is_spawned(key):
         what = f"{actor} ran on node {node}, which has left the cluster or was lost: spawn it again"
     else:

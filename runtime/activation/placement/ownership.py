@@ -19,7 +19,7 @@ class owns all its partitions, so it skips the hash: one count on every partitio
 a view adds another host, the existing activations are counted individually, in slices, and only then is the bulk count
 released.
 
-`kind` is the node's record of one actor class, and `kinds` its table of them. The *gate* has the time until which the
+`actor_class` is the node's record of one actor class, and `classes` its table of them. The *gate* has the time until which the
 lease holds. A *pinned* key stays with its former owner until its actor has finished long work. A share's `open` and
 `draining` are bit masks of partitions, and `Share.leave` returns whether it has emptied a draining one. A `Job` yields
 the estimated cost of its work, such as `CHECK`, so that it can be run in slices.
@@ -67,7 +67,7 @@ _NUMBERS: Final = tuple(range(PARTITIONS))
 class PartitionOwnership:
     """Admits the activations of one node and counts them per partition. It is also a `LeaseWaiter`."""
 
-    def __init__(self, node_id: str, kinds: HostedClasses, gate: Gate, lease_watch: LeaseWatch) -> None:
+    def __init__(self, node_id: str, classes: HostedClasses, gate: Gate, lease_watch: LeaseWatch) -> None:
         """Start with no partitions. The node sets `host`, `shares` and `emptied` before the first message."""
         self.host: Host
         self.shares: Mapping[str, Share] = {}
@@ -78,8 +78,8 @@ class PartitionOwnership:
         """The number of links on which replies wait for a connection."""
 
         self._node_id = node_id
-        self._kinds = kinds
-        self._pin_holders = kinds.pins.holders
+        self._classes = classes
+        self._pin_holders = classes.pins.holders
         self._gate = gate
         self._lease_watch = lease_watch
         self._paused: dict[Cell, None] = {}
@@ -122,13 +122,13 @@ class PartitionOwnership:
         The membership thread may install a view at any moment. So the share's view number is read before and after
         the check, which counts only if both agree.
         """
-        kind = cell.kind
-        if self._pin_holders and (kind.name, cell.key) in self._pin_holders:
+        actor_class = cell.actor_class
+        if self._pin_holders and (actor_class.name, cell.key) in self._pin_holders:
             return False  # the actor is still finishing long work on a former owner
 
         # The class is counted in bulk, so there is nothing to add.
-        share = kind.share
-        if kind.is_bulk_counted and share is not None:
+        share = actor_class.share
+        if actor_class.is_bulk_counted and share is not None:
             view_number = share.number
             if share.open == _ALL_PARTITIONS and share.number == view_number:
                 cell.partition = UNCOUNTED
@@ -136,24 +136,24 @@ class PartitionOwnership:
                 return True
 
         # Each node runs its own actors of this class, so it has no partitions.
-        owners = self._kinds.owners(kind)
-        if kind.group is None and owners:
+        owners = self._classes.owners(actor_class)
+        if actor_class.group is None and owners:
             cell.partition = UNCOUNTED
             return True
 
         if share is None:
-            share = self._share(kind)
+            share = self._share(actor_class)
             if share is None:
                 return False
 
         # This node is the only host, and bulk counting can begin.
-        if not kind.is_bulk_counted and kind.is_alone and owners[0] == self._node_id and share.open == _ALL_PARTITIONS:
-            kind.is_bulk_counted = True
+        if not actor_class.is_bulk_counted and actor_class.is_alone and owners[0] == self._node_id and share.open == _ALL_PARTITIONS:
+            actor_class.is_bulk_counted = True
             _add_to_all_partitions(share, 1)
             return self.enter(cell)  # check again, after counting
 
         # Count the activation in its own partition.
-        partition = partition_of(key_hash(kind.name, cell.key))
+        partition = partition_of(key_hash(actor_class.name, cell.key))
         while True:
             view_number = share.number
             if not share.enter(partition):
@@ -168,10 +168,10 @@ class PartitionOwnership:
         cell.epoch = view_number << 32
         return True
 
-    def _share(self, kind: HostedClass) -> Share | None:
+    def _share(self, actor_class: HostedClass) -> Share | None:
         """Find this node's share of a class's partitions, if it has one, and cache it in the class."""
-        kind.share = None if kind.group is None else self.shares.get(kind.group)
-        return kind.share
+        actor_class.share = None if actor_class.group is None else self.shares.get(actor_class.group)
+        return actor_class.share
 
     # ---- releasing counts ------------------------------------------------------------------------
 
@@ -181,7 +181,7 @@ class PartitionOwnership:
         cell.partition = NOT_ADMITTED
         self._paused.pop(cell, None)
         if partition >= 0:
-            share = cell.kind.share
+            share = cell.actor_class.share
             assert share is not None, "the activation was counted in this partition"
             self._release_soon()
             self._ended_counts[share, partition] = self._ended_counts.get((share, partition), 0) + 1
@@ -245,48 +245,48 @@ class PartitionOwnership:
             _add_to_all_partitions(share, -1)
         self._ended_bulk_counts = []
         self._recounts = {}
-        for kind in self._kinds.by_name.values():
-            if kind.is_bulk_counted:
-                assert kind.share is not None, "a class that is counted in bulk has a share"
-                kind.is_bulk_counted = False
-                _add_to_all_partitions(kind.share, -1)
+        for actor_class in self._classes.by_name.values():
+            if actor_class.is_bulk_counted:
+                assert actor_class.share is not None, "a class that is counted in bulk has a share"
+                actor_class.is_bulk_counted = False
+                _add_to_all_partitions(actor_class.share, -1)
         self.emptied()  # the node may have rejoined already and be waiting for these counts
 
     # ---- a new view ------------------------------------------------------------------------------
 
-    def stays(self, kind: HostedClass) -> bool:
+    def stays(self, actor_class: HostedClass) -> bool:
         """Return whether this node is the only host of a class, so that none of its activations has to move."""
-        owners = self._kinds.owners(kind)
-        return kind.is_alone and owners[0] == self._node_id
+        owners = self._classes.owners(actor_class)
+        return actor_class.is_alone and owners[0] == self._node_id
 
     def belongs_here(self, cell: Cell, owners: tuple[str, ...]) -> bool:
         """Return whether a keyed actor's partition is this node's, given the owner of each partition of its class."""
-        kind = cell.kind
+        actor_class = cell.actor_class
         if not owners:
             return False
-        if kind.group is None:  # each node runs its own actors of this class
+        if actor_class.group is None:  # each node runs its own actors of this class
             return True
-        partition = cell.partition if cell.partition >= 0 else partition_of(key_hash(kind.name, cell.key))
+        partition = cell.partition if cell.partition >= 0 else partition_of(key_hash(actor_class.name, cell.key))
         return owners[partition] == self._node_id
 
     def view_changed(self) -> None:
         """Update the pins, and end bulk counting for the classes that this node no longer hosts alone."""
         self.host.lingering.view_changed()
         recounts: list[Job] = []
-        for kind in list(self._kinds.by_name.values()):
-            if kind.is_bulk_counted and not self.stays(kind):
-                assert kind.share is not None, "a class that is counted in bulk has a share"
-                kind.is_bulk_counted = False
+        for actor_class in list(self._classes.by_name.values()):
+            if actor_class.is_bulk_counted and not self.stays(actor_class):
+                assert actor_class.share is not None, "a class that is counted in bulk has a share"
+                actor_class.is_bulk_counted = False
                 token = object()  # several classes may have the same share
-                self._recounts[token] = kind.share
-                recounts.append(self._recount(token, kind.share, kind.pages.walk()))
+                self._recounts[token] = actor_class.share
+                recounts.append(self._recount(token, actor_class.share, actor_class.pages.walk()))
         self.host.run_in_slices(cost for recount in recounts for cost in recount)
 
     def _recount(self, token: object, share: Share, cells: Iterable[Cell]) -> Job:
         """Count activations that were counted in bulk individually, and then give the bulk count up."""
         for cell in cells:
             if cell.partition == UNCOUNTED:
-                cell.partition = _NUMBERS[partition_of(key_hash(cell.kind.name, cell.key))]
+                cell.partition = _NUMBERS[partition_of(key_hash(cell.actor_class.name, cell.key))]
                 share.running[cell.partition] += 1
             yield CHECK
         if self._recounts.pop(token, None) is None:
@@ -312,7 +312,7 @@ class PartitionOwnership:
     def _start_cells(self, cells: Iterable[Cell]) -> Job:
         """Start those of the cells that have messages, or that start without one."""
         for cell in cells:
-            starts_by_itself = cell.actor is None and (cell.kind.is_durable or cell.is_always_on)
+            starts_by_itself = cell.actor is None and (cell.actor_class.is_durable or cell.is_always_on)
             has_work = cell.queue or cell.spawn_state is not None or starts_by_itself
             if cell.task is None and has_work and cell.is_registered:
                 cell.start()

@@ -30,8 +30,8 @@ _BY_VALUE = re.compile(r"([^@]+@[0-9a-f]{16})(?:=(.+))?", re.DOTALL)
 class StoredRefs:
     """Converts the refs of one node to and from their stored form."""
 
-    def __init__(self, kinds: HostedClasses) -> None:
-        self._kinds = kinds
+    def __init__(self, classes: HostedClasses) -> None:
+        self._classes = classes
         self._given: dict[str, str] = {}
         """The given names that were loaded, by wire name. They are stored again also if the class is missing."""
         self._successors: dict[str, str] = {}
@@ -50,33 +50,33 @@ class StoredRefs:
 
     def parts(self, ref: ActorRef) -> list[Any]:
         """Return the stored form of a ref."""
-        name, kinds = ref._type_name, self._kinds
+        name, classes = ref._type_name, self._classes
         if "@" in name and ref._node is None:
             given = self._given.get(name) if ref._actor_type is None else ref._actor_type.options.name
-            is_understood = all(MACHINE in member.features for member in kinds.members.values())  # it is as new
+            is_understood = all(MACHINE in member.features for member in classes.members.values())  # it is as new
             if given and is_understood and _BY_VALUE.fullmatch(name) and len(name) + len(given) < NAME_MAX:
                 name = f"{name}={given}"
-        return [name, kinds.wire_key(ref._key), ref._node]
+        return [name, classes.wire_key(ref._key), ref._node]
 
     def loaded(self, parts: list[Any]) -> ActorRef:
         """Return the ref of a stored form. Raise as `HostedClasses.ref_from_wire` does."""
         name, key, node = parts
         if type(name) is str and len(name) <= NAME_MAX and node is None and (found := _BY_VALUE.fullmatch(name)):
             name = self._present_name(name, found[1], found[2])
-        return self._kinds.ref_from_wire([name, key, node])
+        return self._classes.ref_from_wire([name, key, node])
 
     def received(self, parts: list[Any]) -> ActorRef:
         """Return a ref of a member's message. It has both names if the message was stored, as a topic's may be."""
-        return self.loaded(parts) if type(parts[0]) is str and "=" in parts[0] else self._kinds.ref_from_wire(parts)
+        return self.loaded(parts) if type(parts[0]) is str and "=" in parts[0] else self._classes.ref_from_wire(parts)
 
     def _present_name(self, stored: str, wire: str, given: str | None) -> str:
         if stored in self._successors:
             return self._successors[stored]
-        if self._kinds.named(wire).is_here:
+        if self._classes.named(wire).is_here:
             return wire
         actor = (by_value_class(given) or imported_type(given)) if given else by_value_class(wire)
         if actor is not None:
-            return self._successors.setdefault(stored, self._kinds.of(actor).name)
+            return self._successors.setdefault(stored, self._classes.of(actor).name)
         if given:
             self._given[wire] = given
         return wire

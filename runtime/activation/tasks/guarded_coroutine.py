@@ -34,7 +34,7 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
         self._coro = coro
         self._cell = cell
         # The cell, if it must hear of each step.
-        self._durable = cell if cell.kind.is_durable and is_writing else None
+        self._durable = cell if cell.actor_class.is_durable and is_writing else None
 
     def send(self, value: Any = None, /) -> Any:
         """Run one step of the coroutine."""

@@ -129,8 +129,8 @@ def cancel_tasks(cell: Cell) -> list[Task]:
     for task in tasks:
         name = getattr(task.get_coro(), "__qualname__", "?")
         is_running = not (task.done() or task.cancelling())
-        if is_running and (cell.kind.name, name) not in tracker.reported and not _is_actors_own(cell, task):
-            tracker.reported.add((cell.kind.name, name))
+        if is_running and (cell.actor_class.name, name) not in tracker.reported and not _is_actors_own(cell, task):
+            tracker.reported.add((cell.actor_class.name, name))
             host.log.warning(
                 "a task ends with the actor that happened to start it",
                 actor=cell.name,
@@ -156,7 +156,7 @@ def _is_actors_own(cell: Cell, task: Task) -> bool:
 
     # Does it run a method of the actor's class, or a function that is defined inside one?
     function_name = coroutine.__qualname__.partition(".<locals>")[0]
-    for base in cell.kind.actor.cls.__mro__:
+    for base in cell.actor_class.actor.cls.__mro__:
         class_name = base.__qualname__.partition(".<locals>")[0]
         if function_name == class_name or function_name.startswith(f"{class_name}."):
             return True

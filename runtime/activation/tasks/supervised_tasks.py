@@ -61,7 +61,7 @@ def _on_task_done(cell: Cell, first_turn: int, task: asyncio.Task[Any]) -> None:
     host.log.error("actor failed", actor=cell.name, task=name, exc_info=error)
     fail_by_task(cell, error)
     if cell.current is not None or cell.side:  # the running turn may be waiting for the task, and never end
-        host.loop.call_later(host.lifecycle.stop_timeout, _cancel_turns_if_stuck, cell, error)
+        host.loop.call_later(host.supervision.stop_timeout, _cancel_turns_if_stuck, cell, error)
 
 
 def fail_by_task(cell: Cell, error: BaseException) -> None:

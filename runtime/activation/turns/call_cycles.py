@@ -44,7 +44,7 @@ def handle_cycle(cell: Cell, envelope: Envelope) -> bool:
 
 def _is_waiting_turn(cell: Cell, class_name: str, key: object, epoch: int, turn: int) -> bool:
     """Return whether an entry of a chain is a turn of this very activation that still keeps other turns out."""
-    if class_name != cell.kind.name or key != cell.key or epoch != cell.epoch:
+    if class_name != cell.actor_class.name or key != cell.key or epoch != cell.epoch:
         return False
     if cell.current is not None and turn == cell.turn:
         return True
@@ -57,7 +57,7 @@ def _cycle_error(cell: Cell, envelope: Envelope) -> CallCycle:
     # An entry with `STEP_ASK` describes a workflow's step, and names no actor.
     callers = [display(class_name, key) for class_name, key, _, _ in envelope.chain if class_name != STEP_ASK]
     path = " -> ".join([*callers, cell.name])
-    remedy = "use context.send()" if cell.kind.is_durable else "mark the handler @handler(reentrant=True)"
+    remedy = "use context.send()" if cell.actor_class.is_durable else "mark the handler @handler(reentrant=True)"
     what = (
         f"{cell.name}.{method} was called by a chain of asks that waits for {cell.name} itself: {path}; "
         f"make the call with tell(), or {remedy}"

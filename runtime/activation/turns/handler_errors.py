@@ -95,14 +95,14 @@ def report_error(cell: Cell, envelope: Envelope, error: BaseException) -> bool:
     neither becomes a dead letter.
     """
     sink = envelope.sink
-    cell.kind.handler_errors += 1
+    cell.actor_class.handler_errors += 1
     # Any error of a told handler fails the actor. In an ask only `SystemExit` and the class's `failures` do, which are
     # `Fatal` and its ``restart_on``.
     blamed = blame(
         error,
         is_asked=sink is not None,
         has_run=not _was_refused(cell, envelope, error),
-        failures=cell.kind.actor.failures,
+        failures=cell.actor_class.actor.failures,
     )
     fails_actor = bool(blamed & Blame.SUPERVISOR)
 

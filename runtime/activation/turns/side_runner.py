@@ -127,7 +127,7 @@ def must_wait(cell: Cell, side: SideTurns, message: Message) -> bool:
 
     The class's mailbox bound also limits its background calls. Steps of workflows do not count.
     """
-    if message.options.background and side.background - side.steps >= cell.kind.bound:
+    if message.options.background and side.background - side.steps >= cell.actor_class.bound:
         return True
     # Everything waits for readers, except `read_only` calls and `on_terminated`.
     return side.blocking > 0 and message.waits_for_readers
@@ -138,7 +138,7 @@ async def wait(cell: Cell, side: SideTurns) -> bool:
 
     If readers take long, calls of `on_terminated` move to the head of the queue: a reader may be waiting for one.
     """
-    may_have_notices = side.blocking > 0 and cell.kind.actor.cls.on_terminated is not Actor.on_terminated
+    may_have_notices = side.blocking > 0 and cell.actor_class.actor.cls.on_terminated is not Actor.on_terminated
     while True:
         await side.unblocked(is_timed=may_have_notices)
         if not side.blocking or cell.promote("on_terminated"):

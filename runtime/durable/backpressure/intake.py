@@ -136,9 +136,9 @@ class Intakes:
         self.by_name: dict[str, ClassIntake] = {}
         self._host = host
 
-    def of(self, kind: HostedClass) -> ClassIntake:
+    def of(self, actor_class: HostedClass) -> ClassIntake:
         """Return the intake of a class that this node has imported."""
-        name = stored_name(kind.actor)
+        name = stored_name(actor_class.actor)
         intake = self.by_name.get(name)
         if intake is None:
             intake = self.by_name[name] = ClassIntake(self._host.loop)

@@ -48,13 +48,13 @@ class EnqueuedRow:
         self._relay = relay
 
     @property
-    def _kind(self) -> HostedClass:
-        return self.host.kinds.of(actor_type(Enqueuer))
+    def _actor_class(self) -> HostedClass:
+        return self.host.classes.of(actor_type(Enqueuer))
 
     @property
     def owner(self) -> str | None:
         """The id of the node that owns the actor, if any does."""
-        return self.host.kinds.owner_or_none(self._kind, KEY)
+        return self.host.classes.owner_or_none(self._actor_class, KEY)
 
     @property
     def is_mine(self) -> bool:
@@ -64,7 +64,7 @@ class EnqueuedRow:
     @property
     def outbox(self) -> EnqueuedOutbox | None:
         """The actor's outbox, if it is active here."""
-        cell = cast("TransactionalCell | None", self._kind.cells.get(KEY))
+        cell = cast("TransactionalCell | None", self._actor_class.cells.get(KEY))
         outbox = None if cell is None else cell.participant(EnqueuedOutbox)
         return outbox if outbox is not None and outbox.is_usable else None
 
@@ -77,7 +77,7 @@ class EnqueuedRow:
         why: str | None = None
         if self.outbox is None:
             try:
-                cell = cast("TransactionalCell", self._relay.cell_of(self._kind, KEY))
+                cell = cast("TransactionalCell", self._relay.cell_of(self._actor_class, KEY))
                 why = await cell.maintenance.run(nothing)
             except CallError as error:
                 why = str(error)

@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 async def answer(indexes: NodeIndexes, class_name: str, method: str, key: Any, args: list[Any], may_all: bool) -> Any:
     """Answer a query that the guard has allowed. `may_all` says whether the credential allows all of the class."""
-    kinds = indexes.host.kinds
-    kind = kinds.named(class_name) if kinds.is_known(class_name) else None
-    if kind is None or not kind.is_here or not open_indexes(kind.actor):
+    classes = indexes.host.classes
+    actor_class = classes.named(class_name) if classes.is_known(class_name) else None
+    if actor_class is None or not actor_class.is_here or not open_indexes(actor_class.actor):
         raise NotAllowed(f"{class_name:.200}.{method} is not open to clients: it needs an index with expose=True")
-    if method in kind.actor.messages and not may_all:
+    if method in actor_class.actor.messages and not may_all:
         raise NotAllowed(f"{class_name} has a handler named {method}, so the query needs a credential for all methods")
-    return await _answer(indexes, kind.actor, method, key, args)
+    return await _answer(indexes, actor_class.actor, method, key, args)
 
 
 async def _answer(indexes: NodeIndexes, actor: ActorType, method: str, key: Any, args: list[Any]) -> Any:

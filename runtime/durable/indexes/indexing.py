@@ -39,7 +39,7 @@ class Indexing(DurableFeature):
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed | None:
         """See `OwnEntries.load`."""
-        if (entries := self.entries_of(cell.kind.actor)) is None:
+        if (entries := self.entries_of(cell.actor_class.actor)) is None:
             return claimed
         from .own_entries import OwnEntries
 
@@ -81,7 +81,7 @@ class Indexing(DurableFeature):
         """Have the indexes of the hosted classes built, once the store is open."""
         for actor in self._store.hosted:
             if has_indexes(actor):
-                self.entries_of(self._host.kinds.named(actor.name).actor)
+                self.entries_of(self._host.classes.named(actor.name).actor)
 
     def entries_of(self, actor: ActorType) -> Entries | None:
         """Return what keeps a class's index entries; None if it has no index, or the open store can keep none."""

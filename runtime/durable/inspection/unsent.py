@@ -59,7 +59,7 @@ class Unsent:
 
     async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
         """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
-        orphaned, members = OrphanedMessages(self._host, self._store, self._inactive), self._host.kinds.members
+        orphaned, members = OrphanedMessages(self._host, self._store, self._inactive), self._host.classes.members
         if min((id for id, member in members.items() if member.store), default=None) == self._host.node_id:
             await orphaned.search()
         if what == "unsent":
@@ -96,12 +96,12 @@ class Unsent:
                 async with asyncio.timeout(PEER_TIMEOUT):
                     active.update(await self._store.call(node, rpc.SENDERS(rows)))
                 return
-            kinds = self._host.kinds
+            classes = self._host.classes
             for row in rows:
                 name, key = actor_of_row(row) or ("", "")
-                if is_spawned(key) or (kinds.is_known(name) and kinds.owner_or_none(kinds.named(name), key) == node):
+                if is_spawned(key) or (classes.is_known(name) and classes.owner_or_none(classes.named(name), key) == node):
                     active.add(row)
 
         if rows:
-            await asyncio.gather(*map(ask, self._host.kinds.members))
+            await asyncio.gather(*map(ask, self._host.classes.members))
         return [row for row in rows if row not in active]

@@ -130,7 +130,7 @@ class OutboxDispatcher:
             # Decide how to try the oldest message. A node that gave no answer and has left the cluster has crashed.
             # The attempt says whether the target is to give the message up: if it raises, or without running it.
             self._set_head(channel, next(iter(channel)))
-            if channel.silent_node is not None and channel.silent_node not in host.kinds.members:
+            if channel.silent_node is not None and channel.silent_node not in host.classes.members:
                 channel.count_crash()
             attempt = channel.next_attempt()
 
@@ -279,7 +279,7 @@ class OutboxDispatcher:
 
     def _delay_after_failures(self, failures: int) -> float:
         """Return the seconds before the next try of a handler that has raised, by the backoff of the sender's class."""
-        options = self._cell.kind.actor.options
+        options = self._cell.actor_class.actor.options
         return options.supervision.backoff.delay(failures, self._host.rng)
 
     async def _pause(self, channel: OutboxChannel, seconds: float) -> None:

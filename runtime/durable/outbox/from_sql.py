@@ -3,7 +3,7 @@
 Anybody who may call that function in the database can name any class and handler, and writes the arguments as JSON. So
 only handlers that opt in are reached, and their arguments are validated against their annotations.
 
-`kind` is the node's record of the target's class. It `is_here` if this process has imported the class.
+`actor_class` is the node's record of the target's class. It `is_here` if this process has imported the class.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ class RejectedError(Exception):
     """A message from SQL does not fit its target. Trying again is useless, so it is dead-lettered at once."""
 
 
-def takes_sql(kind: HostedClass) -> bool:
+def takes_sql(actor_class: HostedClass) -> bool:
     """Return whether this node has the code of a class, and any handler of it has ``from_sql=True``."""
-    return kind.is_here and any(message.is_from_sql for message in kind.actor.messages.values())
+    return actor_class.is_here and any(message.is_from_sql for message in actor_class.actor.messages.values())
 
 
-def checked_call(kind: HostedClass, handler: str, body: bytes, read_json: JsonReader) -> tuple[Message, Arguments]:
+def checked_call(actor_class: HostedClass, handler: str, body: bytes, read_json: JsonReader) -> tuple[Message, Arguments]:
     """Return the handler and the decoded arguments of a call from SQL.
 
     Args:
-        kind: The target's class, whose code this node has.
+        actor_class: The target's class, whose code this node has.
         handler: The name of the handler.
         body: The arguments, as a JSON object.
         read_json: Validates and decodes them.
@@ -44,14 +44,14 @@ def checked_call(kind: HostedClass, handler: str, body: bytes, read_json: JsonRe
     Raises:
         RejectedError: If SQL may not make this call, or the arguments do not fit.
     """
-    message = kind.actor.messages.get(handler)
+    message = actor_class.actor.messages.get(handler)
     if message is None:
-        raise RejectedError(f"{kind.name} has no handler {handler!r}")
+        raise RejectedError(f"{actor_class.name} has no handler {handler!r}")
     if not message.is_from_sql or message.streams:
-        raise RejectedError(f"ringcast_send may not reach {kind.name}.{handler}: that takes @handler(from_sql=True)")
-    if kind.actor.required:
-        raise RejectedError(f"{kind.name} cannot be reached by a key, because its constructor needs arguments")
+        raise RejectedError(f"ringcast_send may not reach {actor_class.name}.{handler}: that takes @handler(from_sql=True)")
+    if actor_class.actor.required:
+        raise RejectedError(f"{actor_class.name} cannot be reached by a key, because its constructor needs arguments")
     try:
         return message, read_json(message, body)
     except Exception as error:  # a model's own validator may raise anything
-        raise RejectedError(f"its arguments do not fit {kind.name}.{handler}: {error}") from error
+        raise RejectedError(f"its arguments do not fit {actor_class.name}.{handler}: {error}") from error

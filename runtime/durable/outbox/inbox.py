@@ -46,7 +46,7 @@ async def run_sent_message(
         return
     items = cell.open_items()
     channel_id = delivery.sender
-    intake = relay.intakes.of(cell.kind)  # Waits for the store count as load, but the handler's time does not.
+    intake = relay.intakes.of(cell.actor_class)  # Waits for the store count as load, but the handler's time does not.
 
     # Is the message new? A shared commit has read ahead for all its messages already.
     with intake:

@@ -190,7 +190,7 @@ class Outbox(TurnParticipant):
 
         # Find the target. A method of the actor itself, such as `self.step`, stands for that of its own ref.
         if getattr(method, "__self__", None) is cell.actor:
-            own_handler = own_message(cell.kind.actor, cell.actor, method)
+            own_handler = own_message(cell.actor_class.actor, cell.actor, method)
             if own_handler is not None:
                 method = getattr(cell.me, own_handler.name)
         ref, handler, args, kwargs = resolve_call(method, args, kwargs, "context.send")
@@ -253,7 +253,7 @@ class Outbox(TurnParticipant):
         """
         cell = self._cell
         own_name = (self._relay.target_classes.stored_name(cell.me), plain_key(cell.key))
-        own_handlers = cell.kind.actor.messages
+        own_handlers = cell.actor_class.actor.messages
         # The actor is its own target here, so its cached receipt says which messages have run already.
         last_handled = self._items.last_received(channel_id_of(self.row, own_name))
         saved = [self._stored[number] for number in self._channels.get(own_name, ())]

@@ -81,11 +81,11 @@ class PausedChannels:
 
     def _destination(self, target: TargetName) -> _Destination:
         class_name, key = target
-        kinds = self._host.kinds
-        kind = kinds.by_name.get(class_name) or kinds.by_name.get(self._classes.wire_name(class_name))
-        if kind is None or is_spawned(key):
+        classes = self._host.classes
+        actor_class = classes.by_name.get(class_name) or classes.by_name.get(self._classes.wire_name(class_name))
+        if actor_class is None or is_spawned(key):
             return class_name, None
-        return class_name, kinds.owner_or_none(kind, key)
+        return class_name, classes.owner_or_none(actor_class, key)
 
     def _resume_group(self, destination: _Destination) -> None:
         queue = self._queues[destination]

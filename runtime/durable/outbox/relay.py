@@ -106,9 +106,9 @@ class OutboxRelay(DurableFeature):
         node_rpc.serve(rpc.DELIVER_FROM, self.receiver.run_batch)
         node_rpc.serve(rpc.DELIVER_OR_HOLD, self.receiver.run_batch)
 
-    def cell_of(self, kind: HostedClass, key: Any) -> Cell:
+    def cell_of(self, actor_class: HostedClass, key: Any) -> Cell:
         """Return an actor's cell, which is activated if necessary. Raise `CallError` unless it belongs here."""
-        return local_cell(self._host, kind, key)
+        return local_cell(self._host, actor_class, key)
 
     # ---- on the sender's node ----------------------------------------------------------------------
 
@@ -145,7 +145,7 @@ class OutboxRelay(DurableFeature):
             attempt: Whether the first message is to be given up if it fails.
             is_retry: Whether the last call has failed, so that the target's cached location may be wrong.
         """
-        classes = self._host.kinds
+        classes = self._host.classes
         stored_class_name, key, spawned_on = batch[0].target
         messages = [[message.number, message.id, message.method, message.packed] for message in batch]
         traces = {message.id: message.trace for message in batch if message.trace is not None}

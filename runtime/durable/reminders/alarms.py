@@ -111,20 +111,20 @@ class Alarms:
         """Remove a callback if it is scheduled."""
         self._callbacks.discard(callback)
 
-    def expect(self, kind: HostedClass, key: Any, due: float) -> None:
+    def expect(self, actor_class: HostedClass, key: Any, due: float) -> None:
         """Activate a keyed actor at the Unix time `due`, if this node still owns it then.
 
         Times more than `LOOKAHEAD` seconds away are left to a later poll.
         """
-        if due - time.time() <= LOOKAHEAD and not is_spawned(key) and key not in self._held.get(kind, ()):
-            self._idle.put((kind, key), due)
+        if due - time.time() <= LOOKAHEAD and not is_spawned(key) and key not in self._held.get(actor_class, ()):
+            self._idle.put((actor_class, key), due)
             self._arm(due)
 
-    def forget(self, kind: HostedClass, key: Any) -> None:
+    def forget(self, actor_class: HostedClass, key: Any) -> None:
         """Undo `expect`."""
-        self._idle.discard((kind, key))
-        if kind in self._held:
-            self._held[kind].pop(key, None)
+        self._idle.discard((actor_class, key))
+        if actor_class in self._held:
+            self._held[actor_class].pop(key, None)
 
     def stop(self) -> None:
         """Drop everything, and never set the timer again."""
@@ -162,32 +162,32 @@ class Alarms:
             actor = self._idle.take(now)
             if actor is None:
                 return
-            kind, key = actor
-            if self._owns(kind, key) and not self.diverts(kind, key):
-                self.wake(kind, key)
-            if kind not in self._held:
+            actor_class, key = actor
+            if self._owns(actor_class, key) and not self.diverts(actor_class, key):
+                self.wake(actor_class, key)
+            if actor_class not in self._held:
                 return
 
-    def _owns(self, kind: HostedClass, key: Any) -> bool:
+    def _owns(self, actor_class: HostedClass, key: Any) -> bool:
         host = self._host
-        return kind.is_here and host.router.stopped is None and host.kinds.owner_or_none(kind, key) == host.node_id
+        return actor_class.is_here and host.router.stopped is None and host.classes.owner_or_none(actor_class, key) == host.node_id
 
-    def wake(self, kind: HostedClass, key: Any) -> None:
+    def wake(self, actor_class: HostedClass, key: Any) -> None:
         """Activate a keyed actor, if this node owns it, as soon as its class takes more stored work."""
-        if key in kind.cells:
-            self._activate(kind, key)
-        elif kind in self._held:
-            self._held[kind].setdefault(key, monotonic())
-        elif self._intakes.of(kind).try_admit():
-            self._activate(kind, key)
+        if key in actor_class.cells:
+            self._activate(actor_class, key)
+        elif actor_class in self._held:
+            self._held[actor_class].setdefault(key, monotonic())
+        elif self._intakes.of(actor_class).try_admit():
+            self._activate(actor_class, key)
         else:
-            self._held[kind] = OrderedDict({key: monotonic()})
-            self._request_admission(kind, BATCH)
+            self._held[actor_class] = OrderedDict({key: monotonic()})
+            self._request_admission(actor_class, BATCH)
 
-    def _activate(self, kind: HostedClass, key: Any) -> None:
-        if not self._owns(kind, key):
+    def _activate(self, actor_class: HostedClass, key: Any) -> None:
+        if not self._owns(actor_class, key):
             return
-        cell = kind.cells.get(key) or self._host.activate(kind, key)
+        cell = actor_class.cells.get(key) or self._host.activate(actor_class, key)
         if cell.actor is None and cell.task is None:
             cast("TransactionalCell", cell).is_dormant = True
             cell.start()
@@ -196,44 +196,44 @@ class Alarms:
 
     # ---- held actors -----------------------------------------------------------------------------
 
-    def _request_admission(self, kind: HostedClass, left_in_batch: int) -> None:
-        self._intakes.of(kind).hold("due actors", partial(self._activate_held, kind, left_in_batch))
+    def _request_admission(self, actor_class: HostedClass, left_in_batch: int) -> None:
+        self._intakes.of(actor_class).hold("due actors", partial(self._activate_held, actor_class, left_in_batch))
 
-    def _activate_held(self, kind: HostedClass, left_in_batch: int) -> None:
+    def _activate_held(self, actor_class: HostedClass, left_in_batch: int) -> None:
         """Activate the oldest held actor of a class, and ask for the admission of the next."""
-        held = self._held.get(kind)
+        held = self._held.get(actor_class)
         if held:
             key = next(iter(held))
-            self._activate(kind, key)  # The new activation asks for `held_period`, so the key is removed afterwards.
+            self._activate(actor_class, key)  # The new activation asks for `held_period`, so the key is removed afterwards.
             held.pop(key, None)
         if not held:
-            self._held.pop(kind, None)
+            self._held.pop(actor_class, None)
         elif left_in_batch > 1:
-            self._request_admission(kind, left_in_batch - 1)
+            self._request_admission(actor_class, left_in_batch - 1)
         else:
             # The next batch queues behind the due reminders of active actors, or activations would outrun their ticks.
-            self.call_at(self._host.wall_clock.now(), partial(self._request_admission, kind, BATCH))
+            self.call_at(self._host.wall_clock.now(), partial(self._request_admission, actor_class, BATCH))
 
-    def held_period(self, kind: HostedClass, key: Any) -> tuple[float, float] | None:
+    def held_period(self, actor_class: HostedClass, key: Any) -> tuple[float, float] | None:
         """If an actor is held, return the Unix time at which that began, and the present one."""
-        if key not in self._held.get(kind, ()):
+        if key not in self._held.get(actor_class, ()):
             return None
         now = self._host.wall_clock.now()
-        return now - (monotonic() - self._held[kind][key]), now
+        return now - (monotonic() - self._held[actor_class][key]), now
 
     def describe_held(self) -> Iterator[tuple[str, int, float]]:
         """Yield each class that has held actors, their number, and the monotonic time when the first was held."""
-        for kind, held in self._held.items():
+        for actor_class, held in self._held.items():
             if held:
-                yield stored_name(kind.actor), len(held), next(iter(held.values()))
+                yield stored_name(actor_class.actor), len(held), next(iter(held.values()))
 
     def view_changed(self) -> None:
         """Forget the held actors that now belong to another node."""
 
         def forget_moved() -> Job:
-            for kind, held in list(self._held.items()):
+            for actor_class, held in list(self._held.items()):
                 for key in list(held):
-                    if not self._owns(kind, key):
+                    if not self._owns(actor_class, key):
                         held.pop(key, None)
                     yield UPDATE
 

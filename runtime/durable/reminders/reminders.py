@@ -93,7 +93,7 @@ class Reminders(TurnParticipant):
     def __init__(self, cell: TransactionalCell, alarms: Alarms) -> None:
         self._cell = cell
         self._alarms = alarms
-        self._held_period = alarms.held_period(cell.kind, cell.key)
+        self._held_period = alarms.held_period(cell.actor_class, cell.key)
         """From when to when backpressure has delayed this activation, if it has."""
         self.known = NO_REMINDERS
         self.pages: ReminderPages | None = None
@@ -238,7 +238,7 @@ class Reminders(TurnParticipant):
             raise TypeError(
                 f"remind({name!r}, {when!r}): it takes After(seconds), At(when), Every(seconds) or Cron(pattern, tz)"
             )
-        message = own_message(cell.kind.actor, cell.actor, method)
+        message = own_message(cell.actor_class.actor, cell.actor, method)
         if message is None or message.options.read_only:
             raise TypeError(
                 f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
@@ -261,7 +261,7 @@ class Reminders(TurnParticipant):
             else:
                 reminder = replace(reminder, set_at_version=cell.row.version)
         self.keep(reminder)
-        if cell.host.wall_clock.has_jumped and isinstance(when, At) and cell.kind.traits.is_guarded:
+        if cell.host.wall_clock.has_jumped and isinstance(when, At) and cell.actor_class.traits.is_guarded:
             self._alarms.note_set(cell.name, name)
         if cell.host.tracer is not None:
             causes = self._causes or {}
@@ -285,7 +285,7 @@ class Reminders(TurnParticipant):
             self.succeeded(reminder.name)
 
     def _function(self, reminder: Reminder) -> object:
-        message = self._cell.kind.actor.messages.get(reminder.method)
+        message = self._cell.actor_class.actor.messages.get(reminder.method)
         return message and message.function
 
     def forget(self, name: str) -> bool:
@@ -351,7 +351,7 @@ class Reminders(TurnParticipant):
 
     def _queue_tick(self, reminder: Reminder, now: float) -> None:
         cell, name, method = self._cell, reminder.name, reminder.method
-        message = cell.kind.actor.messages.get(method)
+        message = cell.actor_class.actor.messages.get(method)
         if method == KEEP_RUNNING:
             return
         if method == SUBSCRIPTION:
@@ -359,7 +359,7 @@ class Reminders(TurnParticipant):
             self._pauses.put(name, now + LONG_PAUSE)
         elif message is None or message.options.read_only:
             what = "a reminder's message is gone, or read_only by now: name it again, or forget the reminder"
-            advice = f"if it was renamed, add `{method} = new_name` to the body of {cell.kind.actor.cls.__qualname__}"
+            advice = f"if it was renamed, add `{method} = new_name` to the body of {cell.actor_class.actor.cls.__qualname__}"
             cell.host.log.error(what, actor=cell.name, reminder=name, method=method, advice=advice)
             self.failed(name, f"its handler {method} is gone or read_only; {advice}")
             self._pauses.put(name, now + LONG_PAUSE)
@@ -395,7 +395,7 @@ class Reminders(TurnParticipant):
             await transact(cell, run(), envelope)
             self.succeeded(name)
         except Exception as error:
-            failures = cell.kind.actor.failures
+            failures = cell.actor_class.actor.failures
             if cell.row.is_stale or blame(error, is_asked=True, has_run=True, failures=failures) & Blame.SUPERVISOR:
                 raise
             # The tick was rolled back and is still due. Callers and other reminders do not wait for its retry.
@@ -434,7 +434,7 @@ class Reminders(TurnParticipant):
         times = self.failures[name].times + 1 if name in self.failures else 1
         self.failures[name] = Failure(times, why)
         cell = self._cell
-        pause = cell.kind.actor.options.supervision.backoff.delay(times, cell.host.rng)
+        pause = cell.actor_class.actor.options.supervision.backoff.delay(times, cell.host.rng)
         self._pauses.put(name, self._cell.host.wall_clock.now() + pause)
         return pause
 

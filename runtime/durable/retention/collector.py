@@ -102,19 +102,19 @@ class Collector:
     @property
     def lacking(self) -> list[str]:
         """The members that do not know the rules."""
-        return [id for id, member in self._host.kinds.members.items() if ENDS not in member.features]
+        return [id for id, member in self._host.classes.members.items() if ENDS not in member.features]
 
     @property
     def _may_collect(self) -> bool:
-        return self._host.kinds.view is not None and not self.lacking and not self._node_store.is_other
+        return self._host.classes.view is not None and not self.lacking and not self._node_store.is_other
 
     @property
     def _has_work(self) -> bool:
         return bool(self._rows.waiting or self._receipts.waiting or self._put_off)
 
-    def note_row(self, row: str, kind: HostedClass, key: Any) -> None:
+    def note_row(self, row: str, actor_class: HostedClass, key: Any) -> None:
         """Remove an actor's row soon, if it is empty then and the actor has ended."""
-        self._rows.add(row, (kind, key))
+        self._rows.add(row, (actor_class, key))
         self.resume()
 
     def note_receipt(self, row: str, key: str, value: bytes) -> None:
@@ -222,17 +222,17 @@ class Collector:
             removed += await self.store.remove_rows([(row.id, row.ver) for row in rows])
         return removed
 
-    def _is_unused(self, row: Row, kind: HostedClass, key: Any) -> bool:
+    def _is_unused(self, row: Row, actor_class: HostedClass, key: Any) -> bool:
         host = self._host
-        if row.schema and self._node_store.has_former_names(kind.actor, key):  # it hides their states
+        if row.schema and self._node_store.has_former_names(actor_class.actor, key):  # it hides their states
             return False
-        is_active = key in kind.cells or self._node_store.row_of(kind.actor, key) in self._node_store.held_rows
-        is_owner = host.ended is None and host.gate.is_open and self._owns(kind, key)
+        is_active = key in actor_class.cells or self._node_store.row_of(actor_class.actor, key) in self._node_store.held_rows
+        is_owner = host.ended is None and host.gate.is_open and self._owns(actor_class, key)
         claimant = row.owner.partition(" ")[0]
-        return may_remove_row(claimant, host.node_id, host.kinds.members, is_owner=is_owner, is_active=is_active)
+        return may_remove_row(claimant, host.node_id, host.classes.members, is_owner=is_owner, is_active=is_active)
 
-    def _owns(self, kind: HostedClass, key: Any) -> bool:
-        return not is_spawned(key) and self._host.kinds.owner_or_none(kind, key) == self._host.node_id
+    def _owns(self, actor_class: HostedClass, key: Any) -> bool:
+        return not is_spawned(key) and self._host.classes.owner_or_none(actor_class, key) == self._host.node_id
 
     async def _remove_all_receipts(self) -> None:
         receipts: list[Receipt] = []
@@ -252,18 +252,18 @@ class Collector:
         try:
             async for row in self._leftovers():
                 name, key = actor_of_row(row) or ("", "")
-                if (kind := self._node_store.kind_of_rows(name)) is None or is_spawned(key):
+                if (actor_class := self._node_store.kind_of_rows(name)) is None or is_spawned(key):
                     continue
-                if self._owns(kind, key):
+                if self._owns(actor_class, key):
                     async for receipt in receipts_of(self.store, row):
                         self.note_receipt(*receipt)
                         await self._wait_for_room()
-                if self._owns(kind, key) and not row.startswith(OWN_ROWS):
+                if self._owns(actor_class, key) and not row.startswith(OWN_ROWS):
                     async for page in scan.items(self.store, row, STEP_RECEIPT):
                         for item, _ in page:
                             self.note_receipt(row, item, b"")
                         await self._wait_for_room()
-                self.note_row(row, kind, key)
+                self.note_row(row, actor_class, key)
                 await self._wait_for_room()
         except StoreError as error:
             self._host.log.info("the search for rows of deleted actors is put off", error=str(error))
@@ -281,8 +281,8 @@ class Collector:
         self._next_walk = monotonic() + WALK_PRICE * (pages.pages - 1)
 
 
-def _is_ending(kind: HostedClass, key: Any) -> bool:
-    return (cell := kind.cells.get(key)) is not None and cell.life.is_ending
+def _is_ending(actor_class: HostedClass, key: Any) -> bool:
+    return (cell := actor_class.cells.get(key)) is not None and cell.life.is_ending
 
 
 def _batches(things: list[V]) -> Iterator[list[V]]:

@@ -46,19 +46,19 @@ class Retention(DurableFeature):
             from .children import ChildEntry
 
             await ChildEntry.join(cell)
-        elif (span := self.store.span_of(cell.kind.actor)) is not None:
+        elif (span := self.store.span_of(cell.actor_class.actor)) is not None:
             return await self.expiry.load(cell, claimed, span)
         return claimed
 
     def woken_for_nothing(self, cell: TransactionalCell) -> None:
         """Correct the row's `due`, which may stem from an ``expire_after`` that is gone."""
-        if cell.row.is_stored and self.collector is not None and cell.kind.traits.is_inspectable:
-            self.expiry.look(cell.kind, cell.key, is_due=False)
+        if cell.row.is_stored and self.collector is not None and cell.actor_class.traits.is_inspectable:
+            self.expiry.look(cell.actor_class, cell.key, is_due=False)
 
     def ended(self, cell: TransactionalCell) -> None:
         """Have a row removed that the activation leaves empty."""
         if cell.row.version and not cell.row.is_stored and self.collector is not None:
-            self.collector.note_row(cell.row.name, cell.kind, cell.key)
+            self.collector.note_row(cell.row.name, cell.actor_class, cell.key)
 
     def view_changed(self) -> None:
         """Look at the rows that this node may have gained."""
@@ -89,21 +89,21 @@ class Retention(DurableFeature):
         self.alarms.is_diverted = lambda: expiry.is_busy
         return expiry
 
-    def _diverts(self, kind: HostedClass, key: Any) -> bool:
-        if self.store.store_id is None or self.store.span_of(kind.actor) is None:
+    def _diverts(self, actor_class: HostedClass, key: Any) -> bool:
+        if self.store.store_id is None or self.store.span_of(actor_class.actor) is None:
             return False
-        self.expiry.look(kind, key)
+        self.expiry.look(actor_class, key)
         return True
 
     def follow(self) -> None:
         """Have the rows of the hosted classes with ``expire_after`` checked for their age."""
         host = self.host
-        if host.kinds.view is not None and host.ended is None:
+        if host.classes.view is not None and host.ended is None:
             for actor in self.store.hosted:
                 if getattr(actor.cls, "__expire_after__", None) and not host.is_leaving:
-                    kind = host.kinds.named(actor.name)
-                    if self.store.span_of(kind.actor) is not None:
-                        self.expiry.walk(kind)
+                    actor_class = host.classes.named(actor.name)
+                    if self.store.span_of(actor_class.actor) is not None:
+                        self.expiry.walk(actor_class)
 
     async def answer_wall_time(self) -> float:
         """Tell another node the time by this machine's clock."""
@@ -119,4 +119,4 @@ class Retention(DurableFeature):
         """Erase an actor that this node owns; see `Erasure.answer`."""
         from .erasure import Erasure
 
-        return await Erasure(self, self.host.kinds.learn(class_name, blob), key).answer()
+        return await Erasure(self, self.host.classes.learn(class_name, blob), key).answer()

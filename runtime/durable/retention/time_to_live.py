@@ -59,7 +59,7 @@ class TimeToLive(TurnParticipant):
         self._due = due = self._planned
         if due is not None:
             self.has_span = True
-            self._expiry.alarms.expect(self._cell.kind, self._cell.key, due)
+            self._expiry.alarms.expect(self._cell.actor_class, self._cell.key, due)
 
     def expire_if_due(self) -> bool:
         """Have a state that has expired deleted before the actor's next message, and return whether it has."""
@@ -81,8 +81,8 @@ class TimeToLive(TurnParticipant):
                 context = self._cell.create_context()
                 await context.delete_state()
                 await context.save()
-                self._expiry.note_deletion(self._cell.kind)
+                self._expiry.note_deletion(self._cell.actor_class)
                 if self._cell.side is not None and self._cell.side.background:
-                    self._expiry.warn_of_background_call(self._cell.kind)
+                    self._expiry.warn_of_background_call(self._cell.actor_class)
         finally:
             self._is_deleting = False

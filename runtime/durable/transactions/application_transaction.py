@@ -159,7 +159,7 @@ class ApplicationTransaction(WriteCarrier):
 
     @property
     def _handler_name(self) -> tuple[str, str]:
-        return self._cell.kind.name, self._turn.method
+        return self._cell.actor_class.name, self._turn.method
 
     async def _learn_time_limit(self) -> None:
         """Find the server's ``transaction_timeout``. Drivers do not always say that it has ended a connection."""

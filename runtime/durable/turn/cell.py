@@ -88,9 +88,9 @@ class TransactionalCell(Cell):
     )
 
     def __init__(
-        self, store: NodeStore, features: Sequence[DurableFeature], host: Host, kind: HostedClass, key: Any
+        self, store: NodeStore, features: Sequence[DurableFeature], host: Host, actor_class: HostedClass, key: Any
     ) -> None:
-        super().__init__(host, kind, key)
+        super().__init__(host, actor_class, key)
         self.transaction = None  # pyright: ignore[reportIncompatibleVariableOverride]
         self.shared = None  # pyright: ignore[reportIncompatibleVariableOverride]
         self.store = store
@@ -236,9 +236,9 @@ class TransactionalCell(Cell):
         if not message.is_transaction:  # a lookup in a built-in actor
             return super().run_handler(envelope)
         if message.options.read_only:
-            if not self.kind.traits.is_guarded:  # A built-in actor is trusted not to change its state.
+            if not self.actor_class.traits.is_guarded:  # A built-in actor is trusted not to change its state.
                 return super().run_handler(envelope)
-            if message.streams and message.name in self.kind.actor.run_operations:
+            if message.streams and message.name in self.actor_class.actor.run_operations:
                 return self.invoke(envelope)  # It follows a workflow's run, and runs none of the actor's code.
             return self.read_guard.run(super().run_handler, envelope)
 
@@ -403,7 +403,7 @@ class TransactionalCell(Cell):
 
         The next activation builds the actor from its row again.
         """
-        is_starting = self.current is not None and self.current.message is self.kind.hooks["on_start"]
+        is_starting = self.current is not None and self.current.message is self.actor_class.hooks["on_start"]
         if is_starting:  # Its start fails with the turn, and this instance is discarded anyway.
             return
         self.row.is_stale = True
@@ -429,7 +429,7 @@ class TransactionalCell(Cell):
         """Run `work` as a transaction in the task that is ending the activation, when the mailbox is no longer read."""
         self.number += 1
         self.turn = self.number
-        envelope = Envelope(self.kind.hooks["on_stop"])
+        envelope = Envelope(self.actor_class.hooks["on_stop"])
         current_turn.set(Turn(self, self.turn, envelope))
         await transact(self, work(), envelope)
 

@@ -64,7 +64,7 @@ async def run_keyed(cell: TransactionalCell, sink: IdempotentCall, envelope: Env
 
     # The row often knows that it has no such reply, which saves a read. It does not know that of a step's receipt, or
     # of a reply under another name of a renamed handler.
-    if step is not None or cell.row.may_have_reply(key) or method in cell.kind.actor.aliases:
+    if step is not None or cell.row.may_have_reply(key) or method in cell.actor_class.actor.aliases:
         found = await stored_reply(cell, sink, envelope)
         if found is not None:
             return found[0]
@@ -151,7 +151,7 @@ async def _stored_outcome(cell: TransactionalCell, sink: IdempotentCall, envelop
         # A receipt outlives the ordinary reply, and is found even if the handler was renamed.
         receipt = await reply_in_receipt(cell, envelope, sink.key)
     # The first call may have come before the handler was renamed, or may have used its old name.
-    for name in cell.kind.actor.names_of(envelope.message.name):
+    for name in cell.actor_class.actor.names_of(envelope.message.name):
         found = receipt or await _read_reply(cell, reply_key(name, sink.key))
         if found is not None:
             stored: list[Any] = cell.store.codec.unpack_stored(found, value_at=1)

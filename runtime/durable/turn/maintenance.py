@@ -186,7 +186,7 @@ class MaintenanceTurns:
         # By the empty sender, the cell knows to call the envelope's argument instead of a handler.
         delivery = DeliveryAttempt(cell.host.node_id, "", "", 0, _describe_failure)
         # An envelope needs a handler, but this one is never called. The name marks the turn as maintenance.
-        placeholder = replace(cell.kind.hooks["on_start"], name=UPKEEP)
+        placeholder = replace(cell.actor_class.hooks["on_start"], name=UPKEEP)
         cell.post(placeholder, (work,), sink=delivery)
         return delivery
 

@@ -150,7 +150,7 @@ class _WatchedTurn:
         if not self._has_changed:
             return
         cell = self._guard.cell
-        handler = cell.kind.actor.messages[self._method]
+        handler = cell.actor_class.actor.messages[self._method]
         advice = "remove read_only=True"
         if handler.streams:
             advice = "use background=True instead and change it in `async with self.context.turn():`"

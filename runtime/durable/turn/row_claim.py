@@ -83,7 +83,7 @@ class RowClaim:
 
     def __init__(self, cell: TransactionalCell) -> None:
         self._cell = cell
-        self._usual_name = cell.store.row_of(cell.kind.actor, cell.key)
+        self._usual_name = cell.store.row_of(cell.actor_class.actor, cell.key)
         """`name` differs from it if the claim finds the state under the name that an earlier release gave the row."""
         self.name = self._usual_name
         self.version = 0
@@ -154,9 +154,9 @@ class RowClaim:
         deadline = monotonic() + VIEW_WAIT
         reclaims = 0
         while not cell.life.is_ending:
-            view = host.kinds.view
+            view = host.classes.view
             assert view is not None, "messages come with the first view"
-            self.name, claimed = await cell.store.claim_actor(cell.kind.actor, cell.key, view.lineage, view.number)
+            self.name, claimed = await cell.store.claim_actor(cell.actor_class.actor, cell.key, view.lineage, view.number)
             if claimed is not None:
                 loaded = await self._load(claimed)
                 if loaded is not None:
@@ -194,7 +194,7 @@ class RowClaim:
     def _warn_of_undeclared_collections(self, items: RowItems) -> None:
         """Log each collection in the row that the actor's class no longer has. Its items stay in the store."""
         cell = self._cell
-        declared = declared_in(cell.kind.actor.cls)
+        declared = declared_in(cell.actor_class.actor.cls)
         # The `RESERVED` names are those of the outbox and of the workflows' runs, which are no collections.
         for name in sorted(items.committed.keys() - declared.keys() - RESERVED):
             advice = f"if its attribute was renamed, declare it with name={name!r}"

@@ -213,7 +213,7 @@ class SharedCommit:
             self._has_actor_failed |= cell.handle_error(envelope, cancelled)
         except BaseException as raised:
             error = classify_error(cell, envelope.message, raised)
-            blamed = blame(error, is_asked=sink is not None, has_run=True, failures=cell.kind.actor.failures)
+            blamed = blame(error, is_asked=sink is not None, has_run=True, failures=cell.actor_class.actor.failures)
             will_fail_actor = blamed & Blame.SUPERVISOR
             # The exception may refer to parts of the state, which a later turn could change before it is sent.
             error_parts = (*error.args, *vars(error).values())

@@ -63,7 +63,7 @@ class StateTracker:
 
     def __init__(self, cell: TransactionalCell) -> None:
         self._cell = cell
-        self.row_format = cell.store.form_of(cell.kind.actor)
+        self.row_format = cell.store.form_of(cell.actor_class.actor)
         self.last_saved = b""
         self.parts: StateParts | None = None
         self.has_unchecked_reads = False
@@ -89,12 +89,12 @@ class StateTracker:
         if row.payload is None:
             actor.state = actor.initial_state()
             reminders = NO_REMINDERS
-            cell.store.on_no_state(cell.kind.actor)
+            cell.store.on_no_state(cell.actor_class.actor)
         else:
             actor.state, reminders = self._unpack(row.payload, row.schema, actor)
         # A migrated state is not written until it changes. Rollbacks restore this encoding of it.
         self.last_saved = self.pack(actor)
-        if cell.spawn_state is None and cell.kind.traits.is_guarded:
+        if cell.spawn_state is None and cell.actor_class.traits.is_guarded:
             # The spy sees whether `__init__` or `on_start` uses the state, and so may build attributes from it.
             self._startup_spy = StartupSpy.install(actor)
         return reminders
@@ -227,7 +227,7 @@ class StateTracker:
         actor: Any = cell.actor
         has_attributes = len(actor.__dict__) > 2 or bool(getattr(actor, "__slots__", ()))
         limit = RECORDED_MAX if has_attributes else 1
-        if (self.parts is None or self.parts.limit < limit) and cell.kind.traits.is_guarded:
+        if (self.parts is None or self.parts.limit < limit) and cell.actor_class.traits.is_guarded:
             self.parts = StateParts(actor.state, limit)
 
         if self._built_attributes is not None and self.parts is not None:
@@ -278,7 +278,7 @@ class StateTracker:
             saved, _ = self._unpack(snapshot, self.row_format.schema, actor)
             parts = self.parts or StateParts(None, 1)
             self.parts = None
-            if not cell.kind.traits.is_guarded:
+            if not cell.actor_class.traits.is_guarded:
                 actor.state = saved  # By the new object, the owner of a queue knows that its memory is outdated.
             elif self.snapshot() != snapshot or parts.have_moved(actor.state):
                 actor.state = parts.restore(saved, cell.store.codec.pack)

@@ -87,14 +87,14 @@ class NodeWorkflows(DurableFeature):
         """
         workflows = self.find(cell)
         if workflows is None:
-            workflows = cell.join(ActorWorkflows(self, cell, self.index.id_of(cell.kind.actor)))
+            workflows = cell.join(ActorWorkflows(self, cell, self.index.id_of(cell.actor_class.actor)))
         return workflows
 
     # ---- failed and blocked runs ----
 
-    def forget(self, kind: HostedClass, key: Any) -> None:
+    def forget(self, actor_class: HostedClass, key: Any) -> None:
         """Stop listing an actor's failed runs, because its row is read anew or deleted."""
-        self.failed.pop((kind, key), None)
+        self.failed.pop((actor_class, key), None)
 
     def view_changed(self) -> None:
         """Follow a change of the cluster's membership."""
@@ -106,11 +106,11 @@ class NodeWorkflows(DurableFeature):
             runs.close(None)
 
     async def resolve_failed(
-        self, kind: HostedClass, key: Any, ids: Collection[str] | None, *, is_retry: bool
+        self, actor_class: HostedClass, key: Any, ids: Collection[str] | None, *, is_retry: bool
     ) -> tuple[list[str], str | None]:
         """Retry or drop an actor's failed runs with these ids, or all. Return their ids, or why that was not saved."""
         try:
-            cell = self._activate(kind, key)
+            cell = self._activate(actor_class, key)
         except CallError as error:
             return [], f"{error.args[0]}; try again"
         chosen: list[WorkflowRun] = []
@@ -131,10 +131,10 @@ class NodeWorkflows(DurableFeature):
         The parent's `row` is saved as due before this returns, so the wake-up survives a crash of this node.
         """
         class_name, key = actor_of_row(row) or ("", "")
-        kind = self._host.kinds.named(class_name)
+        actor_class = self._host.classes.named(class_name)
         why_not_saved: str | None = "its class is not durable there"
-        if kind.is_durable:
-            cell = self._activate(kind, key)
+        if actor_class.is_durable:
+            cell = self._activate(actor_class, key)
 
             async def stage() -> None:
                 # This wakes the step if it is waiting in memory. If its run is only being resumed, it asks its child
@@ -155,16 +155,16 @@ class NodeWorkflows(DurableFeature):
     ) -> bool:
         """Answer a queue's "start", and return whether the run now holds its slot, or raise `RingcastError`."""
         queued = QueuedRun.of(entry)
-        kind = self._host.kinds.learn(class_name, class_blob)
+        actor_class = self._host.classes.learn(class_name, class_blob)
         why_not_saved: str | None
-        if not kind.is_durable:
+        if not actor_class.is_durable:
             why_not_saved = "its class is not durable there"
-        elif await self._would_revive(kind, key, queued):
+        elif await self._would_revive(actor_class, key, queued):
             return False
-        elif self._store.row_of(kind.actor, key) in self._store.held_rows:
+        elif self._store.row_of(actor_class.actor, key) in self._store.held_rows:
             why_not_saved = "it may be being erased"  # An activation would wait for that, and then create it again.
         else:
-            cell = self._activate(kind, self._typed_key(key, queued.typed_key))
+            cell = self._activate(actor_class, self._typed_key(key, queued.typed_key))
             holds_slot = False
 
             async def stage() -> None:
@@ -177,11 +177,11 @@ class NodeWorkflows(DurableFeature):
                 return holds_slot
         raise CallError(f"{display(class_name, key)} could not start a run: {why_not_saved}", certainty=NOT_SENT)
 
-    async def _would_revive(self, kind: HostedClass, key: Any, queued: QueuedRun) -> bool:
+    async def _would_revive(self, actor_class: HostedClass, key: Any, queued: QueuedRun) -> bool:
         """Return whether "start" would run an actor's hooks for a run that is gone, which could undo an erasure."""
-        cls = kind.actor.cls
+        cls = actor_class.actor.cls
         has_hooks = cls.on_start is not Actor.on_start or cls.on_stop is not Actor.on_stop
-        if not has_hooks or key in kind.cells:
+        if not has_hooks or key in actor_class.cells:
             return False  # Without hooks an activation saves nothing, so most jobs are spared this read.
         return await read_ticket(self._store, queued) is TicketStatus.GONE
 
@@ -194,6 +194,6 @@ class NodeWorkflows(DurableFeature):
                     return typed
         return key
 
-    def _activate(self, kind: HostedClass, key: Any) -> TransactionalCell:
+    def _activate(self, actor_class: HostedClass, key: Any) -> TransactionalCell:
         """Return the activation of a durable actor, creating it if needed. Raise `CallError` if it cannot be here."""
-        return cast("TransactionalCell", self.relay.cell_of(kind, key))
+        return cast("TransactionalCell", self.relay.cell_of(actor_class, key))

@@ -57,7 +57,7 @@ class NodeBackend:
     def can_serve(self, class_names: Collection[str]) -> bool:
         """See `Backend.can_serve`."""
         parts = self._parts()
-        members = parts.host.kinds.members.values()
+        members = parts.host.classes.members.values()
         is_hosted = any(not one.leaving and not one.hosts.isdisjoint(class_names) for one in members)
         return is_hosted and parts.router.stopped is None and parts.host.gate.is_open
 
@@ -68,7 +68,7 @@ class NodeBackend:
     async def call(self, invocation: Invocation) -> Any:
         """See `Backend.call`."""
         parts = self._parts()
-        call, limit = self._send(parts, invocation, parts.host.kinds.ref(invocation.cls, invocation.key), None)
+        call, limit = self._send(parts, invocation, parts.host.classes.ref(invocation.cls, invocation.key), None)
         try:
             if invocation.is_told and not call.receipt.done():
                 await parts.router.deadlines.wait_until_accepted(call.receipt, call.route, call.message, limit)
@@ -90,13 +90,13 @@ class NodeBackend:
     def begin(self, invocation: Invocation) -> tuple[Router, OutstandingCall]:
         """See `Backend.begin`."""
         parts = self._parts()
-        call, _ = self._send(parts, invocation, parts.host.kinds.ref(invocation.cls, invocation.key), None)
+        call, _ = self._send(parts, invocation, parts.host.classes.ref(invocation.cls, invocation.key), None)
         return parts.router, call
 
     def stream(self, invocation: Invocation) -> StreamReader:
         """See `Backend.stream`."""
         parts = self._parts()
-        ref = parts.host.kinds.ref(invocation.cls, invocation.key)
+        ref = parts.host.classes.ref(invocation.cls, invocation.key)
         reader = StreamReader(parts.router, ref, invocation.message, (), {})
         call, limit = self._send(parts, invocation, ref, reader)
         reader.limit = TIMEOUT_MAX if invocation.may_stay_quiet else limit

@@ -157,7 +157,7 @@ class CachePart(Part, name="ringcast:Cache"):
     def _share(self) -> float:
         if self._memory.share is None:
             cell = cell_of(self)
-            owners = [cell.host.kinds.owner_or_none(cell.kind, (self._name, part)) for part in range(PARTS)]
+            owners = [cell.host.classes.owner_or_none(cell.actor_class, (self._name, part)) for part in range(PARTS)]
             self._memory.share = owners.count(cell.host.node_id) / PARTS
         return self._memory.share
 

@@ -179,7 +179,7 @@ class Pools(SharedObjectService):
             balancer.follow(roster)
         loads: list[tuple[ActorRef, int]] = []
         for actor in actors:
-            if (cell := self.host.kinds.named(actor._type_name).cells.get(actor._key)) is not None:
+            if (cell := self.host.classes.named(actor._type_name).cells.get(actor._key)) is not None:
                 loads.append((actor, (cell.task is not None) + len(cell.side or ()) + len(cell.queue or ())))
         return [bool(balancer and balancer.waiting), loads]
 
@@ -330,9 +330,9 @@ def _with_options(actor: ActorRef, ref: ActorRef) -> ActorRef:
 
 def pool_ref(shared: Shared, key: Any, node: str | None) -> ActorRef:
     """Return the ref of the pool whose supervisor has this key, which ends in ``/class name#pool name``."""
-    kinds = shared.host.kinds
-    supervisor = ref_class(kinds.named(POOL).actor)(shared.router, POOL, key, node)
+    classes = shared.host.classes
+    supervisor = ref_class(classes.named(POOL).actor)(shared.router, POOL, key, node)
     name = key[1][1:].rpartition("#")[0]
-    kind = kinds.named(name) if kinds.is_known(name) else None  # a client's made-up names must not be recorded
-    cls = ref_class(kind.actor) if kind is not None and kind.is_here else UnknownRef
+    actor_class = classes.named(name) if classes.is_known(name) else None  # a client's made-up names must not be recorded
+    cls = ref_class(actor_class.actor) if actor_class is not None and actor_class.is_here else UnknownRef
     return cls(PoolCaller(shared, supervisor), POOL, key, node)

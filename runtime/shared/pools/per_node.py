@@ -53,7 +53,7 @@ class PerNodeActors:
 
     async def follow_members(self) -> None:
         """If the members or the actors have changed, start and stop actors, and send the members the new roster."""
-        view = self._shared.host.kinds.view
+        view = self._shared.host.classes.view
         if view is self._announced_in and self._nodes.keys() == self._context.children.keys():
             return
         await self._reconcile()
@@ -84,7 +84,7 @@ class PerNodeActors:
             self._nodes = {name: found.get(actor) for name, actor in children.items()}
 
         props = self._props()
-        actor_class = self._shared.host.kinds.of(actor_type(props.cls))
+        actor_class = self._shared.host.classes.of(actor_type(props.cls))
         missing = Counter(dict.fromkeys(matching_nodes(self._shared, actor_class, self._on), self._per_node))
         surplus: list[str] = []
         for name, node in self._nodes.items():

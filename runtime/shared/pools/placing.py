@@ -23,7 +23,7 @@ def knows_per_node(member: Member) -> bool:
 
 def matching_nodes(shared: Shared, actor_class: HostedClass, on: Placement) -> list[str]:
     """Return the members that host a class, have the labels of a placement, and are not leaving."""
-    hosts = set(shared.host.kinds.possible_hosts(actor_class))
+    hosts = set(shared.host.classes.possible_hosts(actor_class))
     wanted = dict(on.wanted if isinstance(on, Labels) else ())
     return [
         member.id
@@ -48,9 +48,9 @@ def on_one_of(shared: Shared, class_name: str, nodes: Collection[str]) -> Near |
 
     It is near a keyed actor of the class, which is never activated. Nodes of release 0.1 understand that, too.
     """
-    kinds = shared.host.kinds
+    classes = shared.host.classes
     salt = uuid.uuid4().hex[:8]
-    for attempt in range(32 * len(kinds.members)):
-        if kinds.owner_or_none(kinds.named(class_name), (salt, attempt)) in nodes:
-            return Near(kinds.ref_by_name(class_name, (salt, attempt), None))
+    for attempt in range(32 * len(classes.members)):
+        if classes.owner_or_none(classes.named(class_name), (salt, attempt)) in nodes:
+            return Near(classes.ref_by_name(class_name, (salt, attempt), None))
     return None

@@ -72,10 +72,10 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
 
     def _props(self) -> Props[Any]:
         name, blob, args, kwargs = self._spec
-        kind = self._shared.host.kinds.learn(name, blob)
-        if not kind.is_here:
-            raise CallError(f"the pool of {name} cannot start actors: its node {kind.why_not_here}", certainty=NOT_SENT)
-        return Props(kind.actor.cls, args, kwargs)
+        actor_class = self._shared.host.classes.learn(name, blob)
+        if not actor_class.is_here:
+            raise CallError(f"the pool of {name} cannot start actors: its node {actor_class.why_not_here}", certainty=NOT_SENT)
+        return Props(actor_class.actor.cls, args, kwargs)
 
     async def _fill(self, size: int) -> None:
         name = self._spec[0]
@@ -94,15 +94,15 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
 
         `LeastLoaded` alone would put the whole pool on one node if another has a few more idle actors.
         """
-        shared, kinds = self._shared, self._shared.host.kinds
-        hosts = {member.id for member in shared.members}.intersection(kinds.hosts(kinds.named(class_name)))
+        shared, classes = self._shared, self._shared.host.classes
+        hosts = {member.id for member in shared.members}.intersection(classes.hosts(classes.named(class_name)))
         locations = shared.router.routes.locations
         counts = Counter(
             locations.node_of(class_name, actor._key, actor._node or "") for actor in self._actors.values()
         )
         fewest = min((counts[node] for node in hosts), default=0)
         nodes = sorted(node for node in hosts if counts[node] == fewest)
-        loads = await asyncio.gather(*(shared.system.call(node, rpc.LOAD()) for node in nodes), return_exceptions=True)
+        loads = await asyncio.gather(*(shared.node_calls.call(node, rpc.LOAD()) for node in nodes), return_exceptions=True)
         known = [(load, node) for load, node in zip(loads, nodes, strict=True) if isinstance(load, int)]
         return (on_one_of(shared, class_name, [min(known)[1]]) if known else None) or self._on
 
@@ -158,28 +158,28 @@ async def start_pool(
         raise ValueError(f"on={on!r} names a single node: give per_node= with Labels(…), or without on=")
     shared.require_member("a pool")
     host = shared.host
-    kind = host.kinds.of(actor_type(actors.cls))
-    path = _path(kind.name, uuid.uuid4().hex[:12] if name is None else checked_name("pool", name))
-    await host.wait_until_hosted(kind)
-    host.kinds.owner(kind, path, host.node_id if isinstance(on, Local) else None)  # raises if no member hosts the class
-    is_local = isinstance(on, Local) or (kind.actor.by_value and kind.group is None)
-    spec = [kind.name, None if is_local else host.kinds.blob(kind.name), actors.args, actors.kwargs]
+    actor_class = host.classes.of(actor_type(actors.cls))
+    path = _path(actor_class.name, uuid.uuid4().hex[:12] if name is None else checked_name("pool", name))
+    await host.wait_until_hosted(actor_class)
+    host.classes.owner(actor_class, path, host.node_id if isinstance(on, Local) else None)  # raises if no member hosts the class
+    is_local = isinstance(on, Local) or (actor_class.actor.by_value and actor_class.group is None)
+    spec = [actor_class.name, None if is_local else host.classes.blob(actor_class.name), actors.args, actors.kwargs]
     described = props(PoolSupervisor, spec, placement_to_wire(on), least, most, isinstance(route, RoundRobin))
     able = {member.id for member in shared.members}  # the supervisor needs its actors' class
     if per_node is not None:
         able = {member.id for member in shared.members if knows_per_node(member)}
-    where = Local() if is_local else on_one_of(shared, kind.name, able) or Local()
-    supervisor: ActorRef = await host.lifecycle.spawn(described, path, PERMANENT, where, None)
+    where = Local() if is_local else on_one_of(shared, actor_class.name, able) or Local()
+    supervisor: ActorRef = await host.supervision.spawn(described, path, PERMANENT, where, None)
     shared.service(Pools).balancers.pop(supervisor._key, None)  # it may be that of a stopped pool of this name
     pool = pool_ref(shared, supervisor._key, supervisor._node)
-    if host.kinds.stands_by:  # the pool starts once this node is a member
+    if host.classes.stands_by:  # the pool starts once this node is a member
         return pool
     try:
-        if per_node is None or matching_nodes(shared, kind, on):  # otherwise the pool waits for its first node
+        if per_node is None or matching_nodes(shared, actor_class, on):  # otherwise the pool waits for its first node
             await cast("PoolCaller", pool._caller).balancer()
     except BaseException:
         if name is None:  # nobody else could stop it
-            host.background(host.lifecycle.stop(supervisor))
+            host.background(host.supervision.stop(supervisor))
         raise
     return pool
 

@@ -76,8 +76,8 @@ class Inventory:
         self._reading = self._host.background(self._read_soon())
 
     def _owns(self, name: str) -> bool:
-        kinds = self._host.kinds
-        return kinds.owner_or_none(kinds.named(_QUEUE), name) == self._host.node_id
+        classes = self._host.classes
+        return classes.owner_or_none(classes.named(_QUEUE), name) == self._host.node_id
 
     async def _read_soon(self) -> None:
         for pause in delays(READ_DELAY, 600.0):

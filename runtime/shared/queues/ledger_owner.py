@@ -74,7 +74,7 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
     async def exchange(self, node: str, incarnation: int, view_number: int, packed: bytes) -> bytes | None:
         """Return the `Response` to a `Request`, or None if the node has to ask again when the views agree."""
         host = self._cell.host
-        member = host.kinds.members.get(node)
+        member = host.classes.members.get(node)
         if member is None or member.incarnation != incarnation or view_number > host.view_number:
             return None
         request, sender = Request(*decode(packed)), f"{node} {incarnation}"
@@ -129,7 +129,7 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
             if ledger is None:
                 ledger = self._new_ledger()
                 await ledger.load()
-            members = {f"{member.id} {member.incarnation}" for member in self._cell.host.kinds.members.values()}
+            members = {f"{member.id} {member.incarnation}" for member in self._cell.host.classes.members.values()}
             before, self._advanced_at = self._advanced_at, boot_time()
             elapsed = self._advanced_at - before if ledger is self._ledger else 0.0
             await ledger.advance(self._wall_time(), members if is_use else None, elapsed)
@@ -149,7 +149,7 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
             held = ledger.accounts[sender].held if sender in ledger.accounts else {}
             if any(ledger.due(lane, held) < until - 0.001 for lane in lanes) or (entry and ledger.has_room(entry)):
                 del self._waiting[node]
-                self._shared.post(node, Sessions, rpc.WAKE(self._cell.kind.name, self._cell.key))
+                self._shared.post(node, Sessions, rpc.WAKE(self._cell.actor_class.name, self._cell.key))
         return result
 
 
@@ -192,7 +192,7 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
         """See `LedgerOwner`. A deleted queue asks the nodes to close their accounts, and its row goes with the last."""
         result, ledger = await super().command(command, argument), self._ledger
         if isinstance(ledger, QueueLedger) and ledger.is_deleted and command[0] in ("deleted", "close"):
-            members, request = self._cell.host.kinds.members, rpc.CLOSE_ACCOUNT(self._cell.kind.name, self._cell.key)
+            members, request = self._cell.host.classes.members, rpc.CLOSE_ACCOUNT(self._cell.actor_class.name, self._cell.key)
             for sender in ledger.accounts if command[0] == "deleted" else ():
                 if rpc.CLOSE_ACCOUNT.is_offered_by(members.get(node := sender.rpartition(" ")[0])):
                     self._shared.post(node, Sessions, request)
@@ -204,7 +204,7 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
         return QueueLedger(StoredItems(self))
 
     async def _guard(self) -> None:
-        await self._shared.guard(self._cell.kind.name, "queue", self._cell.key)
+        await self._shared.guard(self._cell.actor_class.name, "queue", self._cell.key)
 
     def _used(self, ledger: Ledger) -> None:
         assert isinstance(ledger, QueueLedger)
@@ -258,4 +258,4 @@ class LogOwner(DurableOwner, name="ringcast:Log"):
         return self._cell.host.wall_clock.steady()  # a moment in which the clock was wrong must not delete messages
 
     async def _guard(self) -> None:
-        await self._shared.guard(self._cell.kind.name, "topic", self._cell.key[0])
+        await self._shared.guard(self._cell.actor_class.name, "topic", self._cell.key[0])

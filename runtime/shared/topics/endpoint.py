@@ -66,7 +66,7 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
         self._shared, self._cell = shared_of(self), cell_of(self)
         self._name: str = self.context.key[0]
         self._seal = self._shared.router.routes.incoming.seals.seal
-        self._config = self._shared.system.peers.config
+        self._config = self._shared.node_calls.peers.config
         self._confirmed = 0
         self._changed = Signal()
 

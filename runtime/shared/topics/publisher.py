@@ -92,7 +92,7 @@ class Outlet:
                     first, batch = first + len(batch), []
                 return TryAgain()
 
-        return await publisher.system.repeat(attempt, RETRY, despite=RingcastError, wait=asyncio.sleep)
+        return await publisher.node_calls.repeat(attempt, RETRY, despite=RingcastError, wait=asyncio.sleep)
 
 
 class Publisher:
@@ -101,14 +101,14 @@ class Publisher:
     def __init__(
         self,
         host: Host,
-        system: NodeCalls,
+        node_calls: NodeCalls,
         name: str,
         stream: str,
         deliver: Callable[[str, rpc.RpcRequest[bool]], Awaitable[bool]],
     ) -> None:
         """Start without a copy of the subscribers. `deliver` runs `Topics.deliver` on a node."""
         self.host, self.name, self.stream, self.deliver = host, name, stream, deliver
-        self.system = system
+        self.node_calls = node_calls
         self.position = 0
         self.rejoined_at = 0
         """The position when this node was last declared lost. Nodes that subscribed meanwhile count from here."""

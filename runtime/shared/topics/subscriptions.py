@@ -159,7 +159,7 @@ class Subscription(Timer):
 
     async def _forward(self, inbox: Inbox[Any]) -> None:
         cell, logged = self.cell, 0
-        message = cell.kind.actor.messages[self.terms.method]
+        message = cell.actor_class.actor.messages[self.terms.method]
         async for value in inbox:
             if inbox.missed > 2 * logged:
                 logged = inbox.missed
@@ -181,7 +181,7 @@ class Subscription(Timer):
     async def _ask(self, inbox: KeptInbox[Any], value: object) -> None:
         """Have the handler run for a message of a kept topic. If it fails, the cursor repeats it, or else this does."""
         cell, terms = self.cell, self.terms
-        message, durable = cell.kind.actor.messages[terms.method], cast(DurableCell, cell)
+        message, durable = cell.actor_class.actor.messages[terms.method], cast(DurableCell, cell)
         for failures in itertools.count(1):
             try:
                 if not message.options.resumable:
@@ -192,12 +192,12 @@ class Subscription(Timer):
             except Exception as error:
                 what = "a topic's message failed, and is delivered again after a pause"
                 cell.host.log.error(what, actor=cell.name, topic=terms.topic, method=terms.method, exc_info=error)
-                if inbox.fail(error, cell.kind.actor.options.supervision.backoff):
+                if inbox.fail(error, cell.actor_class.actor.options.supervision.backoff):
                     return
                 await self._back_off(failures)
 
     async def _back_off(self, failures: int) -> None:
-        await asyncio.sleep(self.cell.kind.actor.options.supervision.backoff.delay(failures, self.cell.host.rng))
+        await asyncio.sleep(self.cell.actor_class.actor.options.supervision.backoff.delay(failures, self.cell.host.rng))
 
 
 class Subscriptions:
@@ -260,7 +260,7 @@ class Subscriptions:
     def resume(self, text: str) -> None:
         """Continue a recorded subscription, unless it is running."""
         cell, terms = self._cell, Terms.parse(text)
-        if terms.method not in cell.kind.actor.messages:
+        if terms.method not in cell.actor_class.actor.messages:
             what = "a subscription's handler is gone: define it again, or unsubscribe"
             cell.host.log.error(what, actor=cell.name, topic=terms.topic, method=terms.method)
         elif not self._running(terms.topic, terms.method):
@@ -282,7 +282,7 @@ class Subscriptions:
             cell.require_transaction(f"context.{what}()")
         if method is None and what == "unsubscribe":
             return None
-        message = own_message(cell.kind.actor, cell.actor, method)
+        message = own_message(cell.actor_class.actor, cell.actor, method)
         if message is None or message.streams:
             raise TypeError(f"{what} takes a message of the actor itself, such as self.paid, not {method!r}")
         return message.name
@@ -303,14 +303,14 @@ class Subscriptions:
                 cell.reminders.keep(Reminder(SUBSCRIPTION + text, 1.0, None, "once", SUBSCRIPTION, (text,)))
         elif (state := spawn_state_of(cell)) is not None:
             state.subscriptions = tuple(sorted({*filter(stays, state.subscriptions), *added}))
-            await cast("ActorLifecycle", cell.host.lifecycle).row_writer.write(state)
+            await cast("ActorLifecycle", cell.host.supervision).row_writer.write(state)
 
 
 def _own_cursor(cell: Cell, terms: Terms) -> str | None:
     """Return the name of the cursor for an actor that has named none, if its subscription follows it."""
     if is_spawned(cell.key):
         return _cursor_name(str(cell.key[1]), terms)
-    return _cursor_name(cell.store.row_of(cell.kind.actor, cell.key), terms) if isinstance(cell, DurableCell) else None
+    return _cursor_name(cell.store.row_of(cell.actor_class.actor, cell.key), terms) if isinstance(cell, DurableCell) else None
 
 
 def open_own_cursor(shared: Shared, actor: str, record: str) -> Cursor[Any] | None:
@@ -359,7 +359,7 @@ def _migrate(place: str, old: Any, schema: int) -> Any:
 def _annotated_type(cell: Cell, method: str) -> Any:
     """Return the type of a handler's parameter. It stands in for a topic's type that has no importable name."""
     try:
-        hints = get_type_hints(cell.kind.actor.messages[method].function)
+        hints = get_type_hints(cell.actor_class.actor.messages[method].function)
     except (NameError, TypeError):
         return object
     kinds = (hint for name, hint in hints.items() if name != "return")

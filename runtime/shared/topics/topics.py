@@ -149,7 +149,7 @@ class Topics(OwnedService[TopicState]):
     def _begin_stream(self, name: str) -> Publisher:
         self._streams += 1
         stream = f"{self.host.node_id}/{self.peers.incarnation:x}/{self._streams}"
-        publisher = self.publishers[name] = Publisher(self.host, self.shared.system, name, stream, self._send_batch)
+        publisher = self.publishers[name] = Publisher(self.host, self.shared.node_calls, name, stream, self._send_batch)
         link = self.link(shard_of(name))
         link.state.publish(name, publisher)
         link.flush()

@@ -36,10 +36,10 @@ REPORT_TRIES = 3
 class LossReports:
     """Writes one node's warnings about the actors that do not come back after a fence."""
 
-    def __init__(self, host: Host, lifecycle: ActorLifecycle, request_slots: asyncio.Semaphore) -> None:
+    def __init__(self, host: Host, supervision: ActorLifecycle, request_slots: asyncio.Semaphore) -> None:
         """Create the reporter. Each of its lookups takes one of the `request_slots`."""
         self._host = host
-        self._lifecycle = lifecycle
+        self._supervision = supervision
         self._request_slots = request_slots
         self.fence_count = 0
         """The number of this node's fences, which the caller keeps up to date."""
@@ -72,14 +72,14 @@ class LossReports:
             # Just after another fence, even a named actor that is about to return has no row.
             if fences_before == self.fence_count or (is_missing and not row.is_named):
                 break
-        if is_missing and not self._lifecycle.stop_exchange.is_row_stopped(row):
+        if is_missing and not self._supervision.stop_exchange.is_row_stopped(row):
             log(display(*row.actor), _why_ended(row))
 
     async def _is_missing(self, row: RegistryRow) -> bool:
         """Return whether the registry says that it has no actor of this row's name."""
         try:
             async with self._request_slots, asyncio.timeout(REPORT_AFTER):
-                host, _ = await self._lifecycle.registry.find(*row.actor)
+                host, _ = await self._supervision.registry.find(*row.actor)
         except (CallError, TimeoutError):
             return False  # one that waits for a node has not ended
         return host is None

@@ -32,27 +32,27 @@ if TYPE_CHECKING:
 class ProvisionalActors:
     """Both ends of the RPC method `CONFIRM_OR_STOP`."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        system.serve(rpc.CONFIRM_OR_STOP, self._on_confirm_or_stop)
+        self._node_calls = node_calls
+        self._supervision = supervision
+        node_calls.serve(rpc.CONFIRM_OR_STOP, self._on_confirm_or_stop)
 
     # ---- on the node that spawns -----------------------------------------------------------------
 
     async def confirm_or_stop(self, ref: ActorRef, node: str, declaration: ChildDeclaration) -> None:
         """If the actor on `node` is provisional, confirm it if it fits a spawn's `declaration`, or else stop it."""
-        if not self._lifecycle.supports(node, rpc.CONFIRM_OR_STOP):
+        if not self._supervision.supports(node, rpc.CONFIRM_OR_STOP):
             return
         restart = declaration.restart.value
         request = rpc.CONFIRM_OR_STOP(ref._type_name, ref._key, declaration.spec, restart, declaration.options.shutdown)
         with contextlib.suppress(CallError):  # the spawn goes on to ask whether the actor is still there
-            await self._system.call(node, request)
+            await self._node_calls.call(node, request)
 
     async def confirm_or_stop_child(self, ref: ActorRef, declaration: ChildDeclaration) -> None:
         """Look a child up and do as `confirm_or_stop`. If it is stopped, its supervisor knows that on return."""
         with contextlib.suppress(CallError):
-            host, _ = await self._lifecycle.registry.find(ref._type_name, ref._key)
+            host, _ = await self._supervision.registry.find(ref._type_name, ref._key)
             if host is not None:
                 node, _ = host
                 await self.confirm_or_stop(ref, node, declaration)
@@ -62,17 +62,17 @@ class ProvisionalActors:
     async def _on_confirm_or_stop(
         self, type_name: str, key: Any, spec: bytes, restart: str, shutdown: float | None
     ) -> None:
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         state = spawn_state_of(cell)
         if cell is None or state is None or not state.options.is_provisional:
             return
         has_same_settings = state.restart.value == restart and state.options.shutdown == shutdown
         if has_same_settings and self._has_same_spec(type_name, state, spec):
             state.options = replace(state.options, is_provisional=False)
-            self._lifecycle.row_writer.write_soon(state)
+            self._supervision.row_writer.write_soon(state)
             return
         self._host.log.info("an actor that was brought back gives way to a new spawn of its name", actor=cell.name)
-        await self._system.call(self._host.node_id, rpc.STOP(type_name, key))
+        await self._node_calls.call(self._host.node_id, rpc.STOP(type_name, key))
 
     def _has_same_spec(self, type_name: str, state: SpawnState, spec: bytes) -> bool:
         """Return whether `spec` has the arguments and the placement of an actor."""

@@ -77,13 +77,13 @@ CLAIMS_AT_ONCE = 100
 class ActorRevival:
     """Saves what one node knew at each fence, and brings it back."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         """Have the registry report each fence, and install the request handler."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
-        self._stop_exchange = lifecycle.stop_exchange
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._registry = supervision.registry
+        self._stop_exchange = supervision.stop_exchange
         self._spawned: dict[RowId, RegistryRow] = {}
         """The named actors under the root that this process has spawned or found, until they are stopped."""
         self._snapshot: FenceSnapshot | None = None
@@ -94,9 +94,9 @@ class ActorRevival:
         """The ids of the former peers with ``split_brain="continue"`` that this node has not met again."""
         self._task: asyncio.Task[None] | None = None
         self._request_slots = asyncio.Semaphore(CLAIMS_AT_ONCE)
-        self._losses = LossReports(host, lifecycle, self._request_slots)
+        self._losses = LossReports(host, supervision, self._request_slots)
         self._registry.on_fenced = self._on_fenced
-        system.serve(rpc.ROW_OF, self._on_row_of)
+        node_calls.serve(rpc.ROW_OF, self._on_row_of)
 
     # ---- what this process has spawned -----------------------------------------------------------
 
@@ -144,17 +144,17 @@ class ActorRevival:
 
     async def _ask_for_row(self, node: str, row_id: RowId) -> RegistryRow | None:
         """Return the row of an actor that runs on a node; None if it is not there, or the node does not say."""
-        if not self._lifecycle.supports(node, rpc.ROW_OF):
+        if not self._supervision.supports(node, rpc.ROW_OF):
             return None
         try:
-            parts = await self._system.call(node, rpc.ROW_OF(*row_id))
+            parts = await self._node_calls.call(node, rpc.ROW_OF(*row_id))
         except CallError:
             return None
         return None if parts is None else row_from_wire(parts)
 
     async def _on_row_of(self, type_name: str, path: str) -> list[Any] | None:
         """Return the encoded row of an actor on this node; None if it is not here, or is ending or moving."""
-        cell = self._lifecycle.local_cell(type_name, (SPAWNED, path))
+        cell = self._supervision.local_cell(type_name, (SPAWNED, path))
         state = spawn_state_of(cell)
         if cell is None or state is None or state.row is None or cell.life.is_ending_permanently:
             return None
@@ -179,7 +179,7 @@ class ActorRevival:
             return are_others_at_work
         type_name, _ = actor
         needs_majority = not is_decided_by_store(snapshot.last_view) and not all_continue(snapshot.last_view)
-        if needs_majority and self._host.kinds.named(type_name).supervises:
+        if needs_majority and self._host.classes.named(type_name).supervises:
             return False  # since release 0.4, this notice is how a program learns that its tree starts anew
         return are_others_at_work or not snapshot.has_rejoined or _row_id_of(actor) in snapshot.rows
 
@@ -199,12 +199,12 @@ class ActorRevival:
         snapshot.former_peers = {member.id for member in last_view.members}
         snapshot.rows.update((row.id, row) for row in replicated if row.ended is None)
         self._add_running_actors(snapshot)
-        snapshot.always_on.update(self._lifecycle.always_on.known_origins())
+        snapshot.always_on.update(self._supervision.always_on.known_origins())
 
         # Even a node without actors has work to do if it knows of stops, which the others may lack. And its watches
         # must wait for the actors that the others bring back.
         has_actors = bool(snapshot.rows or snapshot.always_on or self._spawned)
-        has_watches = bool(self._lifecycle.watchers.table.by_number)
+        has_watches = bool(self._supervision.watchers.table.by_number)
         if not has_actors and not has_watches and self._stop_exchange.log.is_empty:
             return
         self._snapshot = snapshot
@@ -264,7 +264,7 @@ class ActorRevival:
     def _current_view(self) -> View | None:
         """The view of this node's current incarnation, once it has one."""
         is_member = self._registry.has_view and self._registry.me is not None
-        return self._host.kinds.view if is_member else None
+        return self._host.classes.view if is_member else None
 
     async def _wait_for_former_peers(self, snapshot: FenceSnapshot, view: View) -> None:
         """Wait briefly until the members of the last view before the fence have joined too."""
@@ -272,7 +272,7 @@ class ActorRevival:
             return  # no other generation can serve
         is_merge = snapshot.was_serving and snapshot.is_new_generation(view)
         deadline = monotonic() + (MERGE_WAIT if is_merge else REJOIN_WAIT)
-        while not snapshot.former_peers <= self._host.kinds.members.keys():
+        while not snapshot.former_peers <= self._host.classes.members.keys():
             left = deadline - monotonic()
             if left <= 0:
                 return
@@ -285,7 +285,7 @@ class ActorRevival:
                 await asyncio.sleep(0)
             # Without an origin the request is one of an earlier release, so its stop may not be in the log.
             if snapshot.may_bring_back(view, knows_all_stops=knows_all_stops and origin is not None):
-                self._lifecycle.always_on.revive(actor, origin, view.number)
+                self._supervision.always_on.revive(actor, origin, view.number)
             elif snapshot.is_new_generation(view):
                 self._losses.log_end(display(*actor), "it kept running, but may have been stopped meanwhile")
         snapshot.always_on.clear()
@@ -310,7 +310,7 @@ class ActorRevival:
             running = await self._claim(with_inner_skips(row, children))
             # In its own generation, a tree that has kept its row has also kept its children.
             if running is not None and (snapshot.is_new_generation(view) or running.claim != row.claim):
-                await self._lifecycle.tree_changes.restore(row, children, with_added=knows_all_stops)
+                await self._supervision.tree_changes.restore(row, children, with_added=knows_all_stops)
             for done in rows_of_tree(row, children):
                 snapshot.rows.pop(done.id, None)
 
@@ -331,7 +331,7 @@ class ActorRevival:
             return False
         # A row without an origin was spawned by an earlier release, so its stop may not be in the log.
         would_know_its_stop = knows_all_stops and origin_in(row.claim) is not None
-        is_supervisor = self._host.kinds.named(row.type_name).supervises
+        is_supervisor = self._host.classes.named(row.type_name).supervises
         return snapshot.may_bring_back(view, knows_all_stops=would_know_its_stop, is_supervisor=is_supervisor)
 
     def _has_survived_takeover(self, snapshot: FenceSnapshot, view: View) -> bool:
@@ -353,7 +353,7 @@ class ActorRevival:
         def may_be_spawned_again(row: RegistryRow) -> bool:
             if row.parent is not None:
                 return options_in(row.notes).is_declared is False
-            is_supervisor = self._host.kinds.named(row.type_name).supervises
+            is_supervisor = self._host.classes.named(row.type_name).supervises
             return not (has_survived_takeover or (is_supervisor and is_new_generation))
 
         return [as_provisional(row) if may_be_spawned_again(row) else row for row in rows]
@@ -365,13 +365,13 @@ class ActorRevival:
         self._losses.report_own([row for row in others if row.id in snapshot.ran_here])
         if snapshot.is_new_generation(view):
             # A machine that has lost power logs nothing, so the nodes that had its actors' rows speak for it.
-            members = self._host.kinds.members
+            members = self._host.classes.members
             left_behind = [row for row in others if row.host is not None and row.host[0] not in members]
             self._losses.report_left_behind(left_behind)
 
     async def _claim(self, row: RegistryRow) -> RegistryRow | None:
         """Start an actor unless its name is taken. Return the row of the one that runs, or None if it was stopped."""
-        running = await self._system.repeat(partial(self._try_claim, row), delays(FIRST_RETRY, LAST_RETRY))
+        running = await self._node_calls.repeat(partial(self._try_claim, row), delays(FIRST_RETRY, LAST_RETRY))
         if running is not None and row.id in self._spawned and origin_in(running.claim) is not None:
             self._spawned[row.id] = running  # a later stop names the origin of this one
             self.forget_if_stopped(row.actor)
@@ -402,7 +402,7 @@ class ActorRevival:
                 return living
         # The name may be held by another actor that was stopped, and ends as soon as its node hears of that.
         may_be_stopped = origin_in(row.claim) is not None and self._stop_exchange.log.knows(row.actor)
-        can_find_out = node is None or self._lifecycle.supports(node, rpc.ROW_OF)
+        can_find_out = node is None or self._supervision.supports(node, rpc.ROW_OF)
         return TryAgain() if may_be_stopped and can_find_out else requested
 
 

@@ -55,11 +55,11 @@ _GENERATION_CHARACTERS = 8
 class StopExchange:
     """One node's log of stops, and its exchange with the other members."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self.log = StopLog()
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
+        self._node_calls = node_calls
+        self._supervision = supervision
         self._unsent: list[StopRecord] = []
         self._latest_announcement: asyncio.Task[None] | None = None
         self._overdue: dict[Member, asyncio.Task[None]] = {}
@@ -69,8 +69,8 @@ class StopExchange:
         """The members of the last view."""
         self._needs_first_copy = False
         self._first_copy: asyncio.Task[None] | None = None
-        system.serve(rpc.STOPPED, self._on_stopped)
-        system.serve(rpc.STOP_LOG, self._on_stop_log)
+        node_calls.serve(rpc.STOPPED, self._on_stopped)
+        node_calls.serve(rpc.STOP_LOG, self._on_stop_log)
 
     # ---- origins: which start of an actor a stop is about ----------------------------------------
 
@@ -82,14 +82,14 @@ class StopExchange:
         """Return the origin of a local actor; None if it has none, because it would not come back after a fence."""
         state = spawn_state_of(cell)
         if state is None:
-            return self._lifecycle.always_on.origin_of((cell.kind.name, cell.key))
+            return self._supervision.always_on.origin_of((cell.actor_class.name, cell.key))
         return None if state.row is None else origin_in(state.row.claim)
 
     def is_stopped(self, actor: ActorId, origin: StartOrigin | None) -> bool:
         """Return whether the actor that began at `origin` is known to have been stopped."""
         if origin is None:
             return False
-        view = self._host.kinds.view
+        view = self._host.classes.view
         if view is not None and all_continue(view):
             return self.log.cancels(actor, origin)  # the sides of a split are equals, so the later call wins
         # A cluster that has yielded may have stopped its own actor of this name. That says nothing about this one.
@@ -102,13 +102,13 @@ class StopExchange:
     @property
     def now_ms(self) -> int:
         """The Unix time, but not before the start of any member, in case this machine's clock is far behind."""
-        member_starts = [member.started_ms for member in self._host.kinds.members.values()]
+        member_starts = [member.started_ms for member in self._host.classes.members.values()]
         return max([int(self._host.wall_clock.now() * 1000), *member_starts])
 
     @property
     def _short_generation(self) -> str:
         """A short name for the cluster's current generation; empty without a view."""
-        view = self._host.kinds.view
+        view = self._host.classes.view
         return "" if view is None else view.lineage[-_GENERATION_CHARACTERS:].replace("-", "")
 
     # ---- stops on this node ----------------------------------------------------------------------
@@ -158,7 +158,7 @@ class StopExchange:
 
     def _add(self, stop: StopRecord) -> None:
         self.log.add(stop)
-        self._lifecycle.revival.forget_if_stopped(stop.actor)
+        self._supervision.revival.forget_if_stopped(stop.actor)
 
     # ---- stops on other nodes --------------------------------------------------------------------
 
@@ -178,9 +178,9 @@ class StopExchange:
     def _must_end(self, actor: ActorId) -> bool:
         """Return whether this node runs an actor, or keeps it always on, although the log says that it was stopped."""
         type_name, key = actor
-        kind = self._host.kinds.by_name.get(type_name)
-        cell = None if kind is None else kind.cells.get(key)
-        origin = self._lifecycle.always_on.origin_of(actor) if cell is None else self.origin_of(cell)
+        actor_class = self._host.classes.by_name.get(type_name)
+        cell = None if actor_class is None else actor_class.cells.get(key)
+        origin = self._supervision.always_on.origin_of(actor) if cell is None else self.origin_of(cell)
         return self.is_stopped(actor, origin)
 
     async def _end_cancelled(self, actor: ActorId) -> None:
@@ -191,13 +191,13 @@ class StopExchange:
             "an actor stops, because it was stopped in another part of the cluster", actor=display(*actor)
         )
         with contextlib.suppress(CallError):  # this node was fenced meanwhile, which has ended the actor too
-            await self._system.call(self._host.node_id, rpc.STOP(*actor))
-        self._lifecycle.always_on.allow_start(actor)
+            await self._node_calls.call(self._host.node_id, rpc.STOP(*actor))
+        self._supervision.always_on.allow_start(actor)
 
     async def _on_stop_log(self, digest: int) -> list[Any]:
         """Return since when this node's log is complete, and its stops unless the caller's `digest` is the same."""
         # The caller is about to start the actors that it finds no row for, so those that run here need theirs first.
-        await self._lifecycle.survivors.wait_until_registered()
+        await self._supervision.survivors.wait_until_registered()
         stops = None if digest == self.log.digest else [stop.to_wire() for stop in self.log.stops()]
         return [self.log.complete_since_ms, stops]
 
@@ -272,7 +272,7 @@ class StopExchange:
 
     def _peers(self) -> list[Member]:
         """Return the other members that take part in the exchange; none if this node does not."""
-        members = self._host.kinds.members
+        members = self._host.classes.members
         here = self._host.node_id
         if not _takes_part(members.get(here)):
             return []
@@ -282,12 +282,12 @@ class StopExchange:
         """Repeat a request until this incarnation of a member answers. Return None if it refuses, or has left."""
 
         def is_member() -> bool:
-            return self._lifecycle.registry.identity_of(member.id) == member.identity
+            return self._supervision.registry.identity_of(member.id) == member.identity
 
-        attempt = partial(self._system.call, member.id, request)
+        attempt = partial(self._node_calls.call, member.id, request)
         pauses = delays(FIRST_RETRY, LAST_RETRY)
         try:
-            return await self._system.repeat(attempt, pauses, while_=is_member, despite=(Unreachable, CallTimeout))
+            return await self._node_calls.repeat(attempt, pauses, while_=is_member, despite=(Unreachable, CallTimeout))
         except CallError:
             return None
 

@@ -73,12 +73,12 @@ def with_inner_skips(row: RegistryRow, children: RowsByParent) -> RegistryRow:
 class TreeChanges:
     """Sends the changes of the trees that one node knew, and applies those for its own supervisors."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._stop_exchange = lifecycle.stop_exchange
-        system.serve(rpc.RESTORE_CHILDREN, self._on_restore_children)
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._stop_exchange = supervision.stop_exchange
+        node_calls.serve(rpc.RESTORE_CHILDREN, self._on_restore_children)
 
     # ---- on the node that has rejoined -----------------------------------------------------------
 
@@ -113,15 +113,15 @@ class TreeChanges:
         request = rpc.RESTORE_CHILDREN(type_name, path, removed, completions, [row.to_wire() for row in added])
 
         async def attempt() -> TryAgain | None:
-            host, _ = await self._lifecycle.registry.find(type_name, (SPAWNED, path))
+            host, _ = await self._supervision.registry.find(type_name, (SPAWNED, path))
             if host is None:  # the supervisor has ended
                 return None
             node, _ = host
-            if not self._lifecycle.supports(node, rpc.RESTORE_CHILDREN):
+            if not self._supervision.supports(node, rpc.RESTORE_CHILDREN):
                 return None
-            return None if await self._system.call(node, request) else TryAgain()
+            return None if await self._node_calls.call(node, request) else TryAgain()
 
-        await self._system.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY))
+        await self._node_calls.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY))
 
     # ---- on the supervisor's node ----------------------------------------------------------------
 
@@ -137,32 +137,32 @@ class TreeChanges:
             completions: The declarations whose children have had their run, encoded.
             added: The rows of the children that it must add, encoded.
         """
-        lifecycle = self._lifecycle
-        parent = lifecycle.local_cell(type_name, (SPAWNED, path))
+        supervision = self._supervision
+        parent = supervision.local_cell(type_name, (SPAWNED, path))
         state = spawn_state_of(parent)
         if parent is None or state is None or parent.life.is_ending_permanently:
             return False
-        if not parent.kind.supervises:
+        if not parent.actor_class.supervises:
             return True  # any other parent spawns its children itself
         if state.declared is None or state.is_declaring:
             return False
         for name in removed:
             child = _declared_child(parent, name)
             if child is not None:
-                await lifecycle.stop(child, by=parent)
+                await supervision.stop(child, by=parent)
         if not state.restarts:  # a restart gives finished children another run
             for name in _finished_children(state, set(completions)):
                 child = _declared_child(parent, name)
                 if child is not None:
-                    await lifecycle.stopper.stop(child, supervisors_reason="ended")
+                    await supervision.stopper.stop(child, supervisors_reason="ended")
         await asyncio.gather(*(self._add_child(parent, row_from_wire(parts)) for parts in added))
         return True
 
     async def _add_child(self, parent: Cell, row: RegistryRow) -> None:
         """Add a child again from its former row, unless it was stopped or the supervisor has it already."""
-        spawner = self._lifecycle.spawner
-        me = self._lifecycle.registry.me
-        ref = spawner.make_ref(self._host.kinds.named(row.type_name), (SPAWNED, row.path))
+        spawner = self._supervision.spawner
+        me = self._supervision.registry.me
+        ref = spawner.make_ref(self._host.classes.named(row.type_name), (SPAWNED, row.path))
         children = children_of(parent)
         is_known = children is not None and ref in children
         if me is not None and not is_known and not self._stop_exchange.is_row_stopped(row):

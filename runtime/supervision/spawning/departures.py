@@ -46,12 +46,12 @@ END_BATCH_INTERVAL = 0.005
 class DepartureReports:
     """The reports about the spawned actors whose cells were removed from one node."""
 
-    def __init__(self, host: Host, routes: RouteTable, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, routes: RouteTable, supervision: ActorLifecycle) -> None:
         """Create the reporter. It has `routes` look again for an actor that has left."""
         self._host = host
         self._routes = routes
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._supervision = supervision
+        self._registry = supervision.registry
         self._reports: dict[RowId, asyncio.Task[None]] = {}
         self._unacknowledged_ends: dict[RowId, str] = {}
         """The claim ids of the actors that have ended here, until the registry has acknowledged that."""
@@ -64,8 +64,8 @@ class DepartureReports:
         """Report that a spawned actor's cell was removed. `reason` is the one that its `on_stop` was given."""
         state = require_spawn_state(cell)
         self._registry.running.remove(state)
-        self._routes.location_changed(cell.kind.name, cell.key)
-        self._lifecycle.first_starts.cell_removed(cell)
+        self._routes.location_changed(cell.actor_class.name, cell.key)
+        self._supervision.first_starts.cell_removed(cell)
         has_finished = state.is_down and state.down_event == ChildEvent.ENDED and state.restart is TRANSIENT
         if reason == "leaving" and has_finished:
             reason = "ended"  # its supervisor has not said so yet, but it must not start again elsewhere
@@ -80,29 +80,29 @@ class DepartureReports:
         if reason == "leaving" and me is not None:
             assert state.row is not None, "an actor that outlives its node has a row"
             self._start_report(state.row, self._hand_to_registry(state, state.row, me))
-        self._lifecycle.child_reports.report_move(cell)
-        self._lifecycle.watched.actor_moved(cell.kind.name, cell.key)
+        self._supervision.child_reports.report_move(cell)
+        self._supervision.watched.actor_moved(cell.actor_class.name, cell.key)
 
     async def _hand_to_registry(self, state: SpawnState, row: RegistryRow, me: Identity) -> None:
         """Store an actor's last changes in its row, and wait until the registry has started it on another node."""
-        await self._lifecycle.row_writer.write(state)
+        await self._supervision.row_writer.write(state)
         await self._registry.released(row.id, me)
 
     def _report_end(self, cell: Cell, state: SpawnState, reason: str) -> None:
         """Report an actor that has ended permanently."""
-        lifecycle = self._lifecycle
-        type_name = cell.kind.name
+        supervision = self._supervision
+        type_name = cell.actor_class.name
         me = self._registry.me
         if state.row is None:
             self._registry.locations.record_stop(type_name, cell.key)
         # A stop on purpose is logged, so that a node which is away does not bring the actor back.
         if reason not in (FENCED, "leaving") and not state.is_stopped_by_parent:
             # The origin identifies the actor's start. Only an actor that could be brought back has one.
-            origin = lifecycle.stop_exchange.origin_of(cell)
+            origin = supervision.stop_exchange.origin_of(cell)
             if origin is not None:
-                lifecycle.stop_exchange.record((type_name, cell.key), origin)
-        supervisor_report = lifecycle.child_reports.report(cell, ChildEvent.GONE, reason)
-        lifecycle.watched.actor_ended(type_name, cell.key, reason)
+                supervision.stop_exchange.record((type_name, cell.key), origin)
+        supervisor_report = supervision.child_reports.report(cell, ChildEvent.GONE, reason)
+        supervision.watched.actor_ended(type_name, cell.key, reason)
         if state.row is not None and reason != FENCED and me is not None:
             self._unacknowledged_ends[state.row.id] = state.row.claim
             batch_is_due = self._join_batch() if state.is_stopped_by_parent else None
@@ -135,7 +135,7 @@ class DepartureReports:
         await self._registry.ended(row.id, me, reason)
         if self.is_reporting_end(row):
             del self._unacknowledged_ends[row.id]
-        await self._lifecycle.stop_exchange.wait_until_announced()
+        await self._supervision.stop_exchange.wait_until_announced()
         if supervisor_report is not None:
             await asyncio.wait([supervisor_report])
 
@@ -175,7 +175,7 @@ class DepartureReports:
         while self.can_hand_over() and self._registry.has_view and (left := deadline - monotonic()) > 0:
             if self._reports:
                 await asyncio.wait(list(self._reports.values()), timeout=min(left, HANDOVER_CHECK_INTERVAL))
-            elif self._registry.is_clear and self._lifecycle.locator.is_clear:
+            elif self._registry.is_clear and self._supervision.locator.is_clear:
                 return  # no replica is left to hand over, and no message waits for a lookup
             else:
                 await self._host.wait_for_view(HANDOVER_CHECK_INTERVAL)
@@ -187,5 +187,5 @@ class DepartureReports:
     def has_successors(self) -> bool:
         """Return whether there is another member that is not leaving, and so can take over this node's actors."""
         here = self._host.node_id
-        members = self._host.kinds.members.values()
+        members = self._host.classes.members.values()
         return any(member.id != here and not member.leaving for member in members)

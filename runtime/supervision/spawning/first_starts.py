@@ -30,12 +30,12 @@ _Outcome = list[Exception] | None
 class FirstStarts:
     """Both ends of the RPC method `FIRST_START`, which starts a new child and returns how that went."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._lifecycle = lifecycle
+        self._supervision = supervision
         self._outcomes: dict[Cell, asyncio.Future[_Outcome]] = {}
         """The first starts that are in progress on this node."""
-        system.serve(rpc.FIRST_START, self._on_first_start)
+        node_calls.serve(rpc.FIRST_START, self._on_first_start)
 
     # ---- on the supervisor's node ----------------------------------------------------------------
 
@@ -49,44 +49,44 @@ class FirstStarts:
 
         # Shielded, because the child must start or end even if the caller stops waiting.
         # Meanwhile the supervisor answers `Supervisor.child`, which the starting child may call.
-        with self._lifecycle.child_lookups.while_waiting(parent, child):
+        with self._supervision.child_lookups.while_waiting(parent, child):
             await shielded(self._host.background(start()))
         if error is None:
             return
-        if isinstance(error, parent.kind.actor.failures):  # raised as it is, it would fail the supervisor
+        if isinstance(error, parent.actor_class.actor.failures):  # raised as it is, it would fail the supervisor
             raise _not_started(display(child._type_name, child._key), node, error) from error
         raise error
 
     async def _start(self, parent: Cell, child: ActorRef, node: str | None) -> Exception | None:
         """Have the child's node start it. If that fails, make the parent forget the child, and return the error."""
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         actor = display(child._type_name, child._key)
-        children = lifecycle.supervisors.ensure_children(parent)
+        children = supervision.supervisors.ensure_children(parent)
         error: Exception
         if node is None:
-            await lifecycle.stopper.stop(child)
+            await supervision.stopper.stop(child)
             what = f"{actor} was not started, because no node fits its placement: start one, or add it without wait"
             error = Unreachable(what, certainty=NOT_SENT, actor=actor)
-        elif not lifecycle.supports(node, rpc.FIRST_START):
+        elif not supervision.supports(node, rpc.FIRST_START):
             # A node of an earlier release can only start it, and reports a failure to the supervisor as usual.
-            lifecycle.executor.execute(parent, children, [StartChild(child, 0.0, None, 0)])
+            supervision.executor.execute(parent, children, [StartChild(child, 0.0, None, 0)])
             return None
         else:
-            outcome = await lifecycle.relatives.call_host_of(child, rpc.FIRST_START(child._type_name, child._key))
+            outcome = await supervision.relatives.call_host_of(child, rpc.FIRST_START(child._type_name, child._key))
             if outcome is None:
                 error = ActorStopped(f"{actor} has ended before it was up", certainty=NOT_SENT, actor=actor, node=node)
             elif outcome:
                 error = outcome[0]
             else:
                 return None
-        lifecycle.executor.execute(parent, children, children.gone(child))
+        supervision.executor.execute(parent, children, children.gone(child))
         return error
 
     # ---- on the child's node ---------------------------------------------------------------------
 
     async def _on_first_start(self, type_name: str, key: Any) -> _Outcome:
         """Start an actor. Return no error once it is up, or its error once it has ended; None if it is not here."""
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         if cell is None or cell.life.is_ending_permanently:
             return None
         if not require_spawn_state(cell).is_down:
@@ -96,13 +96,13 @@ class FirstStarts:
             outcome = self._host.loop.create_future()
             self._outcomes[cell] = outcome
             # Start it at once, as a first start and not as a restart.
-            self._lifecycle.child_side.revive(type_name, key, 0.0, None, 0, False)
+            self._supervision.child_side.revive(type_name, key, 0.0, None, 0, False)
         errors = await shielded(outcome)
         if errors:
             # Answer only once the name is free again, so that the caller can add another child at once.
             while cell.is_registered:
                 await self._host.wait_until_retired(cell)
-            await self._lifecycle.departures.wait_until_reported(type_name, key)
+            await self._supervision.departures.wait_until_reported(type_name, key)
         return errors
 
     def actor_started(self, cell: Cell) -> None:
@@ -123,7 +123,7 @@ class FirstStarts:
         if outcome is None:
             return False
         outcome.set_result([self._sendable_error(cell, error)])
-        self._lifecycle.child_side.remove(cell.kind.name, cell.key)
+        self._supervision.child_side.remove(cell.actor_class.name, cell.key)
         return True
 
     def _sendable_error(self, cell: Cell, error: BaseException) -> Exception:

@@ -2,7 +2,7 @@
 
 A *row* is a spawned actor's entry in the replicated registry, and its *leader* is the member that decides its changes.
 The row's `claim` is the id of the spawn, its `spec` has the encoded arguments and placement, and its `notes` the
-supervision state that moves with the actor. `registry.me` is this node's incarnation. `kind` is the node's record of an
+supervision state that moves with the actor. `registry.me` is this node's incarnation. `actor_class` is the node's record of an
 actor class, which `is_here` if this process has imported it.
 """
 
@@ -36,26 +36,26 @@ if TYPE_CHECKING:
 class SpawnedCells:
     """Creates the cells of one node's spawned actors, and answers other nodes' questions about them."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._supervision = supervision
+        self._registry = supervision.registry
         self.local_arguments: dict[str, Arguments] = {}
         """The arguments of the node-local actors that are being spawned, by claim id. They are not in the rows."""
         self._last_parent_ref: ActorRef | None = None
-        system.serve(rpc.RESPAWN, self._on_respawn)
-        system.serve(rpc.HAS, self._on_has)
-        system.serve(rpc.LOAD, self._on_load)
+        node_calls.serve(rpc.RESPAWN, self._on_respawn)
+        node_calls.serve(rpc.HAS, self._on_has)
+        node_calls.serve(rpc.LOAD, self._on_load)
 
     # ---- the orders of the registry --------------------------------------------------------------
 
     def confirm(self, row: RegistryRow) -> bool:
         """Return whether this node already has the actor of a row, or is reporting its end, so it must not start it."""
-        state = spawn_state_of(self._lifecycle.local_cell(*row.actor))
+        state = spawn_state_of(self._supervision.local_cell(*row.actor))
         if state is None or state.row is None or state.row.claim != row.claim:
-            return self._lifecycle.departures.is_reporting_end(row)
+            return self._supervision.departures.is_reporting_end(row)
         state.row = row
-        self._lifecycle.row_writer.write_soon(state)  # a leader of an earlier release has not stored a new spec
+        self._supervision.row_writer.write_soon(state)  # a leader of an earlier release has not stored a new spec
         return True
 
     async def begin(
@@ -74,20 +74,20 @@ class SpawnedCells:
             Unreachable: If this node does not host the class.
             NodeStopped: If the incarnation that the row names has ended or is leaving.
         """
-        lifecycle = self._lifecycle
-        kind = self._host.kinds.named(row.type_name)
+        supervision = self._supervision
+        actor_class = self._host.classes.named(row.type_name)
         key = SPAWNED, row.path
         inherited = None
-        if children is not None and kind.is_here:
-            inherited = await lifecycle.supervisors.restore_children(kind, key, children)
+        if children is not None and actor_class.is_here:
+            inherited = await supervision.supervisors.restore_children(actor_class, key, children)
 
         # Start nothing if the actor is here already, has just ended here, or this node takes no actors.
-        while (cell := kind.cells.get(key)) is not None and _is_predecessor(cell, row):
+        while (cell := actor_class.cells.get(key)) is not None and _is_predecessor(cell, row):
             await self._host.wait_until_retired(cell)
         if cell is not None:
             require_spawn_state(cell).row = row
             return
-        if lifecycle.departures.is_reporting_end(row):
+        if supervision.departures.is_reporting_end(row):
             return
         if self._host.is_leaving or not self._registry.has_view or row.host != self._registry.me:
             raise NodeStopped(f"node {self._host.node_id} starts no more actors", certainty=NOT_SENT)
@@ -97,63 +97,63 @@ class SpawnedCells:
         args, kwargs = arguments if arguments is not None else arguments_in(self._host.codec, row.spec)
         parent = self._parent_ref(row.parent)
         has_moved = is_restart and not is_held and row.is_named
-        waits_for_turn = has_moved and lifecycle.moved_children.must_ask(parent)
+        waits_for_turn = has_moved and supervision.moved_children.must_ask(parent)
         state = SpawnState(args, kwargs, row.restart, parent, spec=row.spec, is_down=is_held or waits_for_turn, row=row)
-        cell = self._create_cell(kind, key, state)
+        cell = self._create_cell(actor_class, key, state)
         cell.children = inherited or None
         if row.notes is not NONE:
             state.restore_from(row.notes)
             if state.watching and not is_restart and is_revived_claim(row.claim):
-                lifecycle.revival.expect_returns()  # the actors that it watches may be a moment behind it
-            lifecycle.watchers.resume(cell)
+                supervision.revival.expect_returns()  # the actors that it watches may be a moment behind it
+            supervision.watchers.resume(cell)
 
         # A revived claim is that of an actor which a node has brought back after it was declared lost and has rejoined.
         has_run_before = is_restart or is_revived_claim(row.claim)
-        if has_run_before and lifecycle.stop_exchange.is_row_stopped(row):
+        if has_run_before and supervision.stop_exchange.is_row_stopped(row):
             cell.retire("stopped")  # another part of the cluster has stopped it, while it had no node in this one
         elif waits_for_turn:
-            lifecycle.moved_children.wait_for_turn(cell)
+            supervision.moved_children.wait_for_turn(cell)
 
     async def stop(self, ref: Any) -> None:
         """Stop an actor that the registry no longer wants, wherever it runs, and wait until it has ended."""
-        await self._lifecycle.stopper.stop(ref)
+        await self._supervision.stopper.stop(ref)
 
     # ---- creating a cell -------------------------------------------------------------------------
 
     def start_without_row(
-        self, kind: HostedClass, key: Any, props: Props[Any], restart: Restart, parent: ActorId | None, *, is_held: bool
+        self, actor_class: HostedClass, key: Any, props: Props[Any], restart: Restart, parent: ActorId | None, *, is_held: bool
     ) -> None:
         """Create the cell of an unnamed, node-local actor. If it `is_held`, it waits for its supervisor to start it."""
         state = SpawnState(props.args, props.kwargs, restart, self._parent_ref(parent), is_down=is_held)
-        self._create_cell(kind, key, state)
+        self._create_cell(actor_class, key, state)
 
-    def _create_cell(self, kind: HostedClass, key: Any, state: SpawnState) -> Cell:
+    def _create_cell(self, actor_class: HostedClass, key: Any, state: SpawnState) -> Cell:
         """Give an actor its cell, start it unless it is to stay down, and deliver the messages that waited for it.
 
         Raises:
             Unreachable: If this node does not host the class.
         """
         host = self._host
-        if not kind.is_here:
+        if not actor_class.is_here:
             raise Unreachable(
-                f"{display(kind.name, key)} cannot be started: node {host.node_id} {kind.why_not_here}",
+                f"{display(actor_class.name, key)} cannot be started: node {host.node_id} {actor_class.why_not_here}",
                 certainty=NOT_SENT,
-                actor=display(kind.name, key),
+                actor=display(actor_class.name, key),
                 node=host.node_id,
             )
-        cell = host.make_cell(kind, key)
+        cell = host.make_cell(actor_class, key)
         cell.spawn_state = state
         cell.life = LifeState(is_spawned=True)
         self._registry.running.add(state)
         if host.spawned_while_fencing is not None:
             host.spawned_while_fencing.append(cell)  # so that the fence in progress ends it too
         if state.parent is None:
-            self._lifecycle.supervisors.root.add(cell.me, state.restart)
+            self._supervision.supervisors.root.add(cell.me, state.restart)
         if state.is_down:
             cell.life.stay_down()
         else:
             cell.revive_at(monotonic())
-        self._lifecycle.locator.started_here(kind, key)
+        self._supervision.locator.started_here(actor_class, key)
         return cell
 
     def _parent_ref(self, parent: ActorId | None) -> ActorRef | None:
@@ -164,7 +164,7 @@ class SpawnedCells:
         ref = self._last_parent_ref
         if ref is None or ref._key != key or ref._type_name != type_name:
             node_hint = self._host.node_id if is_spawned(key) else None  # a wrong one is corrected by a lookup
-            ref = self._host.kinds.ref_by_name(type_name, key, node_hint)
+            ref = self._host.classes.ref_by_name(type_name, key, node_hint)
             self._last_parent_ref = ref
         return ref
 
@@ -178,13 +178,13 @@ class SpawnedCells:
         Returns:
             The name of an argument that differs, for a warning; only once for each actor on this node.
         """
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         state = spawn_state_of(cell)
         if cell is None or state is None or state.row is None or state.row.is_local or state.spec == spec:
             return None
-        if not constructor_accepts(cell.kind.actor.cls, (state.args, state.kwargs)):
-            self._lifecycle.redeclarer.store_spec(cell, spec)
-            await self._lifecycle.row_writer.write(state)
+        if not constructor_accepts(cell.actor_class.actor.cls, (state.args, state.kwargs)):
+            self._supervision.redeclarer.store_spec(cell, spec)
+            await self._supervision.row_writer.write(state)
             return None
         if state.has_warned_of_arguments:
             return None
@@ -197,10 +197,10 @@ class SpawnedCells:
 
         Its parent asks this when it spawns the name again. So an orphan goes from the root back to that parent.
         """
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         if cell is None or cell.life.is_ending_permanently:
             return None
-        self._lifecycle.child_reports.return_to_parent(cell)
+        self._supervision.child_reports.return_to_parent(cell)
         return cell.actor is not None
 
     async def _on_load(self) -> int:

@@ -6,7 +6,7 @@ actor started on some node, or answers with the living actor of that name.
 A *row* is a spawned actor's entry in the replicated registry, and its *leader* is the member that decides its changes.
 A *spec* is the encoded form of an actor's arguments and placement. A *held* actor gets a cell, and starts only when its
 supervisor says so. A node *stands by* while it has no view, because nodes that it cannot reach serve its cluster.
-`kind` is the node's record of an actor class, and `kinds` its table of them.
+`actor_class` is the node's record of an actor class, and `classes` its table of them.
 """
 
 from __future__ import annotations
@@ -95,13 +95,13 @@ class _PendingSpawn:
 class Spawner:
     """Carries out the spawns that are made on one node."""
 
-    def __init__(self, host: Host, router: Router, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, router: Router, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         """Create the spawner. The refs that it makes send their messages through `router`."""
         self._host = host
         self._router = router
-        self._system = system
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._registry = supervision.registry
         self._claim_numbers = itertools.count()
         self.unfinished: Counter[ActorRef] = Counter()
         """The children that their parents already know, but the registry may not, because their spawns still run."""
@@ -133,31 +133,31 @@ class Spawner:
             wait: Whether to wait for a new child's first start, and raise its error.
         """
         _check_spawn_arguments(props, name, restart, on)
-        kind = self._host.kinds.of(actor_type(props.cls))
-        await self._host.wait_until_hosted(kind)
+        actor_class = self._host.classes.of(actor_type(props.cls))
+        await self._host.wait_until_hosted(actor_class)
         key = new_actor_key(parent, name)
-        ref = self.make_ref(kind, key)
+        ref = self.make_ref(actor_class, key)
         options = NO_OPTIONS if shutdown is None else ChildOptions(shutdown=shutdown)
         transaction = open_transaction()
-        if transaction is None and parent is not None and parent.kind.supervises and _is_child(ref, parent):
+        if transaction is None and parent is not None and parent.actor_class.supervises and _is_child(ref, parent):
             # This comes first, because the supervisor forgets a child that gives way.
-            wanted = self.encode(ChildDeclaration(kind.name, restart, options), props, on)
-            await self._lifecycle.provisional.confirm_or_stop_child(ref, wanted)
+            wanted = self.encode(ChildDeclaration(actor_class.name, restart, options), props, on)
+            await self._supervision.provisional.confirm_or_stop_child(ref, wanted)
         was_child = parent is not None and _is_child(ref, parent)
 
-        stands_by = self._host.kinds.stands_by
+        stands_by = self._host.classes.stands_by
         if wait and transaction is not None:
             raise TypeError("add_child(wait=True) cannot wait in a durable turn, whose children start once it is saved")
-        placement = on if on is not None else kind.actor.options.placement
+        placement = on if on is not None else actor_class.actor.options.placement
         if (transaction is not None or stands_by) and not isinstance(placement, Local):
             props = self._with_copied_arguments(props)  # the caller may change them before the actor starts
 
         self.add_to_parent(parent, ref, restart, is_up=False, is_named=name is not None)
         # The parent declares children or restarts them in groups, so the child's position is recorded.
-        if parent is not None and name is not None and orders_children(parent.kind):
-            options = self._lifecycle.declarer.record_added_child(parent, ref, options, is_new=not was_child)
+        if parent is not None and name is not None and orders_children(parent.actor_class):
+            options = self._supervision.declarer.record_added_child(parent, ref, options, is_new=not was_child)
         new_parent = None if was_child else parent
-        declaration = ChildDeclaration(kind.name, restart, options)
+        declaration = ChildDeclaration(actor_class.name, restart, options)
         pending = _PendingSpawn(ref, props, declaration, on, parent, new_parent, name is not None, wait)
         self.unfinished[ref] += 1
 
@@ -168,7 +168,7 @@ class Spawner:
         if stands_by:
             # An application's lifespan must not wait: the platform ends the old replica only once this one listens.
             _, path = key
-            self._registry.postpone((kind.name, path), self._complete_as_member(pending))
+            self._registry.postpone((actor_class.name, path), self._complete_as_member(pending))
             return ref
         return await self._complete(pending)
 
@@ -191,7 +191,7 @@ class Spawner:
     async def _complete_as_member(self, pending: _PendingSpawn) -> None:
         """Complete a spawn once this node no longer stands by. Give up if the node stops first."""
         with contextlib.suppress(NodeStopped):
-            while self._host.kinds.stands_by:
+            while self._host.classes.stands_by:
                 await self._host.wait_for_view(STANDBY_CHECK_INTERVAL)
             await self._complete_without_caller(pending)
 
@@ -205,7 +205,7 @@ class Spawner:
 
     async def _complete(self, pending: _PendingSpawn) -> ActorRef:
         """Create or find the actor, bring its parent's records up to date, and return a ref that names its node."""
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         ref = pending.ref
         parent = pending.parent
         is_held = pending.wait and pending.new_parent is not None
@@ -221,27 +221,27 @@ class Spawner:
 
         # No node fits the placement yet. The parent's other children must not wait for this one.
         if parent is not None and node is None:
-            lifecycle.absent_children.mark_away(parent, ref, is_expected=False)
+            supervision.absent_children.mark_away(parent, ref, is_expected=False)
         if parent is not None and is_held and is_new:
-            await lifecycle.first_starts.start_and_wait(parent, ref, node)
+            await supervision.first_starts.start_and_wait(parent, ref, node)
         # A living actor was found. Its arguments are compared, unless it is node-local or the supervisor of a pool.
         if node is not None and not is_new and not declaration.is_local and ref._type_name != POOL:
             await self._warn_of_other_arguments(ref, node, declaration.spec)
         if parent is not None and parent.spawn_state is not None:
             # The spawn may have taken the child's name out of those that the parent skips.
-            await lifecycle.row_writer.write(require_spawn_state(parent))
+            await supervision.row_writer.write(require_spawn_state(parent))
         # An actor that was found running does not report a start, so its parent has to ask.
         if parent is not None and node is not None and not is_new and await self.ask_if_up(ref, node):
-            children = lifecycle.supervisors.ensure_children(parent)
-            lifecycle.executor.execute(parent, children, children.up(ref, monotonic()))
-        return self.make_ref(self._host.kinds.named(ref._type_name), ref._key, node)
+            children = supervision.supervisors.ensure_children(parent)
+            supervision.executor.execute(parent, children, children.up(ref, monotonic()))
+        return self.make_ref(self._host.classes.named(ref._type_name), ref._key, node)
 
     async def _warn_of_other_arguments(self, ref: ActorRef, node: str, spec: bytes) -> None:
         """Log a warning if the living actor that a spawn has found on `node` runs with other arguments than `spec`."""
         changed = None
-        if self._lifecycle.supports(node, rpc.RESPAWN):
+        if self._supervision.supports(node, rpc.RESPAWN):
             with contextlib.suppress(CallError):
-                changed = await self._system.call(node, rpc.RESPAWN(ref._type_name, ref._key, spec))
+                changed = await self._node_calls.call(node, rpc.RESPAWN(ref._type_name, ref._key, spec))
         if changed:
             self._host.log.warning(
                 "spawn has found a running actor of this name, which keeps its other arguments: stop it first, or "
@@ -259,14 +259,14 @@ class Spawner:
         """End a spawn that has failed or was rolled back. The parent to which it added the child forgets that."""
         self._mark_finished(ref)
         if new_parent is not None:
-            children = self._lifecycle.supervisors.ensure_children(new_parent)
-            self._lifecycle.executor.execute(new_parent, children, children.gone(ref))
+            children = self._supervision.supervisors.ensure_children(new_parent)
+            self._supervision.executor.execute(new_parent, children, children.gone(ref))
 
     async def add_again(self, parent: Cell, ref: ActorRef, row: RegistryRow) -> None:
         """Start a child that was added to an earlier activation of `parent`, from the row that it had then."""
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         self.add_to_parent(parent, ref, row.restart, is_up=False)
-        lifecycle.declarer.record_added_child(parent, ref, NO_OPTIONS, is_new=True)
+        supervision.declarer.record_added_child(parent, ref, NO_OPTIONS, is_new=True)
         self.unfinished[ref] += 1
         try:
             host, _ = await self._registry.claim(row, is_held=False)
@@ -275,8 +275,8 @@ class Spawner:
             raise
         self._mark_finished(ref)
         if host is None:
-            lifecycle.absent_children.mark_away(parent, ref, is_expected=False)
-        await lifecycle.row_writer.write(require_spawn_state(parent))
+            supervision.absent_children.mark_away(parent, ref, is_expected=False)
+        await supervision.row_writer.write(require_spawn_state(parent))
 
     # ---- creating the actor ----------------------------------------------------------------------
 
@@ -286,19 +286,19 @@ class Spawner:
         Raises:
             CodecError: If the actor may run on another node, and one of its arguments cannot be serialized.
         """
-        kinds = self._host.kinds
+        classes = self._host.classes
         codec = self._host.codec
-        kind = kinds.named(declaration.type_name)
-        placement = on if on is not None else kind.actor.options.placement
+        actor_class = classes.named(declaration.type_name)
+        placement = on if on is not None else actor_class.actor.options.placement
         # A class that other nodes can neither import nor be sent makes its actors node-local too.
-        is_only_here = kinds.hosts(kind) == (self._host.node_id,) and kind.actor.by_value
-        is_local = isinstance(placement, Local) or (is_only_here and not kind.actor.can_travel)
+        is_only_here = classes.hosts(actor_class) == (self._host.node_id,) and actor_class.actor.by_value
+        is_local = isinstance(placement, Local) or (is_only_here and not actor_class.actor.can_travel)
         try:
             packed_arguments = b"" if is_local else pack_arguments(codec, props.args, props.kwargs)
         except CodecError:
             raise self._explain_unserializable(props) from None
         spec = codec.pack([packed_arguments, placement_to_wire(placement)])
-        return ChildDeclaration(kind.name, declaration.restart, declaration.options, spec, is_local)
+        return ChildDeclaration(actor_class.name, declaration.restart, declaration.options, spec, is_local)
 
     def _explain_unserializable(self, props: Props[Any]) -> CodecError:
         """Return an error that names the constructor argument that cannot be encoded."""
@@ -326,25 +326,25 @@ class Spawner:
             is_named: Whether the caller gave a name.
             is_held: Whether a new actor only gets a cell, and starts when its supervisor says so.
         """
-        lifecycle = self._lifecycle
-        kind = self._host.kinds.named(ref._type_name)
-        parent_id = None if parent is None else (parent.kind.name, parent.key)
+        supervision = self._supervision
+        actor_class = self._host.classes.named(ref._type_name)
+        parent_id = None if parent is None else (parent.actor_class.name, parent.key)
         is_revivable = is_named and _comes_back_after_fence(declaration, parent)
         if is_revivable:
-            await lifecycle.stop_exchange.wait_for_first_copy()  # its start must count as later than all earlier stops
+            await supervision.stop_exchange.wait_for_first_copy()  # its start must count as later than all earlier stops
         me = self._registry.me
         assert me is not None, "a running node is in its own view"
         if declaration.is_local and not is_named:
             # Nobody looks it up by name, and it never moves. So it needs no row.
-            lifecycle.hosting.start_without_row(kind, ref._key, props, declaration.restart, parent_id, is_held=is_held)
+            supervision.hosting.start_without_row(actor_class, ref._key, props, declaration.restart, parent_id, is_held=is_held)
             return SpawnResult(self._host.node_id, is_new=True)
 
         claim_id = self._new_claim_id(me, parent, is_named=is_named)
         if is_revivable:
             # The origin adds when the spawn was made, so that a logged stop can say whether it cancels this start.
-            claim_id = str(lifecycle.stop_exchange.new_origin((kind.name, ref._key), claim_id))
+            claim_id = str(supervision.stop_exchange.new_origin((actor_class.name, ref._key), claim_id))
         _, path = ref._key
-        row_id = kind.name, path
+        row_id = actor_class.name, path
         row = RegistryRow(
             id=row_id,
             spec=declaration.spec,
@@ -357,16 +357,16 @@ class Spawner:
             version=(0, 0),
             notes=self._first_notes(row_id, declaration.options, parent),
         )
-        local_arguments = lifecycle.hosting.local_arguments
+        local_arguments = supervision.hosting.local_arguments
         if declaration.is_local:
             local_arguments[claim_id] = props.args, props.kwargs
         claim = partial(self._claim, ref, row, declaration, is_held=is_held)
         try:
-            result = await self._system.repeat(claim, RETRY_DELAY, despite=())
+            result = await self._node_calls.repeat(claim, RETRY_DELAY, despite=())
         finally:
             local_arguments.pop(claim_id, None)
         if is_revivable and parent is None:
-            await lifecycle.revival.remember_spawn(row, result.node, is_new=result.is_new)
+            await supervision.revival.remember_spawn(row, result.node, is_new=result.is_new)
         return result
 
     def _new_claim_id(self, me: Identity, parent: Cell | None, *, is_named: bool) -> str:
@@ -379,7 +379,7 @@ class Spawner:
         self, ref: ActorRef, row: RegistryRow, declaration: ChildDeclaration, *, is_held: bool
     ) -> SpawnResult | TryAgain:
         """Ask the registry once to create a row. Ask for a retry if it names an actor that is no longer there."""
-        relatives = self._lifecycle.relatives
+        relatives = self._supervision.relatives
         if relatives.is_last_member_leaving():
             raise relatives.no_host_error(ref._type_name, ref._key)
         host, is_new = await self._registry.claim(row, is_held=is_held)
@@ -387,7 +387,7 @@ class Spawner:
             return SpawnResult(None, is_new)
         node, _ = host
         if not is_new and row.parent is None:
-            await self._lifecycle.provisional.confirm_or_stop(ref, node, declaration)
+            await self._supervision.provisional.confirm_or_stop(ref, node, declaration)
         if not is_new and await self.ask_if_up(ref, node) is None:
             return TryAgain()  # the leader does not know yet that the actor has ended
         return SpawnResult(node, is_new)
@@ -404,7 +404,7 @@ class Spawner:
         parent_state.skipped, carried = parent_state.skipped.split_off_carried(child)
         if not carried:
             return notes_with_options(options)
-        self._lifecycle.row_writer.write_soon(parent_state)
+        self._supervision.row_writer.write_soon(parent_state)
         return Notes(encode_texts(options, carried))
 
     # ---- shared with the declaring of children ---------------------------------------------------
@@ -415,7 +415,7 @@ class Spawner:
         If the root had to supervise the actor there, the question also puts it back under its parent.
         """
         try:
-            return await self._system.call(node, rpc.HAS(ref._type_name, ref._key))
+            return await self._node_calls.call(node, rpc.HAS(ref._type_name, ref._key))
         except CallError:
             return None
 
@@ -429,7 +429,7 @@ class Spawner:
         """
         if parent is None:
             return
-        children = self._lifecycle.supervisors.ensure_children(parent)
+        children = self._supervision.supervisors.ensure_children(parent)
         if children.is_closing:
             raise ActorStopped(
                 f"{parent.name} is about to end, and starts no more children",
@@ -442,9 +442,9 @@ class Spawner:
             parent_state.skipped = parent_state.skipped.without_removed(child_name(parent.me, ref))
         children.add(ref, restart, is_up=is_up, is_named=is_named)
 
-    def make_ref(self, kind: HostedClass, key: Any, node: str | None = None) -> ActorRef:
+    def make_ref(self, actor_class: HostedClass, key: Any, node: str | None = None) -> ActorRef:
         """Return the ref of a spawned actor that is on `node`, by default on this one."""
-        return ref_class(kind.actor)(self._router, kind.name, key, node or self._host.node_id)
+        return ref_class(actor_class.actor)(self._router, actor_class.name, key, node or self._host.node_id)
 
 
 def new_actor_key(parent: Cell | None, name: str | None) -> tuple[str, str]:
@@ -482,4 +482,4 @@ def _comes_back_after_fence(declaration: ChildDeclaration, parent: Cell | None) 
     """
     if declaration.is_local or declaration.restart is TEMPORARY:
         return False
-    return parent is None or (parent.kind.supervises and declaration.options.is_declared is False)
+    return parent is None or (parent.actor_class.supervises and declaration.options.is_declared is False)

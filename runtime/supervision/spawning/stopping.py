@@ -32,12 +32,12 @@ LEAVE_DELAY = 1.0
 class ActorStopper:
     """Carries out the stops that are asked for on one node."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Create the stopper, which reaches other nodes through `system`."""
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+        """Create the stopper, which reaches other nodes through `node_calls`."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._registry = supervision.registry
 
     async def stop(self, ref: Any, *, supervisors_reason: str | None = None) -> None:
         """Stop an actor permanently, and wait until it has ended. A keyed actor is deactivated.
@@ -81,9 +81,9 @@ class ActorStopper:
             is_second_try = node == last_tried
             last_tried = node
             try:
-                was_there = await self._system.call(node, order) is not None
+                was_there = await self._node_calls.call(node, order) is not None
             except CallError as error:
-                if is_by_supervisor or node not in self._host.kinds.members:
+                if is_by_supervisor or node not in self._host.classes.members:
                     return TryAgain()
                 if isinstance(error, CallTimeout) and await self._is_responsive(node):
                     return TryAgain()  # a tree takes its time to stop, but each of its steps has a limit
@@ -92,32 +92,32 @@ class ActorStopper:
                 return TryAgain(LEAVE_DELAY)  # the node may be leaving, and the actor is then found elsewhere
             return None if was_there else AT_ONCE
 
-        await self._system.repeat(attempt, RETRY_DELAY, despite=())
+        await self._node_calls.repeat(attempt, RETRY_DELAY, despite=())
 
     async def _stop_keyed(self, type_name: str, key: Any, order: rpc.RpcRequest[Any]) -> None:
         """Have a keyed actor's owner deactivate it. During a network split, make sure that the stop is logged."""
-        kinds = self._host.kinds
-        kind = kinds.named(type_name)
+        classes = self._host.classes
+        actor_class = classes.named(type_name)
         actor = type_name, key
-        stop_log = self._lifecycle.stop_exchange.log
+        stop_log = self._supervision.stop_exchange.log
         # This is just after the actor's last logged stop, or 0. So it changes if the order below is logged.
         last_stop_before = stop_log.time_for(actor, 0)
-        await self._system.call(kinds.owner(kind, key, None), order)
+        await self._node_calls.call(classes.owner(actor_class, key, None), order)
         was_logged = stop_log.time_for(actor, 0) != last_stop_before
         # Only three nodes know that an actor is always on, and all of them may be on the other side of a split.
-        if self._lifecycle.revival.may_be_split and not was_logged and not kind.is_durable:
+        if self._supervision.revival.may_be_split and not was_logged and not actor_class.is_durable:
             await self._record_stop_of_name(actor)
 
     async def _record_stop_of_name(self, actor: ActorId) -> None:
         """Log the stop of an actor that runs nowhere here, because a node that is away could bring it back."""
-        stop_exchange = self._lifecycle.stop_exchange
-        stop_exchange.record(actor, None, after_ms=self._lifecycle.revival.spawned_at_ms(actor))
+        stop_exchange = self._supervision.stop_exchange
+        stop_exchange.record(actor, None, after_ms=self._supervision.revival.spawned_at_ms(actor))
         await stop_exchange.wait_until_announced()
 
     async def _is_responsive(self, node: str) -> bool:
         """Return whether a node answers a trivial request."""
         try:
-            await self._system.call(node, rpc.LOAD(), seconds=min(REPORT_TIMEOUT, self._system.timeout))
+            await self._node_calls.call(node, rpc.LOAD(), seconds=min(REPORT_TIMEOUT, self._node_calls.timeout))
         except CallError:
             return False
         return True

@@ -43,12 +43,12 @@ RETURN_WAIT = 2.0
 class AbsentChildren:
     """Tracks the children that are away, for the supervisors on one node."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         """Create the tracker. Its `view_changed` must be called for each view."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._registry = supervision.registry
         self._members: set[Identity] = set()
         """The members of the last view."""
         self._leaving: set[str] = set()
@@ -58,7 +58,7 @@ class AbsentChildren:
 
     def view_changed(self) -> None:
         """Mark the children on lost nodes as away, and check that actors that are down still have a supervisor."""
-        members = self._host.kinds.members.values()
+        members = self._host.classes.members.values()
         former_members = self._members
         were_leaving = self._leaving
         self._members = {member.identity for member in members}
@@ -71,13 +71,13 @@ class AbsentChildren:
         """Check each local actor against the new view, both as a parent and as a child."""
         for cell in self._host.walk():
             children = children_of(cell)
-            if children is not None and (has_lost_members or (newly_leaving and orders_children(cell.kind))):
+            if children is not None and (has_lost_members or (newly_leaving and orders_children(cell.actor_class))):
                 yield from self._review_children(cell, children, newly_leaving)
             # An actor that is down waits for its supervisor's order, which never comes if that was lost for good.
             state = spawn_state_of(cell)
             waits_for_parent = state is not None and state.is_down and state.parent is not None and not state.is_orphan
             if waits_for_parent and cell.is_registered:
-                self._lifecycle.child_reports.report(cell, ChildEvent.PROBE)  # only asks whether it is still known
+                self._supervision.child_reports.report(cell, ChildEvent.PROBE)  # only asks whether it is still known
                 yield TASK
             yield CHECK
 
@@ -102,16 +102,16 @@ class AbsentChildren:
         If it `is_expected` back soon, the starts of its later siblings wait for it.
         """
         children = children_of(parent)
-        if children is None or self._lifecycle.relatives.is_here(child):
+        if children is None or self._supervision.relatives.is_here(child):
             return
         if is_expected:
             self.expect(parent, children, child)
-        self._lifecycle.executor.execute(parent, children, children.moved(child))
+        self._supervision.executor.execute(parent, children, children.moved(child))
         self._host.background(self._remove_if_ended(parent, children, child))
 
     def expect(self, parent: Cell, children: SupervisedChildren, child: ActorRef) -> None:
         """Let a child's later siblings wait up to `RETURN_WAIT` seconds for its return, if their order matters."""
-        if not orders_children(parent.kind) or children.is_closing:
+        if not orders_children(parent.actor_class) or children.is_closing:
             return
         children.expect(child)
         earlier_timer = self._expectations.get((children, child))
@@ -123,11 +123,11 @@ class AbsentChildren:
     def _stop_expecting(self, parent: Cell, children: SupervisedChildren, child: ActorRef) -> None:
         del self._expectations[children, child]
         if self._host.ended is None:
-            self._lifecycle.executor.execute(parent, children, children.expect_no_more(child))
+            self._supervision.executor.execute(parent, children, children.expect_no_more(child))
 
     async def _remove_if_ended(self, parent: Cell, children: SupervisedChildren, child: ActorRef) -> None:
         """Remove an absent child if the registry says that it has ended. A restarted child reports by itself."""
-        unfinished_spawns = self._lifecycle.spawner.unfinished
+        unfinished_spawns = self._supervision.spawner.unfinished
 
         async def look_up() -> tuple[Identity | None, str | None] | TryAgain:
             if child in unfinished_spawns:  # the registry would say that it has no such actor, and then create it
@@ -143,6 +143,6 @@ class AbsentChildren:
                 return AT_ONCE
             return host, reason
 
-        host, reason = await self._system.repeat(look_up, RETRY_DELAY)
+        host, reason = await self._node_calls.repeat(look_up, RETRY_DELAY)
         if host is None:
-            self._lifecycle.report_handler.handle_event(parent, children, child, ChildEvent.GONE, reason or "lost")
+            self._supervision.report_handler.handle_event(parent, children, child, ChildEvent.GONE, reason or "lost")

@@ -36,7 +36,7 @@ class ChildLookups:
         awaited = self._awaited.setdefault(supervisor, [])
         awaited.append(child)
         try:
-            if supervisor.kind.supervises:
+            if supervisor.actor_class.supervises:
                 self._answer_queued(supervisor)
             yield
         finally:
@@ -67,7 +67,7 @@ class ChildLookups:
         if envelope.message.name != _LOOKUP or not has_caller or supervisor.children is None:
             return False
         # A subclass may have replaced the method with one that needs its own turn.
-        is_read_only = supervisor.kind.supervises and envelope.message.options.read_only
+        is_read_only = supervisor.actor_class.supervises and envelope.message.options.read_only
         # No turn may start unless the actor exists, cannot have been replaced, and its node holds its lease.
         if not (is_read_only and supervisor.is_sound and supervisor.host.gate.is_open):
             return False

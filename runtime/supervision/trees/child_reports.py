@@ -33,12 +33,12 @@ if TYPE_CHECKING:
 class ChildReports:
     """Sends the reports of one node's spawned actors."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Create the sender, which reaches other nodes through `system`."""
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+        """Create the sender, which reaches other nodes through `node_calls`."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._relatives = lifecycle.relatives
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._relatives = supervision.relatives
         self._unsent_ups: dict[ActorRef, list[Cell]] = {}
         """The children that have come up in this loop iteration, by their supervisor on another node."""
 
@@ -47,8 +47,8 @@ class ChildReports:
         state = require_spawn_state(cell)
         state.is_down = False
         state.started_at = monotonic()
-        self._lifecycle.first_starts.actor_started(cell)
-        if cell in self._lifecycle.child_side.starting_in_batch:
+        self._supervision.first_starts.actor_started(cell)
+        if cell in self._supervision.child_side.starting_in_batch:
             return  # the reply to the batch says so
         parent = state.parent
         if parent is None or state.is_orphan or self._relatives.is_here(parent):
@@ -69,11 +69,11 @@ class ChildReports:
         cells = [cell for cell in batch if not require_spawn_state(cell).is_down]
         node = self._relatives.node_for_batch(parent, rpc.REPORT_UP)
         if node is not None:
-            type_names = [cell.kind.name for cell in cells]
+            type_names = [cell.actor_class.name for cell in cells]
             paths = [cell.key[1] for cell in cells]
             request = rpc.REPORT_UP(parent._type_name, parent._key, self._host.node_id, type_names, paths)
             with contextlib.suppress(CallError):
-                if await self._system.call(node, request):
+                if await self._node_calls.call(node, request):
                     return
         for cell in cells:
             self._host.background(self._send(parent, cell, ChildEvent.UP, ""))
@@ -87,7 +87,7 @@ class ChildReports:
             why: The human-readable reason.
             error: The cause of a failure.
         """
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         state = require_spawn_state(cell)
         state.is_down = True
         state.down_event = event
@@ -100,11 +100,11 @@ class ChildReports:
         self._host.signal_retired(cell)
         if event == ChildEvent.HALTED:
             # The supervisor learns of this from the reply to its order. If it was lost, see if it has a successor.
-            if state.parent is not None and lifecycle.registry.known_host(state.parent) is None:
+            if state.parent is not None and supervision.registry.known_host(state.parent) is None:
                 self.report(cell, ChildEvent.PROBE)
             return
         state.why = why
-        is_callers_error = error is not None and lifecycle.first_starts.take_failure(cell, error)
+        is_callers_error = error is not None and supervision.first_starts.take_failure(cell, error)
         if not is_callers_error:
             self.report(cell, event)
 
@@ -119,7 +119,7 @@ class ChildReports:
         if parent is None or children is None:
             return
         if children.stopping != cell.me:  # otherwise the pending stop follows the child
-            self._lifecycle.absent_children.mark_away(parent, cell.me)
+            self._supervision.absent_children.mark_away(parent, cell.me)
 
     def report(self, cell: Cell, event: str, reason: str = "") -> asyncio.Task[None] | None:
         """Report a `ChildEvent` to the actor's supervisor. `reason` says why an actor that is gone has ended.
@@ -127,7 +127,7 @@ class ChildReports:
         Returns:
             The task that completes the report, if it is not complete yet.
         """
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         state = require_spawn_state(cell)
         parent = state.parent
         if parent is None or state.is_orphan:
@@ -135,13 +135,13 @@ class ChildReports:
             return None
         if not self._relatives.is_here(parent):
             return self._host.background(self._send(parent, cell, event, reason))
-        if not lifecycle.report_handler.deliver(parent, cell.me, event, reason):
+        if not supervision.report_handler.deliver(parent, cell.me, event, reason):
             self._make_orphan(cell, event)
         if event != ChildEvent.GONE:
             return None
         # The supervisor may skip this child from now on, and that must be in its row before the end counts as reported.
         parent_state = spawn_state_of(self._relatives.cell_of(parent))
-        return None if parent_state is None else lifecycle.row_writer.write_soon(parent_state)
+        return None if parent_state is None else supervision.row_writer.write_soon(parent_state)
 
     async def _send(self, parent: ActorRef, cell: Cell, event: str, reason: str) -> None:
         """Send a report to a supervisor on another node, until it is answered or a newer state has superseded it."""
@@ -162,18 +162,18 @@ class ChildReports:
     # ---- orphans ---------------------------------------------------------------------------------
 
     def _report_to_root(self, cell: Cell, event: str, reason: str = "") -> None:
-        lifecycle = self._lifecycle
-        lifecycle.report_handler.handle_event(None, lifecycle.supervisors.root, cell.me, event, reason)
+        supervision = self._supervision
+        supervision.report_handler.handle_event(None, supervision.supervisors.root, cell.me, event, reason)
 
     def _make_orphan(self, cell: Cell, event: str) -> None:
         """Put an actor under the root, and give that the event which its own supervisor has not taken."""
         state = require_spawn_state(cell)
-        has_left = event == ChildEvent.GONE or cell.kind.cells.get(cell.key) is not cell
+        has_left = event == ChildEvent.GONE or cell.actor_class.cells.get(cell.key) is not cell
         if state.is_orphan or has_left:
             return
         state.is_orphan = True
         self._host.log.warning("an actor's supervisor is gone: the root supervises the actor now", actor=cell.name)
-        root = self._lifecycle.supervisors.root
+        root = self._supervision.supervisors.root
         root.add(cell.me, state.restart, is_up=event == ChildEvent.UP)
         # Only an actor that is down probes. Counting that as a failure has the root restart it.
         self._report_to_root(cell, ChildEvent.FAILED if event == ChildEvent.PROBE else event)
@@ -183,4 +183,4 @@ class ChildReports:
         state = require_spawn_state(cell)
         if state.is_orphan:
             state.is_orphan = False
-            self._lifecycle.supervisors.root.gone(cell.me)
+            self._supervision.supervisors.root.gone(cell.me)

@@ -37,22 +37,22 @@ SIBLINGS_LOGGED = 100
 class ChildSide:
     """Starts, halts and ends the spawned actors of one node. It also carries out the stops of its keyed actors."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._lifecycle = lifecycle
+        self._supervision = supervision
         self._order_count = 0
         """Counts the orders that start, stop or take over an actor. A batch ends when any other order arrives."""
         self._recent_sibling_restarts = 0
         self.starting_in_batch: set[Cell] = set()
         """The starting actors that need not report being up, because the reply to their batch says so."""
-        system.serve(rpc.START_RUN, self._on_start_batch)
-        system.serve(rpc.HALT_RUN, self._on_halt_batch)
-        system.serve(rpc.START, self._on_start)
-        system.serve(rpc.HALT, self.halt)
-        system.serve(rpc.TAKE_OVER, self._on_take_over)
-        system.serve(rpc.END, self._on_remove)
-        system.serve(rpc.STOP, self._on_stop)
-        system.serve(rpc.STOP_CHILD, self._on_stop)
+        node_calls.serve(rpc.START_RUN, self._on_start_batch)
+        node_calls.serve(rpc.HALT_RUN, self._on_halt_batch)
+        node_calls.serve(rpc.START, self._on_start)
+        node_calls.serve(rpc.HALT, self.halt)
+        node_calls.serve(rpc.TAKE_OVER, self._on_take_over)
+        node_calls.serve(rpc.END, self._on_remove)
+        node_calls.serve(rpc.STOP, self._on_stop)
+        node_calls.serve(rpc.STOP_CHILD, self._on_stop)
 
     # ---- starting --------------------------------------------------------------------------------
 
@@ -61,9 +61,9 @@ class ChildSide:
     ) -> bool | None:
         """Carry out a remote supervisor's order to start an actor. Return True, or None if it is not here."""
         self._order_count += 1
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         if cell is not None and cell.spawn_state is not None:
-            self._lifecycle.child_reports.return_to_parent(cell)  # the order shows that it has a supervisor again
+            self._supervision.child_reports.return_to_parent(cell)  # the order shows that it has a supervisor again
         is_here = self.revive(type_name, key, delay, cause, restarts, is_failing)
         return True if is_here else None
 
@@ -84,10 +84,10 @@ class ChildSide:
         cause_ref = None
         if cause is not None:
             cause_type, cause_path = cause
-            cause_ref = self._host.kinds.ref_by_name(cause_type, (SPAWNED, cause_path), "")
+            cause_ref = self._host.classes.ref_by_name(cause_type, (SPAWNED, cause_path), "")
         up = 0
         for type_name, path in zip(type_names, paths, strict=True):
-            cell = self._lifecycle.local_cell(type_name, (SPAWNED, path))
+            cell = self._supervision.local_cell(type_name, (SPAWNED, path))
             if cell is None or not await self._on_start(type_name, cell.key, 0.0, cause_ref, restarts, False):
                 break
             order_count = self._order_count
@@ -114,11 +114,11 @@ class ChildSide:
             restarts: The number of restarts in the supervisor's window, for the log.
             is_failing: Whether it exceeded the root's restart intensity, and is retried at the maximum backoff.
         """
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         if cell is None or cell.spawn_state is None or cell.life.is_ending_permanently:
             return False
         state = require_spawn_state(cell)
-        self._lifecycle.moved_children.end_wait(cell)
+        self._supervision.moved_children.end_wait(cell)
         if cause is not None:
             state.restarts += 1
             self._host.restarts += 1
@@ -127,7 +127,7 @@ class ChildSide:
         state.is_failing = is_failing
         is_running = cell.actor is not None and not cell.life.is_ending and not state.is_down
         if is_running:
-            self._lifecycle.child_reports.report_up(cell)  # the registry has already started it
+            self._supervision.child_reports.report_up(cell)  # the registry has already started it
         else:
             cell.revive_at(monotonic() + delay)
         return True
@@ -167,14 +167,14 @@ class ChildSide:
 
     def try_halt_now(self, type_name: str, key: Any) -> bool:
         """Halt an actor if that needs no waiting: it is here and idle, and has no `on_stop`, children or tasks."""
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         if cell is None or cell.actor is None or not cell.can_end_at_once:
             return False
         if not cell.is_idle or not cell.life.is_serving or cell.children is not None:
             return False
         cell.actor = None
         cell.remembered = None  # the replies to idempotent calls belong to the activation
-        self._lifecycle.child_reports.report_down(cell, ChildEvent.HALTED, "restarting")
+        self._supervision.child_reports.report_down(cell, ChildEvent.HALTED, "restarting")
         return True
 
     async def halt(self, type_name: str, key: Any) -> bool | None:
@@ -182,12 +182,12 @@ class ChildSide:
         self._order_count += 1
         if self.try_halt_now(type_name, key):
             return True
-        cells = self._host.kinds.named(type_name).cells
+        cells = self._host.classes.named(type_name).cells
         cell = cells.get(key)
         if cell is None:
             return None
         state = require_spawn_state(cell)
-        self._lifecycle.moved_children.end_wait(cell)
+        self._supervision.moved_children.end_wait(cell)
         if state.is_down and cell.actor is None:
             cell.life.stay_down()  # cancels a scheduled restart
         else:
@@ -215,7 +215,7 @@ class ChildSide:
         supervisor starts it, or stays up until its next report.
         """
         self._order_count += 1
-        cells = self._host.kinds.named(type_name).cells
+        cells = self._host.classes.named(type_name).cells
         cell = cells.get(key)
         if cell is None:
             return None
@@ -223,8 +223,8 @@ class ChildSide:
             await self._host.wait_until_retired(cell)
         if cells.get(key) is not cell or cell.life.is_ending_permanently:
             return None
-        self._lifecycle.child_reports.return_to_parent(cell)
-        self._lifecycle.moved_children.mark_accepted(cell)
+        self._supervision.child_reports.return_to_parent(cell)
+        self._supervision.moved_children.mark_accepted(cell)
         state = require_spawn_state(cell)
         if not state.is_down or cell.actor is not None:
             return ChildEvent.UP
@@ -240,7 +240,7 @@ class ChildSide:
 
     def remove(self, type_name: str, key: Any) -> None:
         """Remove a spawned actor that is down and is not going to restart. Its watchers learn why it went down."""
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         if cell is None or cell.spawn_state is None:
             return
         state = require_spawn_state(cell)
@@ -264,14 +264,14 @@ class ChildSide:
         Raises:
             Unreachable: If a fence of this node has cut the stop of a keyed actor short.
         """
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         self._order_count += 1
-        cell = lifecycle.local_cell(type_name, key)
+        cell = supervision.local_cell(type_name, key)
         if cell is None:
             if not is_spawned(key):
                 # To its watchers, a keyed actor without an activation is alive. So this is its end.
-                lifecycle.watched.actor_ended(type_name, key, reason)
-                await lifecycle.stop_exchange.wait_until_announced()
+                supervision.watched.actor_ended(type_name, key, reason)
+                await supervision.stop_exchange.wait_until_announced()
             return None
         if cell.spawn_state is None:
             await self._stop_keyed(cell, reason)
@@ -283,46 +283,46 @@ class ChildSide:
         was_ending = cell.life.is_ending
         cell.retire(reason)
         if cell.current is not None and not was_ending:
-            self._host.loop.call_later(self._lifecycle.stop_timeout, self._warn_of_long_turn, cell, cell.current)
+            self._host.loop.call_later(self._supervision.stop_timeout, self._warn_of_long_turn, cell, cell.current)
         await self._wait_until_removed(cell)
         if cell.life.is_fenced:  # its next owner and its watchers know of no stop
             node = self._host.node_id
             what = f"the stop of {cell.name} was cut short, because node {node} was declared lost: stop it again"
             raise Unreachable(what, certainty=MAYBE_EXECUTED, actor=cell.name, node=node)
-        await self._lifecycle.stop_exchange.wait_until_announced()
+        await self._supervision.stop_exchange.wait_until_announced()
 
     async def _stop_spawned(self, cell: Cell, reason: str, *, is_by_supervisor: bool) -> bool | None:
         """Stop a spawned actor. Return True if it has ended for certain; None if the caller must look for it again."""
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         state = require_spawn_state(cell)
-        incarnation = lifecycle.registry.me
+        incarnation = supervision.registry.me
         cell.retire(reason)
         state.is_stopped_by_parent |= is_by_supervisor
         self._cancel_turns_if_overdue(cell)
         await self._wait_until_removed(cell)
-        is_reported = await lifecycle.departures.wait_until_reported(cell.kind.name, cell.key)
+        is_reported = await supervision.departures.wait_until_reported(cell.actor_class.name, cell.key)
         if not state.outlives_its_node:
             return True
-        is_recorded = is_reported and incarnation == lifecycle.registry.me
+        is_recorded = is_reported and incarnation == supervision.registry.me
         if not (is_recorded or is_by_supervisor):
             return None  # this node is cut off, and the others may start the actor again
         has_moved_instead = cell.life.reason in ("leaving", FENCED) and reason != "leaving"
         return None if has_moved_instead else True
 
     async def _wait_until_removed(self, cell: Cell) -> None:
-        while cell.kind.cells.get(cell.key) is cell:
+        while cell.actor_class.cells.get(cell.key) is cell:
             await self._host.wait_until_retired(cell)
 
     def _warn_of_long_turn(self, cell: Cell, turn: Envelope) -> None:
         """Name the turn for which the stop of a keyed actor still waits. It may be long work that must finish."""
         if cell.current is turn and cell.is_registered:
             what = "the stop of a keyed actor still waits for its turn: `ringcast restart` cancels one that hangs"
-            self._host.log.warning(what, actor=cell.name, method=turn.message.name, after=self._lifecycle.stop_timeout)
+            self._host.log.warning(what, actor=cell.name, method=turn.message.name, after=self._supervision.stop_timeout)
 
     def _cancel_turns_if_overdue(self, cell: Cell) -> None:
         """Cancel the running turns of a stopping actor unless they finish within its stop timeout."""
         epoch = cell.epoch
-        stop_timeout = self._lifecycle.stop_timeout_of(cell)
+        stop_timeout = self._supervision.stop_timeout_of(cell)
 
         def cancel_turns() -> None:
             # Side turns are the calls that run beside the exclusive turn, which is `current`.

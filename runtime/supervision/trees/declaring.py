@@ -8,7 +8,7 @@ Every start leaves out the children that were *removed*. A start after a move al
 *completed*: their children have had their run, or another child was added in their place.
 
 The *rules* are the supervisor's state machine, `SupervisedChildren`. A child that is created *held* gets a cell, and
-starts only when the rules say so. `kind` is the node's record of an actor class.
+starts only when the rules say so. `actor_class` is the node's record of an actor class.
 """
 
 from __future__ import annotations
@@ -44,15 +44,15 @@ _DECLARED = ChildOptions(is_declared=True)
 class ChildDeclarer:
     """Carries out the declarations of one node's supervisors."""
 
-    def __init__(self, host: Host, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, supervision: ActorLifecycle) -> None:
         """Create the declarer for the supervisors of `host`."""
         self._host = host
-        self._lifecycle = lifecycle
+        self._supervision = supervision
 
     async def declare(self, cell: Cell, actor: Supervisor) -> None:
         """Create or update the children that a starting supervisor declares, and begin to start them in order."""
         state = spawn_state_of(cell)
-        declaring = _DeclaringSupervisor(self._host, self._lifecycle, cell)
+        declaring = _DeclaringSupervisor(self._host, self._supervision, cell)
         if state is not None:
             state.is_declaring = True
         try:
@@ -64,8 +64,8 @@ class ChildDeclarer:
     def declaration_for(self, spec: ChildSpec) -> ChildDeclaration:
         """Return the declaration for an entry of ``children()``, still without its encoded arguments."""
         options = _DECLARED if spec.shutdown is None else ChildOptions(is_declared=True, shutdown=spec.shutdown)
-        kind = self._host.kinds.of(actor_type(spec.props.cls))
-        return ChildDeclaration(kind.name, spec.restart, options)
+        actor_class = self._host.classes.of(actor_type(spec.props.cls))
+        return ChildDeclaration(actor_class.name, spec.restart, options)
 
     def record_added_child(self, parent: Cell, child: ActorRef, options: ChildOptions, *, is_new: bool) -> ChildOptions:
         """Return the options for a child that is added at run time, which include its position among its siblings.
@@ -73,13 +73,13 @@ class ChildDeclarer:
         If the parent declares that name too, and the declared child is gone, a new child takes its place. The
         declaration then counts as completed, so that a move of the parent does not bring its child back.
         """
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         name = child_name(parent.me, child)
         state = spawn_state_of(parent)
-        children = lifecycle.supervisors.ensure_children(parent)
+        children = supervision.supervisors.ensure_children(parent)
         declaration = None if state is None else state.declaration_of(name)
         if is_new and state is not None and declaration is not None:
-            declared_child = lifecycle.spawner.make_ref(self._host.kinds.named(declaration.type_name), child._key)
+            declared_child = supervision.spawner.make_ref(self._host.classes.named(declaration.type_name), child._key)
             if not children.is_declared(declared_child):
                 state.skipped = state.skipped.with_completed(name, declaration)
         return ChildOptions(is_declared=False, rank=children.rank_of(child), shutdown=options.shutdown)
@@ -88,13 +88,13 @@ class ChildDeclarer:
 class _DeclaringSupervisor:
     """One start of one supervisor, while it goes through its declarations."""
 
-    def __init__(self, host: Host, lifecycle: ActorLifecycle, cell: Cell) -> None:
+    def __init__(self, host: Host, supervision: ActorLifecycle, cell: Cell) -> None:
         self._host = host
-        self._lifecycle = lifecycle
-        self._spawner = lifecycle.spawner
+        self._supervision = supervision
+        self._spawner = supervision.spawner
         self._cell = cell
         self._state = spawn_state_of(cell)
-        self._children = lifecycle.supervisors.ensure_children(cell)
+        self._children = supervision.supervisors.ensure_children(cell)
         self._declarations: dict[str, ChildDeclaration] = {}
         self._groups: list[deque[ChildSpec]] = [deque()]
         """The entries of ``children()``. Those of one group are created concurrently, and the groups in order."""
@@ -110,12 +110,12 @@ class _DeclaringSupervisor:
             await _create_concurrently(group, self._declare_child)
         # Check each child again, because it may have ended while its siblings were created.
         wanted = (child for child in consume(self._declared) if self._is_wanted(*child))
-        await self._lifecycle.supervisors.start_children(self._cell, self._children, wanted)
+        await self._supervision.supervisors.start_children(self._cell, self._children, wanted)
 
     def _evaluate(self, actor: Supervisor) -> Job:
         """Call ``children()``, and sort its entries into groups."""
         for spec in specs_of(actor, set()):
-            self._declarations[spec.name] = self._lifecycle.declarer.declaration_for(spec)
+            self._declarations[spec.name] = self._supervision.declarer.declaration_for(spec)
             placement = spec.on or actor_type(spec.props.cls).options.placement
             if isinstance(placement, LeastLoaded | Near):
                 # Its node may depend on where its earlier siblings are, so it is a group of its own.
@@ -141,8 +141,8 @@ class _DeclaringSupervisor:
     async def _declare_child(self, spec: ChildSpec) -> None:
         """Find or create the child of one entry, unless it is left out, and add it to those that are to start."""
         declaration = self._declarations[spec.name]
-        kind = self._host.kinds.named(declaration.type_name)
-        ref = self._spawner.make_ref(kind, new_actor_key(self._cell, spec.name))
+        actor_class = self._host.classes.named(declaration.type_name)
+        ref = self._spawner.make_ref(actor_class, new_actor_key(self._cell, spec.name))
         if not self._is_wanted(ref, spec.restart):
             return
         is_completed = self._state is not None and self._state.skipped.is_completed(spec.name, declaration)
@@ -158,14 +158,14 @@ class _DeclaringSupervisor:
         self, ref: ActorRef, spec: ChildSpec, declaration: ChildDeclaration, *, is_completed: bool
     ) -> ActorRef:
         """Give an existing child its declaration, or create it unstarted. Return a ref that names its node."""
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         parent = self._cell
-        children = lifecycle.supervisors.ensure_children(parent)
-        redeclare = lifecycle.redeclarer.redeclare
+        children = supervision.supervisors.ensure_children(parent)
+        redeclare = supervision.redeclarer.redeclare
 
         # A child that an earlier activation had is usually still on its node.
         known = cast("ActorRef | None", children.get(ref))
-        node = None if known is None else lifecycle.registry.known_host(known)
+        node = None if known is None else supervision.registry.known_host(known)
         if known is not None and node is not None and await redeclare(parent, known, node, spec, declaration):
             return known
         if is_completed and spec.restart is not PERMANENT:
@@ -174,7 +174,7 @@ class _DeclaringSupervisor:
         node, is_new = await self._spawner.create(ref, spec.props, declaration, parent, is_named=True, is_held=True)
         if node is None:  # no node fits its placement yet
             self._spawner.add_to_parent(parent, ref, spec.restart, is_up=False)
-            lifecycle.absent_children.mark_away(parent, ref, is_expected=False)
+            supervision.absent_children.mark_away(parent, ref, is_expected=False)
         elif is_new:
             children.gone(ref)  # forgets the record of a predecessor
         else:
@@ -182,7 +182,7 @@ class _DeclaringSupervisor:
             self._spawner.add_to_parent(parent, ref, spec.restart, is_up=is_up)
             if await redeclare(parent, ref, node, spec, declaration) and is_up:
                 children.up(ref, monotonic())
-        return self._spawner.make_ref(self._host.kinds.named(ref._type_name), ref._key, node)
+        return self._spawner.make_ref(self._host.classes.named(ref._type_name), ref._key, node)
 
 
 async def _create_concurrently(specs: deque[ChildSpec], create: Callable[[ChildSpec], Awaitable[None]]) -> None:

@@ -47,17 +47,17 @@ class _StartOptions(NamedTuple):
 class DirectiveExecutor:
     """Executes the decisions of the supervisors on one node. In all methods, a `parent` of None is the node's root."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Create the executor, which reaches other nodes through `system`."""
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+        """Create the executor, which reaches other nodes through `node_calls`."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._relatives = lifecycle.relatives
-        self._reports = lifecycle.report_handler
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._relatives = supervision.relatives
+        self._reports = supervision.report_handler
 
     def execute(self, parent: Cell | None, children: SupervisedChildren, directives: list[Directive]) -> None:
         """Execute the directives that a supervisor's `children` have returned. What takes time runs as a task."""
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         for directive in directives:  # the list grows while children halt without waiting
             match directive:
                 case StartChild():
@@ -67,7 +67,7 @@ class DirectiveExecutor:
                     has_time_left = len(directives) < TASKS_PER_SLICE
                     if directive.is_final:
                         self._stop_for_good(parent, children, child)
-                    elif has_time_left and lifecycle.child_side.try_halt_now(child._type_name, child._key):
+                    elif has_time_left and supervision.child_side.try_halt_now(child._type_name, child._key):
                         directives += children.halted(child)
                     else:
                         self._host.background(self._halt(parent, children, child))
@@ -80,17 +80,17 @@ class DirectiveExecutor:
                     self._escalate(parent, cast("ActorRef", directive.child), directive.restarts)
                 case Ready():  # each declared child has been started once
                     assert parent is not None, "the root declares no children"
-                    if parent.spawn_state is not None and parent.kind.supervises:
-                        lifecycle.child_reports.report_up(parent)
+                    if parent.spawn_state is not None and parent.actor_class.supervises:
+                        supervision.child_reports.report_up(parent)
                 case Closed():  # all children of a stopping supervisor have stopped
-                    lifecycle.supervisors.finish_closing(children)
+                    supervision.supervisors.finish_closing(children)
 
     def _resume(self, parent: Cell | None, children: SupervisedChildren) -> None:
         self.execute(parent, children, children.resume())
 
     def _escalate(self, parent: Cell, child: ActorRef, restarts: int) -> None:
         """Fail a supervisor because the restart of `child` has exceeded its restart intensity."""
-        strategy = parent.kind.actor.options.supervision
+        strategy = parent.actor_class.actor.options.supervision
         what = f"{restarts} restarts within {strategy.within:g} s, and {strategy.max_restarts} are allowed"
         self._host.log.error("too many restarts: the supervisor fails", actor=parent.name, child=repr(child), why=what)
         parent.fail(TooManyRestarts(f"{parent.name}: {what}; the last was that of {child!r}"))
@@ -99,14 +99,14 @@ class DirectiveExecutor:
 
     def _start(self, parent: Cell | None, children: SupervisedChildren, child: ActorRef, start: StartChild) -> None:
         """Start a child: at once if it is on this node, and otherwise by a request, in a batch if possible."""
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         options = _StartOptions(start.delay, cast("ActorRef | None", start.cause), start.restarts, start.is_failing)
         # A temporary child's one run counts from now, because it may be lost together with its supervisor.
         self._reports.mark_completed(parent, child, TEMPORARY)
         cell = self._relatives.cell_of(child)
         if parent is not None and cell is not None and cell.spawn_state is not None:
-            lifecycle.child_reports.return_to_parent(cell)
-        if lifecycle.child_side.revive(child._type_name, child._key, *options):
+            supervision.child_reports.return_to_parent(cell)
+        if supervision.child_side.revive(child._type_name, child._key, *options):
             return
 
         can_lead_batch = not start.delay and children.awaited is child
@@ -132,7 +132,7 @@ class DirectiveExecutor:
         cause_id = None if cause is None else [cause._type_name, cause._key[1]]
         request = rpc.START_RUN(*_type_names_and_paths(batch), cause_id, options.restarts)
         try:
-            up, started = await self._system.call(node, request)
+            up, started = await self._node_calls.call(node, request)
         except CallError:
             up = 0
             started = 0
@@ -186,7 +186,7 @@ class DirectiveExecutor:
             return False
         batch = cast("list[ActorRef]", [first, *children.next_stops(partial(self._is_on, node))])
         try:
-            halted = await self._system.call(node, rpc.HALT_RUN(*_type_names_and_paths(batch)))
+            halted = await self._node_calls.call(node, rpc.HALT_RUN(*_type_names_and_paths(batch)))
         except CallError:
             return False
         if children.stopping is first:
@@ -197,11 +197,11 @@ class DirectiveExecutor:
 
     def _stop_for_good(self, parent: Cell | None, children: SupervisedChildren, child: ActorRef) -> None:
         """Stop a child permanently. A named child on another node keeps running if only this node is going."""
-        reason = self._lifecycle.supervisors.stop_reason_for(children, child)
+        reason = self._supervision.supervisors.stop_reason_for(children, child)
         report_gone = partial(self._reports.handle_event, parent, children, child, ChildEvent.GONE)
 
         async def stop() -> None:
-            await self._lifecycle.stopper.stop(child, supervisors_reason=reason)
+            await self._supervision.stopper.stop(child, supervisors_reason=reason)
             if children.stopping is child:  # otherwise it has reported its end, and its name may be in use again
                 report_gone()
 
@@ -214,7 +214,7 @@ class DirectiveExecutor:
         """Remove a child that is down and does not restart, and record that it has had its run."""
         self._reports.mark_completed(parent, child, TRANSIENT, TEMPORARY)
         if self._relatives.is_here(child):
-            self._lifecycle.child_side.remove(child._type_name, child._key)
+            self._supervision.child_side.remove(child._type_name, child._key)
         else:
             self._host.background(self._remove_remote(child))
 

@@ -54,9 +54,9 @@ BUSY_WAIT = 60
 """Seconds after which a child starts without a supervisor that stays busy, or waits for a node."""
 
 
-def orders_children(kind: HostedClass) -> bool:
+def orders_children(actor_class: HostedClass) -> bool:
     """Return whether the order of an actor's children matters: it declares them, or restarts them in groups."""
-    return kind.supervises or isinstance(kind.actor.options.supervision, OneForAll | RestForOne)
+    return actor_class.supervises or isinstance(actor_class.actor.options.supervision, OneForAll | RestForOne)
 
 
 @dataclass(slots=True)
@@ -81,12 +81,12 @@ class _TurnWait:
 class MovedChildren:
     """Both ends of the RPC method `RETURNED`, with which a child that has moved asks its supervisor for a start."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
+        self._node_calls = node_calls
+        self._supervision = supervision
         self._waits: dict[Cell, _TurnWait] = {}
-        system.serve(rpc.RETURNED, self._on_returned)
+        node_calls.serve(rpc.RETURNED, self._on_returned)
 
     # ---- on the child's node ---------------------------------------------------------------------
 
@@ -94,8 +94,8 @@ class MovedChildren:
         """Return whether a child of this parent asks it before it starts after a move."""
         if parent is None:
             return False
-        kind = self._host.kinds.named(parent._type_name)
-        return not kind.is_here or orders_children(kind)  # a class that this node lacks may order its children
+        actor_class = self._host.classes.named(parent._type_name)
+        return not actor_class.is_here or orders_children(actor_class)  # a class that this node lacks may order its children
 
     def wait_for_turn(self, cell: Cell) -> None:
         """Report a child that has got a cell here and is down, and check each second whether it has waited too long."""
@@ -125,21 +125,21 @@ class MovedChildren:
         async def attempt() -> str | TryAgain:
             nonlocal must_look_up
             try:
-                node = await self._lifecycle.relatives.locate(parent, afresh=must_look_up)
+                node = await self._supervision.relatives.locate(parent, afresh=must_look_up)
             except CallError:
                 return FREE  # the supervisor has ended
-            if not self._lifecycle.supports(node, rpc.RETURNED):
+            if not self._supervision.supports(node, rpc.RETURNED):
                 return FREE
             must_look_up = True  # in case the call fails
             request = rpc.RETURNED(parent._type_name, parent._key, cell.me, self._host.view_number)
-            answer = await self._system.call(node, request)
+            answer = await self._node_calls.call(node, request)
             must_look_up = answer is None
             return TryAgain() if answer is None or answer == BUSY else answer
 
         def needs_answer() -> bool:
             return cell in self._waits and cell.is_registered and not wait.is_accepted
 
-        answer = await self._system.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY), while_=needs_answer)
+        answer = await self._node_calls.repeat(attempt, delays(FIRST_RETRY, LAST_RETRY), while_=needs_answer)
         wait.is_accepted = True
         if answer == FREE and cell in self._waits:
             del self._waits[cell]
@@ -160,7 +160,7 @@ class MovedChildren:
         wait.seconds_with_messages = wait.seconds_with_messages + 1 if cell.queue else 0
 
         message_wait = MESSAGE_WAIT_ONCE_ACCEPTED if wait.is_accepted else MESSAGE_WAIT_WHILE_BUSY
-        turn_wait = _turn_wait_under(self._host.kinds.named(wait.parent._type_name))
+        turn_wait = _turn_wait_under(self._host.classes.named(wait.parent._type_name))
         are_messages_overdue = wait.seconds_with_messages > message_wait
         is_turn_overdue = wait.seconds_accepted >= turn_wait
         is_answer_overdue = wait.seconds == BUSY_WAIT and not wait.is_accepted
@@ -182,32 +182,32 @@ class MovedChildren:
         Returns:
             `ACCEPTED`, `BUSY` or `FREE`; None if the supervisor has moved.
         """
-        lifecycle = self._lifecycle
-        parent = lifecycle.local_cell(type_name, key)
+        supervision = self._supervision
+        parent = supervision.local_cell(type_name, key)
         if parent is None:
             return None if is_spawned(key) else FREE
-        if not orders_children(parent.kind):
+        if not orders_children(parent.actor_class):
             return FREE
-        child_host = lifecycle.registry.identity_of(child._node or "")
+        child_host = supervision.registry.identity_of(child._node or "")
         if child_host is None or child_view > self._host.view_number:
             return BUSY  # this node does not know yet which siblings were lost
-        lifecycle.registry.locations.learn(child._type_name, child._key, child_host)
+        supervision.registry.locations.learn(child._type_name, child._key, child_host)
         refusal = _refusal(parent, child)
         if refusal is not None:
             return refusal
 
         state = spawn_state_of(parent)
-        children = lifecycle.supervisors.ensure_children(parent)
+        children = supervision.supervisors.ensure_children(parent)
         declaration = None if state is None else state.declaration_of(child_name(parent.me, child))
         # A declaration can be sent if it is for the child's class, and has its arguments in encoded form.
         if declaration is not None and children.is_declared(child) and declaration.can_be_sent_to(child):
             child_node, _ = child_host
-            if not await lifecycle.redeclarer.send_declaration(parent, child, child_node, declaration):
+            if not await supervision.redeclarer.send_declaration(parent, child, child_node, declaration):
                 return BUSY
             refusal = _refusal(parent, child)  # the supervisor may have begun to stop meanwhile
             if refusal is not None:
                 return refusal
-        lifecycle.executor.execute(parent, children, children.returned(children.get(child)))
+        supervision.executor.execute(parent, children, children.returned(children.get(child)))
         return ACCEPTED
 
 

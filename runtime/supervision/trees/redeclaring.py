@@ -58,14 +58,14 @@ class _Suspect(NamedTuple):
 class ChildRedeclarer:
     """Both ends of the RPC methods `REDECLARE` and `RENEW`, which give a child new settings and arguments."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
+        self._node_calls = node_calls
+        self._supervision = supervision
         self._suspects: dict[tuple[Cell, int], list[_Suspect]] = {}
         """The children that wait for the second evaluation, by their supervisor's cell and its activation's epoch."""
-        system.serve(rpc.REDECLARE, self._on_redeclare)
-        system.serve(rpc.RENEW, self._on_renew)
+        node_calls.serve(rpc.REDECLARE, self._on_redeclare)
+        node_calls.serve(rpc.RENEW, self._on_renew)
 
     # ---- on the supervisor's node ----------------------------------------------------------------
 
@@ -87,11 +87,11 @@ class ChildRedeclarer:
                 options = options_to_wire(declaration.options)
                 answer = await self._on_redeclare(type_name, child._key, b"", declaration.restart.value, options)
                 return answer is not None
-            if not declaration.is_local and self._lifecycle.supports(node, rpc.REDECLARE):
+            if not declaration.is_local and self._supervision.supports(node, rpc.REDECLARE):
                 return await self.send_declaration(parent, child, node, declaration)
             # A node of an earlier release takes only new arguments, and only for a child that is down.
             args, kwargs = self._host.codec.props_arguments(props.args, props.kwargs)
-            return await self._system.call(node, rpc.RENEW(type_name, child._key, args, kwargs))
+            return await self._node_calls.call(node, rpc.RENEW(type_name, child._key, args, kwargs))
         return False
 
     async def send_declaration(self, parent: Cell, child: ActorRef, node: str, declaration: ChildDeclaration) -> bool:
@@ -105,7 +105,7 @@ class ChildRedeclarer:
         """
         options = options_to_wire(declaration.options)
         request = rpc.REDECLARE(child._type_name, child._key, declaration.spec, declaration.restart.value, options)
-        old_specs = await self._system.call(node, request)
+        old_specs = await self._node_calls.call(node, request)
         if old_specs is None:
             return False
         if old_specs:
@@ -132,13 +132,13 @@ class ChildRedeclarer:
                 await run_to_end(self._restart_changed(parent, actor, suspects))
 
         if parent.epoch == epoch and parent.actor is not None and parent.life.is_serving:
-            hook = replace(parent.kind.hooks["on_start"], name=RECHECK_TURN, function=recheck)
+            hook = replace(parent.actor_class.hooks["on_start"], name=RECHECK_TURN, function=recheck)
             parent.run_hook(hook)
 
     def _restart_changed(self, parent: Cell, actor: Supervisor, suspects: list[_Suspect]) -> Job:
         """Evaluate ``children()`` again, and restart the suspects whose arguments have really changed."""
-        lifecycle = self._lifecycle
-        children = lifecycle.supervisors.ensure_children(parent)
+        supervision = self._supervision
+        children = supervision.supervisors.ensure_children(parent)
         entries: dict[str, ChildSpec] = {}
         for entry in specs_of(actor, set()):
             entries[entry.name] = entry
@@ -148,8 +148,8 @@ class ChildRedeclarer:
         for suspect in suspects:
             found = entries.get(child_name(parent.me, suspect.child))
             if found is not None and found.restart is not TEMPORARY and children.is_declared(suspect.child):
-                declaration = lifecycle.declarer.declaration_for(found)
-                second_spec = lifecycle.spawner.encode(declaration, found.props, found.on).spec
+                declaration = supervision.declarer.declaration_for(found)
+                second_spec = supervision.spawner.encode(declaration, found.props, found.on).spec
                 if self._needs_restart(parent, suspect, second_spec):
                     outdated.append(suspect.child)
             yield 10 * UPDATE
@@ -157,7 +157,7 @@ class ChildRedeclarer:
         # Children stop in reverse start order. Some may have ended between the slices.
         still_declared = filter(children.is_declared, outdated)
         for child in sorted(still_declared, key=children.rank_of, reverse=True):
-            lifecycle.executor.execute(parent, children, children.outdated(child))
+            supervision.executor.execute(parent, children, children.outdated(child))
             yield UPDATE
 
     def _needs_restart(self, parent: Cell, suspect: _Suspect, second_spec: bytes) -> bool:
@@ -194,7 +194,7 @@ class ChildRedeclarer:
             None if the actor is not here. If a restart would change its spec: the spec with which it runs, and the one
             before that. Otherwise an empty list.
         """
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         if cell is None or cell.life.is_ending_permanently or cell.spawn_state is None:
             return None
         state = require_spawn_state(cell)
@@ -203,7 +203,7 @@ class ChildRedeclarer:
         can_use_spec = True
         if spec not in (b"", state.spec):
             can_use_spec = self.store_spec(cell, spec)
-        self._lifecycle.row_writer.write_soon(state)
+        self._supervision.row_writer.write_soon(state)
         if not can_use_spec or state.running_spec is None or not state.is_outdated:
             return []
         return [state.running_spec, state.previous_spec or state.running_spec]
@@ -221,7 +221,7 @@ class ChildRedeclarer:
             arguments = arguments_in(self._host.codec, spec)
         except CodecError:
             return False
-        if not constructor_accepts(cell.kind.actor.cls, arguments):
+        if not constructor_accepts(cell.actor_class.actor.cls, arguments):
             return False
         state.args, state.kwargs = arguments
         return True
@@ -231,7 +231,7 @@ class ChildRedeclarer:
 
         This serves node-local children, and those whose supervisor runs on a node of release 0.3.
         """
-        cell = self._lifecycle.local_cell(type_name, key)
+        cell = self._supervision.local_cell(type_name, key)
         if cell is None or cell.life.is_ending_permanently or cell.spawn_state is None:
             return False
         state = require_spawn_state(cell)

@@ -37,12 +37,12 @@ LOOKUP_GRACE = 0.5
 class RelativeLocator:
     """Reaches the children and supervisors of one node's actors."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Create the locator, which reaches other nodes through `system`."""
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+        """Create the locator, which reaches other nodes through `node_calls`."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._registry = supervision.registry
         self._lookup_timeouts: dict[asyncio.Timeout, None] = {}
         """The timeouts of the pending lookups. They have no deadline until `fail_waits_for_hosts` sets one."""
 
@@ -50,7 +50,7 @@ class RelativeLocator:
 
     def cell_of(self, ref: ActorRef) -> Cell | None:
         """Return the cell that an actor has on this node, if any."""
-        return self._host.kinds.named(ref._type_name).cells.get(ref._key)
+        return self._host.classes.named(ref._type_name).cells.get(ref._key)
 
     def is_here(self, ref: ActorRef) -> bool:
         """Return whether an actor runs on this node, or is a keyed actor that would be activated here."""
@@ -62,8 +62,8 @@ class RelativeLocator:
     def probable_node(self, ref: ActorRef) -> str | None:
         """Return the owner of a keyed actor, or the member on which a spawned one was last seen; None if unknown."""
         if ref._node is None:
-            kinds = self._host.kinds
-            return kinds.owner_or_none(kinds.named(ref._type_name), ref._key)
+            classes = self._host.classes
+            return classes.owner_or_none(classes.named(ref._type_name), ref._key)
         return self._registry.known_host(ref)
 
     def node_for_batch(self, ref: ActorRef, method: RpcMethod[..., Any]) -> str | None:
@@ -72,9 +72,9 @@ class RelativeLocator:
         Otherwise return None, and the caller uses single requests, which can wait and follow a move.
         """
         node = self.probable_node(ref)
-        if node is None or node == self._host.node_id or not self._system.peers.is_up(node):
+        if node is None or node == self._host.node_id or not self._node_calls.peers.is_up(node):
             return None
-        return node if self._system.can_call(node, method) else None
+        return node if self._node_calls.can_call(node, method) else None
 
     # ---- with a lookup ---------------------------------------------------------------------------
 
@@ -126,16 +126,16 @@ class RelativeLocator:
                 return None
             if node == last_tried:  # the leader does not know yet that the actor has left that node
                 await self._host.wait_for_view(STALE_DELAY)
-            answer = await self._system.call(node, request)
+            answer = await self._node_calls.call(node, request)
             return AT_ONCE if answer is None else answer
 
-        return await self._system.repeat(attempt, RETRY_DELAY)
+        return await self._node_calls.repeat(attempt, RETRY_DELAY)
 
     # ---- when the whole cluster stops ------------------------------------------------------------
 
     def is_last_member_leaving(self) -> bool:
         """Return whether this node is leaving and no member can take over its actors."""
-        return self._host.is_leaving and not self._lifecycle.departures.has_successors()
+        return self._host.is_leaving and not self._supervision.departures.has_successors()
 
     def fail_waits_for_hosts(self) -> None:
         """Fail the pending spawns, and soon the pending lookups, if this is the last member and it is leaving.

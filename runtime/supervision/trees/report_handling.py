@@ -30,46 +30,46 @@ if TYPE_CHECKING:
 class ReportHandler:
     """Receives the reports for the supervisors on one node, and for its root."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
-        self._relatives = lifecycle.relatives
-        system.serve(rpc.REPORT, self._on_report)
-        system.serve(rpc.REPORT_UP, self._on_report_up)
+        self._supervision = supervision
+        self._registry = supervision.registry
+        self._relatives = supervision.relatives
+        node_calls.serve(rpc.REPORT, self._on_report)
+        node_calls.serve(rpc.REPORT_UP, self._on_report_up)
 
     async def _on_report(self, type_name: str, key: Any, child: ActorRef, event: str, reason: str) -> bool | None:
         """Take a report from another node. Return whether the supervisor accepts it; None if that is not here."""
-        lifecycle = self._lifecycle
-        if is_spawned(key) and lifecycle.local_cell(type_name, key) is None:
+        supervision = self._supervision
+        if is_spawned(key) and supervision.local_cell(type_name, key) is None:
             return None
         # Remember the child's node. Otherwise the child would count as lost when its previous node leaves.
         child_host = self._registry.identity_of(child._node or "")
         if child_host is not None:
             self._registry.locations.learn(child._type_name, child._key, child_host)
-        parent_ref = self._host.kinds.ref_by_name(type_name, key, None)
+        parent_ref = self._host.classes.ref_by_name(type_name, key, None)
         is_accepted = self.deliver(parent_ref, child, event, reason)
-        parent = lifecycle.local_cell(type_name, key)
+        parent = supervision.local_cell(type_name, key)
         if event == ChildEvent.GONE and parent is not None and parent.spawn_state is not None:
             # The supervisor may skip this child from now on, and that must be in its row before the reply.
-            await lifecycle.row_writer.write(require_spawn_state(parent))
+            await supervision.row_writer.write(require_spawn_state(parent))
         return is_accepted
 
     async def _on_report_up(self, type_name: str, key: Any, node: str, type_names: list[str], paths: list[str]) -> bool:
         """Record that several children are up on `node`. Return whether the supervisor is here and knows them all."""
-        parent = self._lifecycle.local_cell(type_name, key)
+        parent = self._supervision.local_cell(type_name, key)
         children = children_of(parent)
         child_host = self._registry.identity_of(node)
         if children is None or child_host is None:
             return False
         now = monotonic()
         for child_type, path in zip(type_names, paths, strict=True):
-            reported = self._host.kinds.ref_by_name(child_type, (SPAWNED, path), node)
+            reported = self._host.classes.ref_by_name(child_type, (SPAWNED, path), node)
             child = cast("ActorRef | None", children.get(reported))
             if child is None:
                 return False
             self._registry.locations.learn(child_type, child._key, child_host)
-            self._lifecycle.executor.execute(parent, children, children.up(child, now))
+            self._supervision.executor.execute(parent, children, children.up(child, now))
         return True
 
     def deliver(self, parent_ref: ActorRef, child: ActorRef, event: str, reason: str) -> bool:
@@ -88,7 +88,7 @@ class ReportHandler:
             if event == ChildEvent.GONE:
                 self._record_unordered_end(parent, child, reason)
             return True  # it has let go of the child, which its activation on the next node takes over
-        if not parent.kind.supervises:
+        if not parent.actor_class.supervises:
             return event == ChildEvent.GONE
         # A supervisor that is still starting does not know all its children yet. It queries their state afterwards.
         is_starting = parent.actor is None or (state is not None and state.is_declaring)
@@ -117,7 +117,7 @@ class ReportHandler:
                 directives = children.gone(child)
             case _:  # a probe only checks that the supervisor knows the child
                 pass
-        self._lifecycle.executor.execute(parent, children, directives)
+        self._supervision.executor.execute(parent, children, directives)
 
     def _take_task_failure(self, child: ActorRef) -> bool:
         """Return whether one of its tasks has caused the failure of a child on this node; once for each failure."""
@@ -147,7 +147,7 @@ class ReportHandler:
         declaration = state.declaration_of(name)
         if declaration is not None and declaration.restart in policies and declaration.type_name == child._type_name:
             state.skipped = state.skipped.with_completed(name, declaration)
-            self._lifecycle.row_writer.write_soon(state)
+            self._supervision.row_writer.write_soon(state)
 
 
 def skip_stopped_child(parent: Cell, child: ActorRef) -> None:

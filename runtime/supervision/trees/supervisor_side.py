@@ -57,12 +57,12 @@ class _InheritedChild(NamedTuple):
 class SupervisorSide:
     """Starts and stops the children of one node's actors, and holds the node's root."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle, root: Strategy) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle, root: Strategy) -> None:
         """Create this node's root, which supervises the actors without a parent by the strategy `root`."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._registry = supervision.registry
         self._root_strategy = root
         self.root = SupervisedChildren(root, host.rng, is_root=True)
         self._closing: dict[SupervisedChildren, _Closing] = {}
@@ -71,13 +71,13 @@ class SupervisorSide:
         """Return the children of a local actor, creating their state on first use."""
         children = children_of(parent)
         if children is None:
-            children = self._new_children(parent.kind, parent.me, declares=parent.kind.supervises)
+            children = self._new_children(parent.actor_class, parent.me, declares=parent.actor_class.supervises)
             parent.children = children
         return children
 
-    def _new_children(self, kind: HostedClass, parent: ActorRef, *, declares: bool) -> SupervisedChildren:
+    def _new_children(self, actor_class: HostedClass, parent: ActorRef, *, declares: bool) -> SupervisedChildren:
         name_of = partial(_path_after, f"{spawned_path(parent)}/")
-        strategy = kind.actor.options.supervision
+        strategy = actor_class.actor.options.supervision
         return SupervisedChildren(strategy, self._host.rng, declares=declares, name_of=name_of)
 
     def stops_with_its_parent(self, cell: Cell) -> bool:
@@ -85,7 +85,7 @@ class SupervisorSide:
         state = cell.spawn_state
         if state is None or state.parent is None:
             return False
-        parent = self._lifecycle.relatives.cell_of(state.parent)
+        parent = self._supervision.relatives.cell_of(state.parent)
         return parent is not None and parent.children is not None and cell.me in parent.children
 
     def is_failing(self, cell: Cell, now: float) -> bool:
@@ -97,10 +97,10 @@ class SupervisorSide:
 
     # ---- when the supervisor starts --------------------------------------------------------------
 
-    async def restore_children(self, kind: HostedClass, key: Any, rows: Iterable[RegistryRow]) -> SupervisedChildren:
+    async def restore_children(self, actor_class: HostedClass, key: Any, rows: Iterable[RegistryRow]) -> SupervisedChildren:
         """Rebuild, from their rows, the children of a supervisor that restarts here after its node left or was lost."""
-        parent = self._host.kinds.ref_by_name(kind.name, key, self._host.node_id)
-        children = self._new_children(kind, parent, declares=True)
+        parent = self._host.classes.ref_by_name(actor_class.name, key, self._host.node_id)
+        children = self._new_children(actor_class, parent, declares=True)
 
         def restore() -> Job:
             inherited: list[_InheritedChild] = []
@@ -120,16 +120,16 @@ class SupervisorSide:
 
     def _inherited_child(self, row: RegistryRow) -> _InheritedChild:
         """Describe the child of a row, and remember its location. It counts as up if its node is still a member."""
-        kinds = self._host.kinds
+        classes = self._host.classes
         key = SPAWNED, row.path
-        ref = kinds.ref_by_name(row.type_name, key, self._host.node_id)
+        ref = classes.ref_by_name(row.type_name, key, self._host.node_id)
         if row.host is not None:
             self._registry.locations.learn(ref._type_name, ref._key, row.host)
         is_up = self._registry.known_host(ref) is not None
         if is_up and row.host is not None:
             # The ref is handed out, and one that names the wrong node costs each message a hop.
             node, _ = row.host
-            ref = kinds.ref_by_name(row.type_name, key, node)
+            ref = classes.ref_by_name(row.type_name, key, node)
         return _InheritedChild(ref, row.restart, options_in(row.notes), is_up)
 
     async def start_children(
@@ -137,7 +137,7 @@ class SupervisorSide:
     ) -> None:
         """Take over the children that an actor found at its start, and start them together with the declared ones."""
         await self._take_over_all(parent, children)
-        execute = self._lifecycle.executor.execute
+        execute = self._supervision.executor.execute
 
         def arrange_and_start() -> Job:
             steps = children.arrange(declared)
@@ -157,7 +157,7 @@ class SupervisorSide:
 
     async def _take_over_all(self, parent: Cell, children: SupervisedChildren) -> None:
         """Find out the actual state of the children that a starting supervisor has inherited, a few at a time."""
-        absent_children = self._lifecycle.absent_children
+        absent_children = self._supervision.absent_children
         refs = cast("Iterator[ActorRef]", iter(children))
         while batch := list(islice(refs, TASKS_PER_SLICE)):
             for child in filter(children.is_lost, batch):
@@ -176,11 +176,11 @@ class SupervisorSide:
         node = self._registry.known_host(child)
         event = None
         if node is not None:
-            event = await self._system.call_while(is_started, node, rpc.TAKE_OVER(child._type_name, child._key))
+            event = await self._node_calls.call_while(is_started, node, rpc.TAKE_OVER(child._type_name, child._key))
         if event is not None:
-            self._lifecycle.report_handler.handle_event(parent, children, child, event)
+            self._supervision.report_handler.handle_event(parent, children, child, event)
         elif is_started():
-            self._lifecycle.absent_children.mark_away(parent, child)
+            self._supervision.absent_children.mark_away(parent, child)
 
     # ---- when the supervisor stops ---------------------------------------------------------------
 
@@ -189,27 +189,27 @@ class SupervisorSide:
 
         The children of a `Supervisor` that may restart keep their cells and stay down.
         """
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         children = children_of(cell)
         if children is None:
             return
         state = spawn_state_of(cell)
         # A spawned actor may restart after it has ended, failed or been halted, unless its supervisor has given up.
         may_restart = state is not None and not cell.life.is_over and reason in RESTARTABLE_REASONS
-        keeps_children = may_restart and issubclass(cell.kind.actor.cls, Supervisor)
+        keeps_children = may_restart and issubclass(cell.actor_class.actor.cls, Supervisor)
         if state is not None and keeps_children:
             # A restart gives the children that have had their run another one. That holds neither for an activation
             # that never got to its declarations, nor for a restart that only applies new arguments.
             is_for_new_arguments = reason == "restarting" and state.is_outdated
             if not (children.awaits_declaration or is_for_new_arguments):
                 state.skipped = state.skipped.after_restart()
-                lifecycle.row_writer.write_soon(state)
+                supervision.row_writer.write_soon(state)
 
         done = self._host.loop.create_future()
         self._closing[children] = _Closing(done, reason if reason in NODE_IS_GOING else "stopped")
         try:
-            with lifecycle.child_lookups.while_waiting(cell, None):
-                lifecycle.executor.execute(cell, children, children.close(is_final=not keeps_children))
+            with supervision.child_lookups.while_waiting(cell, None):
+                supervision.executor.execute(cell, children, children.close(is_final=not keeps_children))
                 await done
         finally:
             del self._closing[children]

@@ -37,11 +37,11 @@ RETRY_DELAY = 0.5
 class AlwaysOnActors:
     """The actors that one node must keep running, or hand over. A durable one counts only until its row says so."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Create the table of duties, which it hands over through `system`."""
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+        """Create the table of duties, which it hands over through `node_calls`."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
+        self._node_calls = node_calls
+        self._supervision = supervision
         self._duties: dict[ActorId, AlwaysOnHandover] = {}
         """They are compared by identity. Each handover makes a new one, so two that cross cannot both end the duty."""
         self._request_numbers = itertools.count()
@@ -52,11 +52,11 @@ class AlwaysOnActors:
 
     def keeps(self, cell: Cell) -> bool:
         """Return whether this node has the duty to keep a cell's actor running."""
-        return bool(self._duties) and (cell.kind.name, cell.key) in self._duties
+        return bool(self._duties) and (cell.actor_class.name, cell.key) in self._duties
 
     async def keep(self, cell: Cell) -> None:
         """Keep an actor that is not durable running from now on, and wait until the backups know."""
-        actor = cell.kind.name, cell.key
+        actor = cell.actor_class.name, cell.key
         self._ended_in_view.pop(actor, None)
         if actor not in self._duties:
             self._duties[actor] = AlwaysOnHandover(actor, self._host.view_number, self._new_origin(actor))
@@ -66,7 +66,7 @@ class AlwaysOnActors:
         """Record that a keyed actor was stopped, or is no longer always on, so that no node starts it again."""
         origin = self.origin_of(actor)
         if origin is not None:
-            self._lifecycle.stop_exchange.record(actor, origin)
+            self._supervision.stop_exchange.record(actor, origin)
         self._drop_duty(actor)
         self._ended_in_view.pop(actor, None)  # so that it is inserted last, and the oldest entry stays first
         self._ended_in_view[actor] = self._host.view_number
@@ -76,11 +76,11 @@ class AlwaysOnActors:
 
     def has_ended(self, cell: Cell) -> bool:
         """Return whether a durable actor was stopped in this view, and has not run since."""
-        return self._ended_in_view.get((cell.kind.name, cell.key)) == self._host.view_number
+        return self._ended_in_view.get((cell.actor_class.name, cell.key)) == self._host.view_number
 
     def leave_to_row(self, cell: Cell) -> None:
         """Forget a durable actor, because its row in the store now says whether it is always on."""
-        actor = cell.kind.name, cell.key
+        actor = cell.actor_class.name, cell.key
         self._duties.pop(actor, None)
         self._ended_in_view.pop(actor, None)
 
@@ -97,13 +97,13 @@ class AlwaysOnActors:
         """Return the id for a new request, by which a later stop cancels it. A durable actor's row decides instead."""
         if self._is_durable(actor):
             return None
-        me = self._lifecycle.registry.me or (self._host.node_id, 0)
+        me = self._supervision.registry.me or (self._host.node_id, 0)
         call = new_claim_id(me, next(self._request_numbers))
-        return self._lifecycle.stop_exchange.new_origin(actor, call)
+        return self._supervision.stop_exchange.new_origin(actor, call)
 
     def _is_durable(self, actor: ActorId) -> bool:
         type_name, _ = actor
-        return self._host.kinds.named(type_name).is_durable
+        return self._host.classes.named(type_name).is_durable
 
     # ---- getting a duty --------------------------------------------------------------------------
 
@@ -111,7 +111,7 @@ class AlwaysOnActors:
         """Follow an always-on actor whose cell was removed, unless it was stopped or this node was fenced."""
         if reason in STOPPED_REASONS or reason == FENCED or not cell.is_always_on:
             return
-        actor = cell.kind.name, cell.key
+        actor = cell.actor_class.name, cell.key
         duty = self._duties.get(actor)
         if duty is None:  # a durable actor, which was left to its row
             duty = AlwaysOnHandover(actor, self._host.view_number, None)
@@ -133,7 +133,7 @@ class AlwaysOnActors:
 
     def _duty_unless_stopped(self, request: AlwaysOnHandover) -> AlwaysOnHandover | None:
         """Return the duty that results from an earlier request; None if the actor was stopped after that."""
-        stop_exchange = self._lifecycle.stop_exchange
+        stop_exchange = self._supervision.stop_exchange
         actor = request.actor
         if stop_exchange.is_stopped(actor, request.origin):
             return None
@@ -156,24 +156,24 @@ class AlwaysOnActors:
 
         async def follow() -> None:
             attempt = partial(self._activate_or_hand_over, duty, backs_up_if_here)
-            await self._system.repeat(attempt, RETRY_DELAY, while_=partial(self._is_current, duty))
+            await self._node_calls.repeat(attempt, RETRY_DELAY, while_=partial(self._is_current, duty))
 
-        self._lifecycle.watchers.moves.run_handover(follow())
+        self._supervision.watchers.moves.run_handover(follow())
 
     async def _activate_or_hand_over(self, duty: AlwaysOnHandover, backs_up_if_here: bool) -> TryAgain | None:
         """Try once to have an actor run: here if this node owns it or still has its cell, otherwise on its owner."""
         host = self._host
         type_name, key = duty.actor
-        kind = host.kinds.named(type_name)
-        owner = host.kinds.owner_or_none(kind, key)
-        cell = kind.cells.get(key)
+        actor_class = host.classes.named(type_name)
+        owner = host.classes.owner_or_none(actor_class, key)
+        cell = actor_class.cells.get(key)
         if cell is None and owner == host.node_id and not host.is_leaving:
-            cell = host.activate(kind, key)
+            cell = host.activate(actor_class, key)
 
         if cell is not None:  # if it is removed again, `cell_removed` follows the actor anew
             if cell.actor is None and cell.task is None and not cell.life.is_ending:
                 cell.start()
-            elif kind.is_durable and cell.actor is not None and self._is_current(duty):
+            elif actor_class.is_durable and cell.actor is not None and self._is_current(duty):
                 del self._duties[duty.actor]  # it runs, and so its row has taken over
             if backs_up_if_here:
                 await self._back_up(duty.actor)
@@ -181,11 +181,11 @@ class AlwaysOnActors:
 
         if owner is None or owner == host.node_id:
             # No node can run it now. If this one is leaving, the backups wait for a host in its place.
-            me = host.kinds.members.get(host.node_id)
+            me = host.classes.members.get(host.node_id)
             return None if me is not None and me.leaving else TryAgain()
-        if not await self._system.call(owner, handover_request(duty)):
+        if not await self._node_calls.call(owner, handover_request(duty)):
             return TryAgain()
-        if self._is_current(duty) and key not in kind.cells:
+        if self._is_current(duty) and key not in actor_class.cells:
             self._drop_duty(duty.actor)
         return None
 
@@ -196,17 +196,17 @@ class AlwaysOnActors:
         """Wait until the backups have this node's duty for an actor. A durable actor's row is its backup."""
         duty = self._duties.get(actor)
         if duty is not None and not self._is_durable(actor):
-            await self._lifecycle.watch_backups.store(duty)
+            await self._supervision.watch_backups.store(duty)
 
     def _drop_duty(self, actor: ActorId) -> None:
         if self._duties.pop(actor, None) is not None:
-            self._lifecycle.watch_backups.withdraw(always_on_id(actor))
+            self._supervision.watch_backups.withdraw(always_on_id(actor))
 
     # ---- fences ----------------------------------------------------------------------------------
 
     def known_origins(self) -> dict[ActorId, StartOrigin | None]:
         """Return the always-on actors that are not durable, and that this node keeps running or is a backup for."""
-        origins = {stored.actor: stored.origin for stored in self._lifecycle.watch_backups.stored_always_on()}
+        origins = {stored.actor: stored.origin for stored in self._supervision.watch_backups.stored_always_on()}
         origins.update((actor, duty.origin) for actor, duty in self._duties.items() if duty.origin is not None)
         return origins
 

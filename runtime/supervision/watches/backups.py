@@ -56,18 +56,18 @@ BATCH = 50
 class WatchBackups:
     """The records that one node has sent to its backups, and those that it stores as a backup of other nodes."""
 
-    def __init__(self, host: HostServices, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: HostServices, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
-        self._system = system
+        self._supervision = supervision
+        self._registry = supervision.registry
+        self._node_calls = node_calls
         self._own: dict[HandoverId, BackupRecord] = {}
         """The records that this node has made."""
         self._stored: dict[HandoverId, BackupRecord] = {}
         """The records of which this node is a backup."""
         self._handing_over: set[HandoverId] = set()
-        system.serve(rpc.WITNESS, self._on_store)
-        system.serve(rpc.UNWITNESS, self._on_delete)
+        node_calls.serve(rpc.WITNESS, self._on_store)
+        node_calls.serve(rpc.UNWITNESS, self._on_delete)
 
     # ---- on the actor's node ---------------------------------------------------------------------
 
@@ -89,7 +89,7 @@ class WatchBackups:
 
     def _with_current_backups(self, record: BackupRecord) -> BackupRecord:
         """Return a record with the backups that the current view gives its actor; none if this node is limited."""
-        if self._system.peers.is_limited(self._host.node_id):
+        if self._node_calls.peers.is_limited(self._host.node_id):
             return record
         partition = partition_of(key_hash(*record.handover.actor))
         holders = map(self._registry.identity_of, self._registry.holders(partition))
@@ -113,7 +113,7 @@ class WatchBackups:
 
         for node, _ in sorted(backups):
             request = rpc.UNWITNESS(*record.id, list(record.made_by))
-            self._system.post(node, request, repeat_while=partial(is_still_due, node))
+            self._node_calls.post(node, request, repeat_while=partial(is_still_due, node))
 
     async def _send(self, backup: Identity, records: list[BackupRecord]) -> None:
         """Send records to a backup, while it is a member and they are current. `view_changed` replaces a lost one."""
@@ -127,7 +127,7 @@ class WatchBackups:
 
         # `call_while` repeats an unanswered call. This loop only drops the records that have been replaced meanwhile.
         while batch := list(filter(is_current, records)):
-            await self._system.call_while(are_all_current, node, rpc.WITNESS([record.to_wire() for record in batch]))
+            await self._node_calls.call_while(are_all_current, node, rpc.WITNESS([record.to_wire() for record in batch]))
             if are_all_current():
                 return
 
@@ -174,22 +174,22 @@ class WatchBackups:
 
         It also ends once the owner has replaced the record with its own, unless it brings the news of a target's end.
         """
-        kinds = self._host.kinds
+        classes = self._host.classes
         type_name, key = record.handover.actor
         request = handover_request(record.handover, end_reason)
 
         async def attempt() -> TryAgain | None:
-            owner = kinds.owner_or_none(kinds.named(type_name), key)
+            owner = classes.owner_or_none(classes.named(type_name), key)
             if owner is None:
                 return TryAgain()
             if not await self._registry.hosts.is_unrestricted(owner):
                 owner = self._host.node_id
-            return None if await self._system.call(owner, request) else TryAgain()
+            return None if await self._node_calls.call(owner, request) else TryAgain()
 
         def is_due() -> bool:
             return end_reason is not None or self._stored.get(record.id) == record
 
-        await self._system.repeat(attempt, RETRY_DELAY, while_=is_due)
+        await self._node_calls.repeat(attempt, RETRY_DELAY, while_=is_due)
 
     async def _missed_stop(self, record: BackupRecord) -> str | None:
         """Return the reason of a keyed target's stop that the lost node has missed; None if there was none."""
@@ -199,7 +199,7 @@ class WatchBackups:
         if watch.target_node_hint is not None:
             return None  # the registry knows whether a spawned target has ended
         target_node, _ = watch.target_host
-        recent_stops = self._lifecycle.recent_stops
+        recent_stops = self._supervision.recent_stops
         stops = await recent_stops.ask_for_missed(record.made_by, watch.began_in_view, [watch.target], [target_node])
         return stops.get(watch.target)
 
@@ -209,7 +209,7 @@ class WatchBackups:
         """Drop all records because this node's incarnation has ended. Other members hand over or replace them."""
         self._own.clear()
         self._stored.clear()
-        self._lifecycle.always_on.fenced()
+        self._supervision.always_on.fenced()
 
     def view_changed(self, view: View) -> None:
         """Update the backups of this node's records, and hand over the records of lost nodes."""
@@ -242,7 +242,7 @@ class WatchBackups:
         """Start a handover for each stored record whose node is not in `view`."""
         members = {member.identity for member in view.members}
         for handover_id in consume(list(self._stored)):
-            if self._host.kinds.view is not view:
+            if self._host.classes.view is not view:
                 return  # the next view has its own job
             record = self._stored.get(handover_id)
             if record is not None and record.made_by not in members and handover_id not in self._handing_over:

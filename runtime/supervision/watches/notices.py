@@ -32,12 +32,12 @@ RETRY_DELAY = 0.5
 class NoticeDelivery:
     """Tells the watchers on one node that their targets have ended."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle, table: WatchTable) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle, table: WatchTable) -> None:
         """Install the handler for the notices of other nodes."""
         self._host = host
-        self._lifecycle = lifecycle
+        self._supervision = supervision
         self._table = table
-        system.serve(rpc.ENDED, self._on_ended)
+        node_calls.serve(rpc.ENDED, self._on_ended)
 
     async def _on_ended(self, number: int, reason: str) -> None:
         """Fire the watch with this number, because the target's node says that the target has ended."""
@@ -65,15 +65,15 @@ class NoticeDelivery:
     def deliver(self, watch: Watch, reason: str) -> None:
         """Put a call of `on_terminated` into the watcher's mailbox, activating a keyed watcher if necessary."""
         assert watch.watcher is not None, "only actors get notices by mailbox"
-        kinds = self._host.kinds
+        classes = self._host.classes
         type_name, key = watch.watcher
-        kind = kinds.named(type_name)
-        cell = kind.cells.get(key)
+        actor_class = classes.named(type_name)
+        cell = actor_class.cells.get(key)
         if cell is None:
-            if is_spawned(key) or kinds.owner_or_none(kind, key) != self._host.node_id:
+            if is_spawned(key) or classes.owner_or_none(actor_class, key) != self._host.node_id:
                 return  # the watcher has ended, or the next view triggers a handover
-            cell = self._host.activate(kind, key)
-        hook = kind.hooks["on_terminated"]
+            cell = self._host.activate(actor_class, key)
+        hook = actor_class.hooks["on_terminated"]
 
         async def on_terminated(actor: Any, ref: Any, _: str) -> None:
             due_reason = self._take_notice(cell, watch)
@@ -107,12 +107,12 @@ class NoticeDelivery:
             self._table.ignore_handovers(watch.watcher, watch.target, self._table.view_number)
         elif state.watching is not None:
             state.watching.pop(watch.target, None)
-            self._lifecycle.row_writer.write_soon(state)
+            self._supervision.row_writer.write_soon(state)
 
     def deliver_again(self, cell: Mailbox, envelope: Envelope) -> bool:
         """Deliver a notice again that has left the mailbox without a turn. Return False if its watch has ended."""
         target = envelope.args[0]
-        watch = self._table.find((cell.kind.name, cell.key), (target._type_name, target._key))
+        watch = self._table.find((cell.actor_class.name, cell.key), (target._type_name, target._key))
         if watch is None:
             return False
         reason = watch.earlier_end_reasons[0] if watch.earlier_end_reasons else watch.end_reason
@@ -124,9 +124,9 @@ class NoticeDelivery:
                 self.deliver(watch, reason)
 
         # The target's node counts the notice as acknowledged. So only the backups can save it if this node is lost.
-        registration = self._lifecycle.watchers.registration
+        registration = self._supervision.watchers.registration
         self._host.background(registration.back_up(watch))
         # A cell that is still there has refused the notice, and would refuse it again now.
-        was_refused = cell.key in cell.kind.cells
+        was_refused = cell.key in cell.actor_class.cells
         self._host.loop.call_later(RETRY_DELAY if was_refused else 0.0, deliver)
         return True

@@ -31,18 +31,18 @@ REVIEW_DELAY = 0.1
 class PinExchange:
     """Sends one node's pins to the other members, and receives theirs."""
 
-    def __init__(self, host: Host, routes: RouteTable, system: NodeCalls, watchers: WatcherSide) -> None:
+    def __init__(self, host: Host, routes: RouteTable, node_calls: NodeCalls, watchers: WatcherSide) -> None:
         """Install the request handler, and have the host report each change of the pins."""
         self._host = host
         self._routes = routes
-        self._system = system
+        self._node_calls = node_calls
         self._watchers = watchers
-        self._pins = host.kinds.pins
+        self._pins = host.classes.pins
         self._sending_to: set[Identity] = set()
         self._is_review_scheduled = False
         host.lingering.on_changed = self._pins_changed
-        host.lingering.is_limited = lambda: system.peers.is_limited(host.node_id)
-        system.serve(rpc.PINS, self._on_update)
+        host.lingering.is_limited = lambda: node_calls.peers.is_limited(host.node_id)
+        node_calls.serve(rpc.PINS, self._on_update)
 
     def _pins_changed(self, has_moved: bool) -> None:
         """Update the members that lack a change. If a key `has_moved` to another node, routes and watches follow it."""
@@ -59,14 +59,14 @@ class PinExchange:
     def _review_watches(self) -> None:
         """Have all watches check where their actors are, as they do in a new view."""
         self._is_review_scheduled = False
-        view = self._host.kinds.view
+        view = self._host.classes.view
         if self._host.ended is None and self._pins.me is not None and view is not None:
             self._watchers.view_changed(view)
 
     async def _send_updates(self, member: Identity) -> None:
         """Send a member one update after the other, until it has all of this node's pins."""
         try:
-            await self._system.repeat(partial(self._send_next_update, member), RETRY_DELAY)
+            await self._node_calls.repeat(partial(self._send_next_update, member), RETRY_DELAY)
         finally:
             self._sending_to.discard(member)
 
@@ -78,7 +78,7 @@ class PinExchange:
             return None
         node, _ = member
         changes = [[type_name, plain_key(key), is_pinned] for (type_name, key), is_pinned in update.changes]
-        is_accepted = await self._system.call_while(lambda: True, node, rpc.PINS(me, member, update.number, changes))
+        is_accepted = await self._node_calls.call_while(lambda: True, node, rpc.PINS(me, member, update.number, changes))
         if not is_accepted:
             return TryAgain()
         # This returns the released keys of which all members now know. Their waiting messages go to the new owners.

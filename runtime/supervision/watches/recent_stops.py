@@ -40,16 +40,16 @@ class _RecentStop(NamedTuple):
 class RecentStops:
     """The last stops of keyed actors on one node, and the way to ask other nodes for theirs."""
 
-    def __init__(self, host: HostServices, system: NodeCalls) -> None:
+    def __init__(self, host: HostServices, node_calls: NodeCalls) -> None:
         self._host = host
-        self._system = system
+        self._node_calls = node_calls
         self._stops: OrderedDict[ActorId, _RecentStop] = OrderedDict()
         """The oldest is first."""
         self._latest = _RecentStop("", 0)
         """Consecutive stops with the same reason and view share this object, to take little memory."""
         self._unacknowledged: dict[ActorId, Counter[Identity]] = {}
         """For the few actors that have any: the number of notices that each node incarnation has not acknowledged."""
-        system.serve(rpc.MISSED_STOPS, self._on_missed_stops)
+        node_calls.serve(rpc.MISSED_STOPS, self._on_missed_stops)
 
     # ---- on the stopped actor's node -------------------------------------------------------------
 
@@ -69,7 +69,7 @@ class RecentStops:
 
         The task `notice` also ends if that node leaves the view. The notice then stays unacknowledged.
         """
-        member = self._host.kinds.members.get(node)
+        member = self._host.classes.members.get(node)
         if actor not in self._stops or member is None or notice is None:
             return
         incarnation = member.identity
@@ -77,7 +77,7 @@ class RecentStops:
         counts[incarnation] += 1
 
         def on_done(_: object) -> None:
-            current = self._host.kinds.members.get(node)
+            current = self._host.classes.members.get(node)
             if current is None or current.identity != incarnation:
                 return
             counts[incarnation] -= 1
@@ -123,17 +123,17 @@ class RecentStops:
 
             async def ask_next_batch() -> TryAgain:
                 batch = remaining[-BATCH:]
-                answers = await self._system.call(node, rpc.MISSED_STOPS(encoded_node, after_view, batch))
+                answers = await self._node_calls.call(node, rpc.MISSED_STOPS(encoded_node, after_view, batch))
                 reasons.update((target, reason) for target, reason in zip(batch, answers, strict=True) if reason)
                 del remaining[-BATCH:]
                 return AT_ONCE
 
             def has_more_to_ask() -> bool:
-                return bool(remaining) and node in self._host.kinds.members
+                return bool(remaining) and node in self._host.classes.members
 
             with contextlib.suppress(CallError):  # a node of an earlier release remembers no stops, and refuses
                 pauses = delays(FIRST_RETRY, LAST_RETRY)
-                await self._system.repeat(
+                await self._node_calls.repeat(
                     ask_next_batch, pauses, while_=has_more_to_ask, despite=(Unreachable, CallTimeout)
                 )
 

@@ -41,13 +41,13 @@ class WatchRegistration:
     """Registers the watches of one node with the nodes of their targets."""
 
     def __init__(
-        self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle, table: WatchTable, notices: NoticeDelivery
+        self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle, table: WatchTable, notices: NoticeDelivery
     ) -> None:
         """Register the watches of `table`, and have `notices` fire those whose targets are gone."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._registry = supervision.registry
         self._table = table
         self._notices = notices
 
@@ -78,13 +78,13 @@ class WatchRegistration:
             watch.unasked_owners = ()
 
         try:
-            await self._system.repeat(attempt, RETRY_DELAY, while_=lambda: watch.number in self._table.by_number)
+            await self._node_calls.repeat(attempt, RETRY_DELAY, while_=lambda: watch.number in self._table.by_number)
         finally:
             watch.registering = None
 
     async def _fire_if_stopped(self, watch: Watch, nodes: tuple[str, ...]) -> None:
         """Fire a watch whose keyed target was stopped on one of `nodes` before the watch had followed it there."""
-        recent_stops = self._lifecycle.recent_stops
+        recent_stops = self._supervision.recent_stops
         stops = await recent_stops.ask_for_missed(None, watch.began_in_view, [watch.target], dict.fromkeys(nodes))
         if stops:
             self._notices.fire_and_unregister(watch, stops[watch.target])
@@ -106,10 +106,10 @@ class WatchRegistration:
             try:
                 node = await self._registry.locate(watch.ref, afresh=bool(last_tried))
             except HasEnded:
-                if self._lifecycle.revival.may_yet_return(watch.target, watch.target_claim):
+                if self._supervision.revival.may_yet_return(watch.target, watch.target_claim):
                     has_waited_for_return = True
                     return TryAgain()  # a watcher that replaced it would end up with two
-                is_node_gone = watch.ref._node not in self._host.kinds.members
+                is_node_gone = watch.ref._node not in self._host.classes.members
                 self._notices.fire(watch, "lost" if is_node_gone else "ended")
                 return None
             if node == last_tried:  # the registry still names the node that has just said no
@@ -128,7 +128,7 @@ class WatchRegistration:
 
         # A spawned target's node, or the leader of its row, may be lost. The target then continues elsewhere.
         retried_errors = () if watch.has_keyed_target else CallError
-        await self._system.repeat(attempt, RETRY_DELAY, while_=lambda: self._is_waiting(watch), despite=retried_errors)
+        await self._node_calls.repeat(attempt, RETRY_DELAY, while_=lambda: self._is_waiting(watch), despite=retried_errors)
 
     async def _register_with(self, watch: Watch, node: str) -> bool:
         """Register a watch with one node. Return False if the target is not there any more, and must be looked up."""
@@ -149,7 +149,7 @@ class WatchRegistration:
             return False
         if end_reason is not None or target_host is None or self._registry.identity_of(node) != target_host:
             return False
-        if node != self._host.node_id and self._system.peers.is_limited(node):
+        if node != self._host.node_id and self._node_calls.peers.is_limited(node):
             self._host.background(self._poll(watch, target_host))
         return True
 
@@ -164,10 +164,10 @@ class WatchRegistration:
         me = self._registry.me
         incarnation = None if watch.watcher is None or me is None else list(me)
         arguments = (*watch.target, self._host.node_id, watch.number, incarnation)
-        if not watch.has_keyed_target and self._system.can_call(node, rpc.WATCH_SPAWNED):
-            end_reason, claim = await self._system.call(node, rpc.WATCH_SPAWNED(*arguments))
+        if not watch.has_keyed_target and self._node_calls.can_call(node, rpc.WATCH_SPAWNED):
+            end_reason, claim = await self._node_calls.call(node, rpc.WATCH_SPAWNED(*arguments))
             return end_reason, claim
-        return await self._system.call(node, rpc.WATCH(*arguments)), ""
+        return await self._node_calls.call(node, rpc.WATCH(*arguments)), ""
 
     def _is_waiting(self, watch: Watch) -> bool:
         """Return whether a watch has neither ended nor fired."""
@@ -178,11 +178,11 @@ class WatchRegistration:
         node, _ = target_host
 
         def is_due() -> bool:
-            is_target_there = watch.target_host == target_host and node in self._host.kinds.members
+            is_target_there = watch.target_host == target_host and node in self._host.classes.members
             return is_target_there and self._is_waiting(watch)
 
         while is_due():  # each round is a new question, and `call_while` repeats an unanswered one
-            reason = await self._system.call_while(is_due, node, rpc.END_OF(self._host.node_id, watch.number))
+            reason = await self._node_calls.call_while(is_due, node, rpc.END_OF(self._host.node_id, watch.number))
             if reason is not None and watch.target_host == target_host:
                 self._notices.fire(watch, reason)
 
@@ -193,4 +193,4 @@ class WatchRegistration:
         handover = watch.as_handover()
         if watch.end_reason is not None:
             handover = handover.with_undelivered_notice()
-        await self._lifecycle.watch_backups.store(handover)
+        await self._supervision.watch_backups.store(handover)

@@ -93,11 +93,11 @@ class Watch:
 class WatchTable:
     """Stores one node's watches by number and by watcher, and ends them."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
-        """Create an empty table, which withdraws ended watches from other nodes through `system`."""
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+        """Create an empty table, which withdraws ended watches from other nodes through `node_calls`."""
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
+        self._node_calls = node_calls
+        self._supervision = supervision
         self._numbers = itertools.count(1)
         self.by_number: dict[int, Watch] = {}
         self.by_watcher: dict[ActorId, dict[ActorId, Watch]] = {}
@@ -108,7 +108,7 @@ class WatchTable:
     @property
     def view_number(self) -> int:
         """The number of this node's view; 0 before its first."""
-        view = self._host.kinds.view
+        view = self._host.classes.view
         return 0 if view is None else view.number
 
     def next_number(self) -> int:
@@ -136,8 +136,8 @@ class WatchTable:
     def owner_of(self, actor: ActorId) -> str | None:
         """Return the member on which a keyed actor runs or would be activated; None if no member hosts its class."""
         type_name, key = actor
-        kinds = self._host.kinds
-        return kinds.owner_or_none(kinds.named(type_name), key)
+        classes = self._host.classes
+        return classes.owner_or_none(classes.named(type_name), key)
 
     def is_watcher_owned_here(self, watch: Watch) -> bool:
         """Return whether the keyed watcher of a watch belongs on this node in the current view."""
@@ -154,7 +154,7 @@ class WatchTable:
             del watches[watch.target]
             if not watches:
                 del self.by_watcher[watch.watcher]
-            self._lifecycle.watch_backups.withdraw((watch.watcher, watch.target))
+            self._supervision.watch_backups.withdraw((watch.watcher, watch.target))
 
     def cancel(self, watch: Watch) -> None:
         """Remove a watch, and withdraw it from all nodes with which it is registered."""
@@ -166,7 +166,7 @@ class WatchTable:
             nodes.append(watch.target_node)
         request = rpc.UNWATCH(*watch.target, self._host.node_id, watch.number)
         for node in dict.fromkeys(nodes):
-            self._system.post(node, request, repeat_while=lambda: True)
+            self._node_calls.post(node, request, repeat_while=lambda: True)
 
     def remove_fired(self, watch: Watch) -> None:
         """Remove a watch that has fired. The node that fired it has forgotten it already, but former hosts have not."""

@@ -44,19 +44,19 @@ A watch of application code has none, because it lasts across the incarnations o
 class WatchedSide:
     """The watches that others hold on the actors of one node."""
 
-    def __init__(self, host: HostServices, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: HostServices, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         self._host = host
-        self._lifecycle = lifecycle
-        self._system = system
+        self._supervision = supervision
+        self._node_calls = node_calls
         self._watchers: dict[ActorId, _Watches] = {}
         self._notifying = 0
         """The number of ended actors whose watchers are still being notified."""
         self._polled_ends: dict[_WatchId, asyncio.Future[str]] = {}
         """On a limited node: the end reason for each watch, until the watcher's node polls for it."""
-        system.serve(rpc.WATCH, self._on_watch)
-        system.serve(rpc.WATCH_SPAWNED, self._on_watch_spawned)
-        system.serve(rpc.UNWATCH, self._on_unwatch)
-        system.serve(rpc.END_OF, self._on_poll)
+        node_calls.serve(rpc.WATCH, self._on_watch)
+        node_calls.serve(rpc.WATCH_SPAWNED, self._on_watch_spawned)
+        node_calls.serve(rpc.UNWATCH, self._on_unwatch)
+        node_calls.serve(rpc.END_OF, self._on_poll)
 
     # ---- the requests of watchers' nodes ---------------------------------------------------------
 
@@ -64,13 +64,13 @@ class WatchedSide:
         self, type_name: str, key: Any, node: str, number: int, incarnation: list[Any] | None
     ) -> str | None:
         """Register the watch `number` of `node`. Return None, or "ended" if the target is spawned and not here."""
-        lifecycle = self._lifecycle
+        supervision = self._supervision
         identity = None if incarnation is None else (incarnation[0], incarnation[1])
         await self._wait_for_member(node, identity)
-        if is_spawned(key) and lifecycle.local_cell(type_name, key) is None:
+        if is_spawned(key) and supervision.local_cell(type_name, key) is None:
             # The actor may be moving. Wait until its leader knows the new host, because the watcher asks there next.
-            await lifecycle.departures.wait_until_reported(type_name, key)
-            if lifecycle.local_cell(type_name, key) is None:
+            await supervision.departures.wait_until_reported(type_name, key)
+            if supervision.local_cell(type_name, key) is None:
                 return "ended"
         watches = self._watchers.setdefault((type_name, key), {})
         watches[node, number] = identity
@@ -84,7 +84,7 @@ class WatchedSide:
         That id is empty if the actor has no row, or was brought back after a fence and so counts as its former self.
         """
         end_reason = await self._on_watch(type_name, key, node, number, incarnation)
-        state = spawn_state_of(self._lifecycle.local_cell(type_name, key))
+        state = spawn_state_of(self._supervision.local_cell(type_name, key))
         if state is None or state.row is None or is_revived_claim(state.row.claim):
             return [end_reason, ""]
         return [end_reason, state.row.claim]
@@ -95,9 +95,9 @@ class WatchedSide:
         Raises:
             Unreachable: If that view does not come in time.
         """
-        deadline = monotonic() + self._system.timeout
+        deadline = monotonic() + self._node_calls.timeout
         while True:
-            member = self._host.kinds.members.get(node)
+            member = self._host.classes.members.get(node)
             if member is not None and (incarnation is None or member.identity >= incarnation):
                 return
             left = deadline - monotonic()
@@ -136,8 +136,8 @@ class WatchedSide:
         """Notify the watchers of a local actor that has ended permanently. A keyed one ceases to be always on."""
         actor = type_name, key
         if not is_spawned(key):
-            self._lifecycle.recent_stops.add(actor, reason)
-            self._lifecycle.always_on.end(actor)
+            self._supervision.recent_stops.add(actor, reason)
+            self._supervision.always_on.end(actor)
         watches = self._watchers.pop(actor, None)
         if watches:
             self._notifying += 1
@@ -149,9 +149,9 @@ class WatchedSide:
         for watch_id in consume(list(watches)):
             del watches[watch_id]  # one by one, so that they are not all freed at the end
             node, number = watch_id
-            if node == here or not self._system.peers.is_limited(here):
-                notice = self._system.post(node, rpc.ENDED(number, reason), repeat_while=lambda: True)
-                self._lifecycle.recent_stops.track_notice(actor, node, notice)
+            if node == here or not self._node_calls.peers.is_limited(here):
+                notice = self._node_calls.post(node, rpc.ENDED(number, reason), repeat_while=lambda: True)
+                self._supervision.recent_stops.track_notice(actor, node, notice)
             else:
                 end = self._polled_end(watch_id)
                 if not end.done():
@@ -193,7 +193,7 @@ class WatchedSide:
         for target in consume(list(self._watchers)):
             watches = self._watchers.get(target, {})
             for watch_id in consume(list(watches)):
-                if self._host.kinds.view is not view:
+                if self._host.classes.view is not view:
                     return  # the next view has its own job, and this one would drop the watches of its newcomers
                 node, _ = watch_id
                 incarnation = watches.get(watch_id)
@@ -203,6 +203,6 @@ class WatchedSide:
             yield CHECK
         for watch_id in consume(list(self._polled_ends)):
             node, _ = watch_id
-            if node not in self._host.kinds.members:
+            if node not in self._host.classes.members:
                 self._polled_ends.pop(watch_id, None)
             yield CHECK

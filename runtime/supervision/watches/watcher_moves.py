@@ -47,17 +47,17 @@ FOLLOW_ATTEMPTS = 4
 class WatcherMoves:
     """Sends the watches of the watchers that leave one node, and receives those of the watchers that arrive."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle, watchers: WatcherSide) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle, watchers: WatcherSide) -> None:
         self._host = host
-        self._system = system
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
+        self._node_calls = node_calls
+        self._supervision = supervision
+        self._registry = supervision.registry
         self._table = watchers.table
         self._notices = watchers.notices
         self._registration = watchers.registration
         self._handovers: set[asyncio.Task[Any]] = set()
-        system.serve(rpc.REWATCH, self._on_handover)
-        system.serve(rpc.RESUMED, self._on_resumed)
+        node_calls.serve(rpc.REWATCH, self._on_handover)
+        node_calls.serve(rpc.RESUMED, self._on_resumed)
 
     def run_handover(self, handover: Coroutine[Any, Any, None]) -> None:
         """Run a handover in the background. This node waits for it before it leaves."""
@@ -67,7 +67,7 @@ class WatcherMoves:
 
     async def wait_for_handovers(self, deadline: float) -> None:
         """Wait until all handovers are done, no member can take them any more, or the monotonic `deadline` has come."""
-        departures = self._lifecycle.departures
+        departures = self._supervision.departures
         while self._handovers and departures.can_hand_over() and (left := deadline - monotonic()) > 0:
             await asyncio.wait(list(self._handovers), timeout=min(left, RETRY_DELAY))
 
@@ -78,7 +78,7 @@ class WatcherMoves:
         while watches:
             target, watch = watches.popitem()
             if self._table.find(watcher, target) is None:  # a new activation may watch the same target again
-                self._lifecycle.watch_backups.withdraw((watcher, target))
+                self._supervision.watch_backups.withdraw((watcher, target))
             if reason == FENCED:
                 self._table.drop(watch)  # the targets' nodes drop them with this node's incarnation
             else:
@@ -87,7 +87,7 @@ class WatcherMoves:
 
     async def follow_spawned_watcher(self, ref: ActorRef, watcher: ActorId) -> None:
         """Keep a spawned watcher's watches on keyed actors until its new node has them, and pass on their ends."""
-        departures = self._lifecycle.departures
+        departures = self._supervision.departures
         watches = [watch for watch in self._table.by_watcher.get(watcher, {}).values() if watch.has_keyed_target]
         passed_on: list[list[Any]] = []
 
@@ -97,14 +97,14 @@ class WatcherMoves:
             if ends == passed_on:
                 return None
             new_node = await self._registry.locate(ref, afresh=True)
-            if not await self._system.call(new_node, rpc.RESUMED(watcher, ends)):
+            if not await self._node_calls.call(new_node, rpc.RESUMED(watcher, ends)):
                 return TryAgain()
             passed_on = ends
             return AT_ONCE  # a target may have ended during the call
 
         await departures.wait_until_reported(*watcher)
         pauses = itertools.islice(delays(STALE_DELAY, RETRY_DELAY), FOLLOW_ATTEMPTS)
-        await self._system.repeat(pass_on_ends, pauses, while_=departures.has_successors)
+        await self._node_calls.repeat(pass_on_ends, pauses, while_=departures.has_successors)
         await run_to_end(self.end_watches(watcher, self._table.by_watcher.pop(watcher, {}), "leaving"))
 
     async def _on_resumed(self, watcher: ActorId, ends: list[list[Any]]) -> bool:
@@ -115,7 +115,7 @@ class WatcherMoves:
             ends: Each keyed actor that it watches, with the reason why that has ended, or None.
         """
         type_name, key = watcher
-        if self._lifecycle.local_cell(type_name, key) is None:
+        if self._supervision.local_cell(type_name, key) is None:
             return False
         for (target_type, target_key), end_reason in ends:
             watch = self._table.find((type_name, key), (target_type, target_key))
@@ -141,7 +141,7 @@ class WatcherMoves:
         def is_due() -> bool:
             return table.is_current(watch) and not table.is_watcher_owned_here(watch)
 
-        await self._system.repeat(lambda: self._try_handover(watch), RETRY_DELAY, while_=is_due)
+        await self._node_calls.repeat(lambda: self._try_handover(watch), RETRY_DELAY, while_=is_due)
         watch.is_being_handed_over = False
         if table.is_current(watch) and watch.end_reason is not None:
             self._notices.deliver(watch, watch.end_reason)  # it has fired meanwhile, and stays here after all
@@ -154,7 +154,7 @@ class WatcherMoves:
         if owner is None:
             return TryAgain()
         may_take_it = end_reason is not None or await self._registry.hosts.is_unrestricted(owner)
-        if may_take_it and await self._system.call(owner, handover_request(handover, end_reason)):
+        if may_take_it and await self._node_calls.call(owner, handover_request(handover, end_reason)):
             # During the call the watch may have fired, which needs another handover, or been handed back.
             if watch.end_reason == end_reason and not self._table.is_watcher_owned_here(watch):
                 self._table.cancel(watch)
@@ -184,7 +184,7 @@ class WatcherMoves:
             return False  # this node has been fenced, and its view is that of its former incarnation
         handover = handover_from_wire(watcher, target, hint, host, since)
         if isinstance(handover, AlwaysOnHandover):
-            await self._lifecycle.always_on.take_over(handover)
+            await self._supervision.always_on.take_over(handover)
             return True
         return await self._take_over_watch(handover, end_reason)
 
@@ -202,7 +202,7 @@ class WatcherMoves:
 
         watch = table.find(handover.actor, handover.target)
         if watch is None:
-            ref = self._host.kinds.ref_by_name(*handover.target, handover.target_node_hint)
+            ref = self._host.classes.ref_by_name(*handover.target, handover.target_node_hint)
             watch = Watch(table.next_number(), ref, watcher=handover.actor, began_in_view=handover.began_in_view)
             table.add(watch)
         if end_reason is not None:
@@ -233,14 +233,14 @@ class WatcherMoves:
     async def _register_with_former_host(self, watch: Watch, node: str) -> None:
         """Register a watch with the node that its keyed target is leaving, where it may end during its last turn."""
         me = self._registry.me
-        if node in self._host.kinds.members and me is not None:
+        if node in self._host.classes.members and me is not None:
             watch.former_hosts += (node,)
             with contextlib.suppress(CallError):
-                await self._system.call(node, rpc.WATCH(*watch.target, self._host.node_id, watch.number, list(me)))
+                await self._node_calls.call(node, rpc.WATCH(*watch.target, self._host.node_id, watch.number, list(me)))
 
     def is_lost(self, keyed_target: ActorId, last_host: Identity) -> bool:
         """Return whether a keyed actor has ended with the node that last ran it. A durable one continues elsewhere."""
         node, _ = last_host
         type_name, _ = keyed_target
         has_host_left = self._registry.identity_of(node) != last_host
-        return has_host_left and not self._host.kinds.named(type_name).is_durable
+        return has_host_left and not self._host.classes.named(type_name).is_durable

@@ -41,16 +41,16 @@ if TYPE_CHECKING:
 class WatcherSide:
     """The watches that one node holds, and the parts that work on them."""
 
-    def __init__(self, host: Host, system: NodeCalls, lifecycle: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
         """Create the parts, which install their request handlers."""
         self._host = host
-        self._lifecycle = lifecycle
-        self._registry = lifecycle.registry
-        self._system = system
-        self.table = WatchTable(host, system, lifecycle)
-        self.notices = NoticeDelivery(host, system, lifecycle, self.table)
-        self.registration = WatchRegistration(host, system, lifecycle, self.table, self.notices)
-        self.moves = WatcherMoves(host, system, lifecycle, self)
+        self._supervision = supervision
+        self._registry = supervision.registry
+        self._node_calls = node_calls
+        self.table = WatchTable(host, node_calls, supervision)
+        self.notices = NoticeDelivery(host, node_calls, supervision, self.table)
+        self.registration = WatchRegistration(host, node_calls, supervision, self.table, self.notices)
+        self.moves = WatcherMoves(host, node_calls, supervision, self)
         self.unpinned: set[ActorId] = set()
         """The keyed actors that have moved, since the last review, from a node on which they were finishing long work.
 
@@ -71,7 +71,7 @@ class WatcherSide:
         """Call the `on_terminated` of `cell`'s actor when `ref` ends, even if the watcher has moved by then."""
         table = self.table
         target_ref = require_ref(ref, "watch")
-        watcher = cell.kind.name, cell.key
+        watcher = cell.actor_class.name, cell.key
         target = target_ref._type_name, target_ref._key
         existing = table.find(watcher, target)
         if existing is not None and await self._has_successor(existing):
@@ -84,14 +84,14 @@ class WatcherSide:
             if not state.watching:
                 state.watching = {}
             state.watching[target] = target_ref._node
-            await self._lifecycle.row_writer.write(state)
+            await self._supervision.row_writer.write(state)
 
     async def _has_successor(self, watch: Watch) -> bool:
         """Return whether a watch has fired, and another actor has its target's name now."""
         with contextlib.suppress(CallError):
             if watch.end_reason is None and watch.target_node is not None:
                 # A notice may be on its way. The reply to any call to that node arrives after it.
-                await self._system.call(watch.target_node, rpc.LOAD())  # a trivial request, whose result is unused
+                await self._node_calls.call(watch.target_node, rpc.LOAD())  # a trivial request, whose result is unused
                 await asyncio.sleep(0)
             if watch.end_reason is None:
                 return False
@@ -120,7 +120,7 @@ class WatcherSide:
     async def unwatch_for(self, cell: Cell, ref: Any) -> None:
         """End the watch that `cell`'s actor has on `ref`, even one that is still on its way from a former node."""
         target_ref = require_ref(ref, "unwatch")
-        watcher = cell.kind.name, cell.key
+        watcher = cell.actor_class.name, cell.key
         target = target_ref._type_name, target_ref._key
         watch = self.table.find(watcher, target)
         if watch is not None:
@@ -131,16 +131,16 @@ class WatcherSide:
             self.table.ignore_handovers(watcher, target, self.table.view_number - 1)
         elif state.watching and target in state.watching:
             del state.watching[target]
-            await self._lifecycle.row_writer.write(state)
+            await self._supervision.row_writer.write(state)
 
     # ---- watchers that arrive or leave -----------------------------------------------------------
 
     def resume(self, cell: Cell) -> None:
         """Restore the watches of a spawned actor that restarts on this node, from what its row had."""
-        watcher = cell.kind.name, cell.key
+        watcher = cell.actor_class.name, cell.key
         watching = require_spawn_state(cell).watching or {}
         for (type_name, key), node_hint in watching.items():
-            ref = self._host.kinds.ref_by_name(type_name, key, node_hint)
+            ref = self._host.classes.ref_by_name(type_name, key, node_hint)
             watch = Watch(self.table.next_number(), ref, watcher=watcher, is_resumed=True)
             self.table.add(watch)
             self.registration.register_in_background(watch)
@@ -149,7 +149,7 @@ class WatcherSide:
         """End the watches of an actor whose cell was removed. A keyed watcher that goes idle or moves keeps them."""
         if cell.spawn_state is None and reason not in STOPPED_REASONS:
             return
-        watcher = cell.kind.name, cell.key
+        watcher = cell.actor_class.name, cell.key
         if watcher not in self.table.by_watcher:
             return
         if reason == "leaving" and require_spawn_state(cell).outlives_its_node:
@@ -161,11 +161,11 @@ class WatcherSide:
     async def wait_for_handover(self, seconds: float) -> None:
         """Wait up to `seconds` until this leaving node has sent its notices, and other members have its watches."""
         deadline = monotonic() + seconds
-        view = self._host.kinds.view
+        view = self._host.classes.view
         if view is not None:
             self.view_changed(view)  # for the watchers that were finishing long work here until now
         await run_to_end(self._review)
-        while not self._lifecycle.watched.has_sent_all_notices and monotonic() < deadline:
+        while not self._supervision.watched.has_sent_all_notices and monotonic() < deadline:
             await self._host.wait_for_view(STALE_DELAY)
         await self.moves.wait_for_handovers(deadline)
 
@@ -202,8 +202,8 @@ class WatcherSide:
             if watch.registering is not None:
                 await shielded(watch.registering)
         targets = [watch.target for watch in target_hosts]
-        members = list(self._host.kinds.members)
-        stops = await self._lifecycle.recent_stops.ask_for_missed(fenced, last_view, targets, members)
+        members = list(self._host.classes.members)
+        stops = await self._supervision.recent_stops.ask_for_missed(fenced, last_view, targets, members)
         for watch, last_host in target_hosts.items():
             if watch.target in stops:
                 self.notices.fire_and_unregister(watch, stops[watch.target])
@@ -259,7 +259,7 @@ class WatcherSide:
                 watch.former_hosts += (node,)  # it still reports an end during the target's last turn there
         elif node is not None and watch.has_keyed_target:
             # Its node is gone. The registry tells the fate of a spawned target, but a keyed one has lost its memory.
-            is_durable = self._host.kinds.named(watch.ref._type_name).is_durable
+            is_durable = self._host.classes.named(watch.ref._type_name).is_durable
             if not is_durable and watch.target not in unpinned:
                 self.notices.fire(watch, "lost")
                 return True

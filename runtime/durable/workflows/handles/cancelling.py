@@ -172,7 +172,7 @@ class Overtaking:
                 return False
         except Unreachable:
             return False
-        run = find_own_live_run(runner, cell.kind.actor.messages[name], id, envelope)
+        run = find_own_live_run(runner, cell.actor_class.actor.messages[name], id, envelope)
         if run is None:
             return False
         self._waiting += 1

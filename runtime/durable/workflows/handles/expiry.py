@@ -32,14 +32,14 @@ class ExpirySweep:
         self._host = host
         self._store = store
         self._removing = removing
-        self._kind = host.kinds.of(actor)
+        self._actor_class = host.classes.of(actor)
         self._index = index
 
     async def run(self) -> None:
         """Remove the expired runs of the actors that this node owns. Raise `StoreError` if the store fails."""
         host = self._host
         expired_before = host.wall_clock.earliest() - GRACE
-        page_size = REMOVED_AT_ONCE * len(host.kinds.members)  # Each member reads all entries, and takes its share.
+        page_size = REMOVED_AT_ONCE * len(host.classes.members)  # Each member reads all entries, and takes its share.
         async for page in scan.items(self._store, self._index, EXPIRIES, page_size):
             expired: list[tuple[str, str, int, IndexEntry]] = []
             for entry, row in page:
@@ -60,7 +60,7 @@ class ExpirySweep:
         """Return whether it is for this node to remove the runs of a row. Any node may for a spawned actor."""
         # A row's name holds its actor's class and key. If it cannot be parsed, the whole name serves as the key.
         _, key = actor_of_row(row) or ("", row)
-        return is_spawned(key) or self._host.kinds.owner_or_none(self._kind, key) == self._host.node_id
+        return is_spawned(key) or self._host.classes.owner_or_none(self._actor_class, key) == self._host.node_id
 
     async def _remove(self, entry: str, row: str, expires: int, listed: IndexEntry) -> None:
         """Remove an expiry `entry`, and its run if that is still to expire then. `listed` is the run's other entry."""

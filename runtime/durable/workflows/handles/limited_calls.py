@@ -104,7 +104,7 @@ async def _ancestor_with_slot(runner: WorkflowRunner, step: StepAsk | None, queu
         if not is_waiting:
             return None
         class_name, key = actor_of_row(step.row) or ("", "")
-        if extras.ticket and (class_name, extras.queue) == (stored_name(cell.kind.actor), queue):
+        if extras.ticket and (class_name, extras.queue) == (stored_name(cell.actor_class.actor), queue):
             return display(class_name, key)
         step = parent_in(notes)
     return None

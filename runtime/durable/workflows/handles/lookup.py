@@ -101,7 +101,7 @@ def find_own_live_run(runner: WorkflowRunner, handler: Message, id: object, enve
         return None
     run = _Search(runner, handler, id, key_prefix_of(envelope)).own_live()
     # A unique id finds a run of any workflow, so check that it is of this one, under its name or an alias.
-    return run if run is not None and run.header.method in runner.cell.kind.actor.names_of(handler.name) else None
+    return run if run is not None and run.header.method in runner.cell.actor_class.actor.names_of(handler.name) else None
 
 
 class _Search:
@@ -112,7 +112,7 @@ class _Search:
         self._cell = runner.cell
         self._table = runner.table
         self._handler = handler
-        self._names = runner.cell.kind.actor.names_of(handler.name)
+        self._names = runner.cell.actor_class.actor.names_of(handler.name)
 
         sharing_prefixes = [MEMBER]
         if id.startswith(FOR_HTTP_USER):

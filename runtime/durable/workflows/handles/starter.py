@@ -65,7 +65,7 @@ class RunStarter:
         if isinstance(envelope.sink, IdempotentCall):
             envelope.sink.forget()  # The activation must not answer a retry from its cache, since runs change.
         call = envelope.copy()
-        call.message = self._cell.kind.actor.messages[name]
+        call.message = self._cell.actor_class.actor.messages[name]
         if operation == "start":
             ids = await self._start_for_handle(call)
             reply_after_arrival(self._runner, envelope, ids)
@@ -107,7 +107,7 @@ class RunStarter:
         Raises:
             WrongArguments: If the key was first used with other arguments.
         """
-        names = [None] if method is None else self._cell.kind.actor.names_of(method)
+        names = [None] if method is None else self._cell.actor_class.actor.names_of(method)
         for run in filter(None, (self._table.with_key(name, sink.key) for name in names)):
             arguments = keys_of(run.header, run.metadata)[sink.key]
             if arguments != sink.arguments and run.header.key == sink.key and await self._has_call(run, envelope):
@@ -164,7 +164,7 @@ class RunStarter:
         cell = self._cell
         if cell.row.is_new and not self._table.has_archived:
             return None  # This saves a read for an actor that was never stored before.
-        items = [key_item(name, sink.key) for name in cell.kind.actor.names_of(envelope.message.name)]
+        items = [key_item(name, sink.key) for name in cell.actor_class.actor.names_of(envelope.message.name)]
         found = await find_archived(cell.store, cell.row.name, items, cell.host.wall_clock.earliest())
         for _, archived in found:
             arguments = keys_of(archived.header, archived.metadata).get(sink.key)

@@ -115,7 +115,7 @@ class RunStreams:
         """Yield the items of one stream. Its arguments are the run's id, a position for ``follow``, and an option."""
         cell = self._cell
         name, operation = split_operation(envelope.message.name)
-        handler = cell.kind.actor.messages[name]
+        handler = cell.actor_class.actor.messages[name]
         padded: list[object] = [*envelope.args, None, None, None]
         id, after, option = padded[:3]
         found = await find_run(self._runner, handler, id, envelope)

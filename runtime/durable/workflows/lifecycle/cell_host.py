@@ -84,7 +84,7 @@ class CellHost(ActorHost):
     @property
     def default_backoff(self) -> Backoff:
         """The backoff of the class's ``supervision`` option."""
-        actor_type = self._cell.kind.actor
+        actor_type = self._cell.actor_class.actor
         return actor_type.options.supervision.backoff
 
     def is_turn_method(self, function: object) -> bool:
@@ -92,7 +92,7 @@ class CellHost(ActorHost):
 
         A turn has the actor to itself, and its changes to the state are saved in one write with the step's outcome.
         """
-        return is_turn_method(self._cell.kind.actor, self._cell.actor, function)
+        return is_turn_method(self._cell.actor_class.actor, self._cell.actor, function)
 
     def error(self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
         """Return an error that names this actor, one of its handlers and its node."""

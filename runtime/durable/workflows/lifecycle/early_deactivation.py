@@ -44,7 +44,7 @@ class EarlyDeactivation:
     def check_later(self) -> None:
         """Deactivate the actor once it is quiet, unless its class says that it never goes idle."""
         cell = self._cell
-        if self._timer is None and cell.kind.actor.options.idle_after is not None:
+        if self._timer is None and cell.actor_class.actor.options.idle_after is not None:
             # The margin is for the write that usually follows at once.
             self._timer = cell.host.loop.call_later(1.25 * self._quiet_seconds, self._check, context=Context())
 
@@ -60,7 +60,7 @@ class EarlyDeactivation:
         if has_started_run or cell.life.is_ending or cell.is_always_on or cell.children or cell.timers:
             return
         has_queued_run = any(run.stop_reason is None for run in self._table)
-        if not has_queued_run and cell.kind.actor.options.idle_after != DEFAULT_IDLE_AFTER:
+        if not has_queued_run and cell.actor_class.actor.options.idle_after != DEFAULT_IDLE_AFTER:
             return  # The class has chosen how long its actors keep their caches and connections between jobs.
         if cell.is_idle and not cell.tasks and monotonic() - cell.last_used >= self._quiet_seconds:
             cell.host.retire_now(cell, "idle")

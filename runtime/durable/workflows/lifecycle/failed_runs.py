@@ -24,7 +24,7 @@ class FailedRunsOfNode(Protocol):
     failed: dict[tuple[HostedClass, Any], FailedRuns]
 
     async def resolve_failed(
-        self, kind: HostedClass, key: Any, ids: Collection[str] | None, *, is_retry: bool
+        self, actor_class: HostedClass, key: Any, ids: Collection[str] | None, *, is_retry: bool
     ) -> tuple[list[str], str | None]:
         """Retry or drop runs of an actor, activating it if necessary. Return their ids, or why that was not saved."""
         ...
@@ -38,11 +38,11 @@ class FailedRuns:
         due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
-    def __init__(self, node: FailedRunsOfNode, kind: HostedClass, key: Any) -> None:
+    def __init__(self, node: FailedRunsOfNode, actor_class: HostedClass, key: Any) -> None:
         self.dead_lettered: dict[str, dict[str, Any]] = {}
         self.due: float | None = None
         self._node = node
-        self._actor = (kind, key)
+        self._actor = (actor_class, key)
 
     def update(self, run: WorkflowRun, actor_name: str, *, is_stored: bool) -> None:
         """List a run if it is stored and is failed or blocked, and otherwise take it off the list."""
@@ -91,5 +91,5 @@ class FailedRuns:
 
     async def retry_or_drop(self, ids: Collection[str] | None, *, is_retry: bool) -> tuple[list[str], str | None]:
         """Retry or drop the runs with these ids, or all. Return their ids, or else why that could not be saved."""
-        kind, key = self._actor
-        return await self._node.resolve_failed(kind, key, ids, is_retry=is_retry)
+        actor_class, key = self._actor
+        return await self._node.resolve_failed(actor_class, key, ids, is_retry=is_retry)

@@ -192,7 +192,7 @@ class RunFinisher:
         return self._encode_error(run.unstored)
 
     def _options(self, run: WorkflowRun) -> RunOptions:
-        handlers = self._cell.kind.actor.messages
+        handlers = self._cell.actor_class.actor.messages
         return run_options(handlers.get(run.header.method))
 
     def _archive_seconds(self, run: WorkflowRun) -> float | None:
@@ -278,7 +278,7 @@ class RunFinisher:
     def _fail_actor_for(self, error: BaseException | None) -> None:
         """Fail the actor if its class treats this kind of exception as a failure, as it does for any handler."""
         cell = self._cell
-        if error is not None and not self._is_closed and isinstance(error, cell.kind.actor.failures):
+        if error is not None and not self._is_closed and isinstance(error, cell.actor_class.actor.failures):
             cell.fail(error)
 
     # ---- failed runs ----
@@ -385,7 +385,7 @@ class RunFinisher:
             # At a next activation the ask would find nothing, and start the run anew.
             text = f"{self._name(run)} was stopped, because its actor is being deleted"
             caller.sink.fail(caller.number, mark_final(cell.error(RunCancelled, caller.message, text, MAYBE_EXECUTED)))
-        elif has_idempotency_key and (not node.is_leaving or node.lifecycle.has_successors()):
+        elif has_idempotency_key and (not node.is_leaving or node.supervision.has_successors()):
             # The next activation, here or on another node, handles the ask again and finds the run by its key.
             cell.put_back(caller)
         else:

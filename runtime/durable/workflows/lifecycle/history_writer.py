@@ -58,7 +58,7 @@ class HistoryWriter:
     ) -> None:
         """`on_unwritable` is told of a run's change that has raised an exception, and was dropped."""
         self.peer = cell.host.node_id
-        self.envelope = Envelope(_writer_message(cell.kind.name), (self,), sink=self)
+        self.envelope = Envelope(_writer_message(cell.actor_class.name), (self,), sink=self)
         self._cell = cell
         self._table = table
         self._on_unwritable = on_unwritable

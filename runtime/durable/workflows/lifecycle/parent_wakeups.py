@@ -69,7 +69,7 @@ class ParentWakeups:
     @property
     def is_agreed(self) -> bool:
         """Whether every member of the cluster is new enough to wake parents."""
-        members = self._host.kinds.members.values()
+        members = self._host.classes.members.values()
         return all(PARENTS in member.features for member in members)
 
     def view_changed(self) -> None:
@@ -97,7 +97,7 @@ class ParentWakeups:
 
     def can_wake(self, cell: TransactionalCell) -> bool:
         """Return whether any node could activate an actor, knowing only the name of its row, as a child must."""
-        actor_type = cell.kind.actor
+        actor_type = cell.actor_class.actor
         # A spawned actor lives where it was spawned, and a class that was sent by value is known to some nodes only.
         if cell.spawn_state is not None or actor_type.by_value:
             return False
@@ -151,9 +151,9 @@ class ParentWakeups:
             try:
                 if not await self._is_still_waiting(parent):
                     return False
-                node = host.kinds.owner(host.kinds.named(class_name), key, None)
+                node = host.classes.owner(host.classes.named(class_name), key, None)
                 # A node of release 0.3 lacks this request, and finds its parked parents by polling.
-                if rpc.WAKE_PARENT.is_offered_by(host.kinds.members.get(node)):
+                if rpc.WAKE_PARENT.is_offered_by(host.classes.members.get(node)):
                     await self._store.call(node, rpc.WAKE_PARENT(parent.row, parent.item))
             except RingcastError as error:
                 failures += 1

@@ -224,7 +224,7 @@ class RunBinding:
     def is_first_warning(self, topic: str) -> bool:
         """Return True only the first time that this node is asked about a topic, for the actor's class."""
         warned = self._runner.node.warned
-        warning = (self._runner.cell.kind.name, topic)
+        warning = (self._runner.cell.actor_class.name, topic)
         is_first = warning not in warned
         warned.add(warning)
         return is_first

@@ -67,11 +67,11 @@ class RunSlots:
     def is_limited(self, method: str) -> bool:
         """Return whether new runs of the handler with this name need a slot."""
         # A spawned actor is refused such runs, but may have some from before its handler got the option.
-        return concurrency_of(self._cell.kind.message(method)) is not None and self._cell.spawn_state is None
+        return concurrency_of(self._cell.actor_class.message(method)) is not None and self._cell.spawn_state is None
 
     def queue_of(self, method: str) -> str:
         """Return the name of a handler's queue. Its aliases share the one of the name that is defined first."""
-        actor = self._cell.kind.actor
+        actor = self._cell.actor_class.actor
         names = actor.names_of(method)
         return next((name for name in actor.messages if name in names), method)
 
@@ -159,7 +159,7 @@ class RunSlots:
             self._deactivation.check_later()
 
     async def _release(self, queue: str, ticket: str) -> None:
-        await self._node.run_queues.release(self._cell.kind, queue, [ticket])
+        await self._node.run_queues.release(self._cell.actor_class, queue, [ticket])
 
     def close(self) -> None:
         """Stop enqueuing, because the activation ends. The row stays due if any run is left for the next one."""
@@ -202,7 +202,7 @@ class RunSlots:
         queue = oldest[0].extras.queue
         tickets = {run: run.extras.ticket for run in oldest if run.extras.queue == queue}
         entries = [await self._entry(run, ticket) for run, ticket in tickets.items()]
-        waiting = set(await self._node.run_queues.update(self._cell.kind, queue, entries))
+        waiting = set(await self._node.run_queues.update(self._cell.actor_class, queue, entries))
 
         confirmed: dict[WorkflowRun, str] = {}
         for run, ticket in tickets.items():
@@ -254,7 +254,7 @@ class RunSlots:
             return b""
 
     def _group_and_priority(self, method: str, call: bytes) -> tuple[Any, int]:
-        handler = self._cell.kind.message(method)
+        handler = self._cell.actor_class.message(method)
         concurrency = concurrency_of(handler)
         if handler is None or handler.function is None or concurrency is None:
             return None, 0

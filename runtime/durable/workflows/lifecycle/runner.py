@@ -96,13 +96,13 @@ class WorkflowRunner(TurnParticipant):
         self.writer = HistoryWriter(cell, self.table, self._block_unwritable)
         self.wakeups = WakeupPlanner(cell.host.loop, self.table, self.writer)
         self.slots = RunSlots(node, cell, self.table, self.writer, self.wakeups)
-        self.queues = OverlapQueues(self.table, self.slots, cell.kind.actor.messages, self.actor.now)
+        self.queues = OverlapQueues(self.table, self.slots, cell.actor_class.actor.messages, self.actor.now)
         self.callers = WaitingCallers(cell)
         self.finisher = RunFinisher(cell, self.table, self.writer, self.callers, self.queues, node.parents)
         self.is_closed = False
         self._resumer = RunResumer(self)
         self._forced_ends = ForcedEnds(self.actor, self.finisher)
-        self._failed_runs = FailedRuns(node, cell.kind, cell.key)
+        self._failed_runs = FailedRuns(node, cell.actor_class, cell.key)
         self._state_at_last_write = b""
 
     def __len__(self) -> int:
@@ -111,7 +111,7 @@ class WorkflowRunner(TurnParticipant):
 
     def _handler_of(self, run: WorkflowRun) -> Message | None:
         """Return the handler that has the name which a run was started with, if the class still has one."""
-        handlers = self.cell.kind.actor.messages
+        handlers = self.cell.actor_class.actor.messages
         return handlers.get(run.header.method)
 
     # ---- the beginning of the activation ----
@@ -432,7 +432,7 @@ class WorkflowRunner(TurnParticipant):
         seconds = 0.0
         # The seconds that `on_stop` may take by default serve as the limit here too. A handler's `timeout` may be
         # longer.
-        usual_seconds = self.cell.host.lifecycle.stop_timeout
+        usual_seconds = self.cell.host.supervision.stop_timeout
         for run in self.table:
             execution = run.execution
             if execution is None or execution.is_evicted:

@@ -102,7 +102,7 @@ class WaitingCallers:
 
     def _is_waiting(self, envelope: Envelope) -> bool:
         """Return whether an ask has time left, and the node of at least one of its callers is still a member."""
-        members = self._cell.host.kinds.members
+        members = self._cell.host.classes.members
         return envelope.deadline > monotonic() and any(sink.peer in members for sink, _ in callers_of(envelope))
 
     def withdraw(self, sink: Sink, number: int, *, expired: bool) -> bool:

@@ -41,9 +41,9 @@ PEER_TIMEOUT = 2.0
 """Seconds that a check waits for a node's limits, and an erasure for a queue."""
 
 
-def _limits_in(kind: HostedClass, handler_name: str) -> QueueLimits | None:
+def _limits_in(actor_class: HostedClass, handler_name: str) -> QueueLimits | None:
     """Return the limits that this node's code gives a workflow, or None if it has no such workflow."""
-    handler = kind.message(handler_name)
+    handler = actor_class.message(handler_name)
     if handler is None or not handler.options.resumable:
         return None
     concurrency = concurrency_of(handler)
@@ -76,22 +76,22 @@ class NodeRunQueues(DurableFeature):
     # ---- from a run's node to its queue ----
 
     async def update(
-        self, kind: HostedClass, handler: str, runs: Sequence[QueuedRun] = (), released: Sequence[str] = ()
+        self, actor_class: HostedClass, handler: str, runs: Sequence[QueuedRun] = (), released: Sequence[str] = ()
     ) -> list[str]:
         """Send one request to a handler's queue; see `QueueKeeper.update`. Raise `RingcastError` if that fails."""
-        classes = self._host.kinds
-        queue = (stored_name(kind.actor), handler)
+        classes = self._host.classes
+        queue = (stored_name(actor_class.actor), handler)
         node = classes.owner(classes.named(RUN_QUEUE_GROUP), queue, None)
         # One node may change a limit, but not remove it: it may be the last to get a deployment that adds the option.
-        limits = _limits_in(kind, handler)
+        limits = _limits_in(actor_class, handler)
         sent_limits = None if limits is None or limits.total is None else list(limits)
         entries = [list(run) for run in runs]
-        request = rpc.UPDATE_RUN_QUEUE(kind.name, self._blob(kind, node), queue, sent_limits, entries, list(released))
+        request = rpc.UPDATE_RUN_QUEUE(actor_class.name, self._blob(actor_class, node), queue, sent_limits, entries, list(released))
         self.requests_sent += 1
         waiting: list[str] = await self._store.call(node, request)
         return waiting
 
-    async def release(self, kind: HostedClass, handler: str, tickets: Sequence[str]) -> None:
+    async def release(self, actor_class: HostedClass, handler: str, tickets: Sequence[str]) -> None:
         """Tell a handler's queue that tickets are gone. That must be in the store already."""
         pauses = delays(0.05, 5.0, self._host.rng)
         failures = 0
@@ -99,7 +99,7 @@ class NodeRunQueues(DurableFeature):
         try:
             while tickets and failures < RELEASE_TRIES:
                 try:
-                    await self.update(kind, handler, released=tickets[:BATCH_MAX])
+                    await self.update(actor_class, handler, released=tickets[:BATCH_MAX])
                     tickets = tickets[BATCH_MAX:]
                 except RingcastError:
                     failures += 1
@@ -107,7 +107,7 @@ class NodeRunQueues(DurableFeature):
         finally:
             self._releases_under_way -= 1
 
-    async def release_deleted(self, kind: HostedClass, runs: Iterable[StoredRun]) -> None:
+    async def release_deleted(self, actor_class: HostedClass, runs: Iterable[StoredRun]) -> None:
         """Release the tickets of runs that were deleted with their actor. An unavailable queue is not waited for."""
         tickets: dict[str, list[str]] = {}
         # The waiting runs go first, so that none of them is given the slot of another.
@@ -115,7 +115,7 @@ class NodeRunQueues(DurableFeature):
             if run.extras.ticket:
                 tickets.setdefault(run.extras.queue, []).append(run.extras.ticket)
         if tickets:
-            tasks = [self._host.background(self.release(kind, *of_handler)) for of_handler in tickets.items()]
+            tasks = [self._host.background(self.release(actor_class, *of_handler)) for of_handler in tickets.items()]
             await asyncio.wait(tasks, timeout=PEER_TIMEOUT)
 
     async def answer_update(
@@ -128,7 +128,7 @@ class NodeRunQueues(DurableFeature):
         released: list[str],
     ) -> list[str]:
         """Answer `update` on the queue's node."""
-        classes = self._host.kinds
+        classes = self._host.classes
         stored_class_name, _ = queue
         if class_name != stored_class_name:
             self._sent_by_value[stored_class_name] = classes.learn(class_name, class_blob)
@@ -146,23 +146,23 @@ class NodeRunQueues(DurableFeature):
 
     async def start_run(self, queue: QueueName, run: QueuedRun, *, is_limited: bool) -> bool:
         """Tell a run that it has a slot, or needs none. Return whether it now holds one, or raise `RingcastError`."""
-        classes = self._host.kinds
-        kind = self._class_of(queue)
+        classes = self._host.classes
+        actor_class = self._class_of(queue)
         [key] = self._store.codec.unpack_stored(run.plain_key)
-        node = classes.owner(kind, key, None)
+        node = classes.owner(actor_class, key, None)
         if not rpc.START_QUEUED_RUN.is_offered_by(classes.members.get(node)):
             why = f"its actor is on node {node}, which runs an earlier release of ringcast or has a limited credential"
             raise CallError(why, certainty=NOT_SENT)
-        request = rpc.START_QUEUED_RUN(kind.name, key, self._blob(kind, node), list(run), is_limited)
+        request = rpc.START_QUEUED_RUN(actor_class.name, key, self._blob(actor_class, node), list(run), is_limited)
         return bool(await self._store.call(node, request))
 
     async def deployed_limits(self, queue: QueueName) -> QueueLimits | None:
         """Ask the hosts of a queue's class for its limits, and return the strictest. None unless all have answered."""
-        classes = self._host.kinds
-        kind = self._class_of(queue)
-        nodes = [node for node in classes.hosts(kind) if rpc.RUN_LIMITS.is_offered_by(classes.members.get(node))]
+        classes = self._host.classes
+        actor_class = self._class_of(queue)
+        nodes = [node for node in classes.hosts(actor_class) if rpc.RUN_LIMITS.is_offered_by(classes.members.get(node))]
         calls = (
-            self._store.call(node, rpc.RUN_LIMITS(kind.name, self._blob(kind, node), queue.handler)) for node in nodes
+            self._store.call(node, rpc.RUN_LIMITS(actor_class.name, self._blob(actor_class, node), queue.handler)) for node in nodes
         )
         known: list[QueueLimits] = []
         with contextlib.suppress(RingcastError, TimeoutError):
@@ -172,12 +172,12 @@ class NodeRunQueues(DurableFeature):
 
     async def answer_limits(self, class_name: str, class_blob: bytes | None, handler: str) -> list[Any] | None:
         """Answer `deployed_limits` on a host of the class."""
-        limits = _limits_in(self._host.kinds.learn(class_name, class_blob), handler)
+        limits = _limits_in(self._host.classes.learn(class_name, class_blob), handler)
         return None if limits is None else list(limits)
 
     def _class_of(self, queue: QueueName) -> HostedClass:
         """Return the class of a queue's runs. This node may know it only by name."""
-        classes = self._host.kinds
+        classes = self._host.classes
         name = queue.class_name
         if name in self._sent_by_value:
             return self._sent_by_value[name]
@@ -185,16 +185,16 @@ class NodeRunQueues(DurableFeature):
         actor = None if classes.is_known(name) else self._store.class_of(name)
         return classes.named(name) if actor is None else classes.of(actor)
 
-    def _blob(self, kind: HostedClass, node: str) -> bytes | None:
+    def _blob(self, actor_class: HostedClass, node: str) -> bytes | None:
         """Return a class itself, if a request to `node` must bring it along."""
-        return None if node == self._host.node_id else self._host.kinds.blob(kind.name)
+        return None if node == self._host.node_id else self._host.classes.blob(actor_class.name)
 
     # ---- the queues on this node ----
 
     def keepers(self) -> list[QueueKeeper]:
         """Return the queues that are active here. Each queue that has a run is active on some node."""
-        kind = self._host.kinds.by_name.get(RUN_QUEUE_GROUP)
-        cells = () if kind is None else kind.cells.values()
+        actor_class = self._host.classes.by_name.get(RUN_QUEUE_GROUP)
+        cells = () if actor_class is None else actor_class.cells.values()
         keepers = (cast("TransactionalCell", cell).participant(QueueKeeper) for cell in cells)
         return [keeper for keeper in keepers if keeper is not None and keeper.is_serving]
 
@@ -205,7 +205,7 @@ class NodeRunQueues(DurableFeature):
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed:
         """Give the actor of a queue its keeper."""
-        if cell.kind.name == RUN_QUEUE_GROUP:
+        if cell.actor_class.name == RUN_QUEUE_GROUP:
             await cell.join(QueueKeeper(cell, self)).load()
         return claimed
 
@@ -220,7 +220,7 @@ class NodeRunQueues(DurableFeature):
         if keeper is not None:
             keeper.close()
             if cell.row.is_stale and not self._host.is_leaving:
-                self._alarms.expect(cell.kind, cell.key, time.time() + CLAIM_RETRY_DELAY)
+                self._alarms.expect(cell.actor_class, cell.key, time.time() + CLAIM_RETRY_DELAY)
 
 
 async def _nothing() -> None:

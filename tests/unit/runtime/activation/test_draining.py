@@ -76,7 +76,7 @@ async def test_batched_tells_run_once_and_in_order(place: Place) -> None:
     await held
     assert await ref.note() == sum(range(300))
     assert gates.seen == [sum(range(100)), sum(range(200)), sum(range(300)), sum(range(300))]
-    cell = place.owner._host.kinds.named(actor_type(Sum).name).cells["a"]
+    cell = place.owner._host.classes.named(actor_type(Sum).name).cells["a"]
     assert cell.number == 1 + 1 + 300 + 4, "it was made, held, and has taken its turns"
 
 
@@ -90,7 +90,7 @@ async def test_operators_run_in_a_clean_context_with_an_empty_call_chain(place: 
     assert [seen for _, seen in gates.seen] == ["none"] * 4
     for turn, _ in gates.seen:
         cell, envelope = turn.cell, turn.envelope
-        assert (cell.kind.actor.cls, cell.key) == (Sum, "a")
+        assert (cell.actor_class.actor.cls, cell.key) == (Sum, "a")
         assert not envelope.chain
         assert envelope.deadline > 0
 

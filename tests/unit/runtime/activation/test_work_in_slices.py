@@ -84,8 +84,8 @@ async def test_a_leaving_node_stops_its_actors_a_few_at_a_time(here: Place) -> N
 async def test_the_next_owner_waits_for_the_slices(here: Place, monkeypatch: pytest.MonkeyPatch, order: int) -> None:
     one = here.node
     before = [await one.ref(Item, key).ping() for key in range(MANY)]
-    kind = one._host.cells()[0].kind
-    share, jobs = kind.share, hold_jobs(one._host, monkeypatch)
+    actor_class = one._host.cells()[0].actor_class
+    share, jobs = actor_class.share, hold_jobs(one._host, monkeypatch)
     assert share is not None
     async with Node(cluster=one.cluster, discovery=[Seeds([one.address])]) as two:
         await two.wait_for_members(2, 30)  # if the seed answers late, it starts alone
@@ -97,15 +97,15 @@ async def test_the_next_owner_waits_for_the_slices(here: Place, monkeypatch: pyt
         for job in jobs[::order]:
             await run_to_end(job)
         after = await asyncio.gather(*calls)
-        assert {key for key in range(MANY) if after[key] == before[key]} == set(kind.cells)
-        assert +Counter(dict(enumerate(share.running))) == Counter(cell.partition for cell in kind.cells.values())
+        assert {key for key in range(MANY) if after[key] == before[key]} == set(actor_class.cells)
+        assert +Counter(dict(enumerate(share.running))) == Counter(cell.partition for cell in actor_class.cells.values())
 
 
 async def test_a_fence_during_a_recount_releases_each_count_once(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     one = here.node
     for key in range(MANY):
         await one.ref(Polite, key).ping()
-    share, jobs = one._host.cells()[0].kind.share, hold_jobs(one._host, monkeypatch)
+    share, jobs = one._host.cells()[0].actor_class.share, hold_jobs(one._host, monkeypatch)
     assert share is not None
     async with Node(cluster=one.cluster, discovery=[Seeds([one.address])]):
         await one.wait_for_members(2, 20)
@@ -144,9 +144,9 @@ async def test_a_reader_cancelled_before_its_first_step_does_not_block_the_actor
     ref, router = here.node.ref(Item, 0), here.node._router
     await ref.ping()
     (cell,) = here.node._host.cells()
-    message = cell.kind.actor.messages["read"]
+    message = cell.actor_class.actor.messages["read"]
     side_runner.start(cell, Envelope(message, sink=router.sink, number=-1))
-    assert here.node._host.cancel(cell.kind, cell.key, router.sink, -1, expired=False)
+    assert here.node._host.cancel(cell.actor_class, cell.key, router.sink, -1, expired=False)
     await eventually(lambda: cell.side is None)
     assert await ref.ping()
 

@@ -166,7 +166,7 @@ async def test_plan_is_exact_for_a_node_with_a_data_dir(office: Node, tmp_path: 
         await first.ref(Clerk, 1).ping()
         planned = await document(first, command)
         async with Node(discovery=[Seeds([first.address])], data_dir=tmp_path / "new", **options) as new:
-            moved = new._host.kinds.owners(new._host.kinds.named("office:Clerk")).count(new.id) / 1024
+            moved = new._host.classes.owners(new._host.classes.named("office:Clerk")).count(new.id) / 1024
             assert (planned["nodes"][-1]["id"], planned["moves"]["keys_range"]) == (new.id, [moved, moved])
             assert f"belongs to the member {new.id}" in (await ringcast(new, command)).error
         assert (await ringcast(first, f"{command}/node")).exit_code == 2

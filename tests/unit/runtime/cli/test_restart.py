@@ -90,12 +90,12 @@ class Kept(DurableActor[int], name="restart.Kept"):
 async def test_an_actor_that_keeps_running_goes_on_doing_so(here: Place) -> None:
     await here.node.ref(Kept, 1).keep()
     assert (await command(here, "Kept[1]"))[0] == 0
-    assert [cell.is_always_on for cell in here.node._parts.host.cells() if cell.kind.name == "restart.Kept"] == [True]
+    assert [cell.is_always_on for cell in here.node._parts.host.cells() if cell.actor_class.name == "restart.Kept"] == [True]
 
 
 async def test_a_stuck_turn_is_cancelled_only_by_force(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restart, "WAIT", 0.05)
-    here.node._parts.lifecycle.stop_timeout = 600
+    here.node._parts.supervision.stop_timeout = 600
     tab = here.node.ref(Tab, "a")
     stuck, behind = submit(tab.add, "stuck"), submit(tab.add, "tea")
     await gates.entered("stuck", 30)
@@ -107,7 +107,7 @@ async def test_a_stuck_turn_is_cancelled_only_by_force(here: Place, monkeypatch:
 
 
 async def test_force_also_cancels_background_work(here: Place) -> None:
-    here.node._parts.lifecycle.stop_timeout = 600
+    here.node._parts.supervision.stop_timeout = 600
     thinking = submit(here.node.ref(Tab, "a").think)
     await gates.entered("think", 30)
     assert (await command(here, "Tab", "a", "--force"))[0] == 0

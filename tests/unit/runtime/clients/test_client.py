@@ -286,19 +286,19 @@ async def test_a_credentials_file_is_read_again(out: Outside, tmp_path: Path) ->
         assert await client.ref(Cart, "ann").add("tea") == 1
         write_private(file, out.credential("renamed").render())
         before = client.node
-        [link] = out.gateway._parts.gateway.links
+        [link] = out.gateway._parts.client_listener.links
         waiting = submit(client.ref(Cart, "ann").wait, "gate")
         await gates.entered("gate")
         link.dismiss("a test wants it")
         bob = client.ref(Cart, "bob")
-        await eventually(lambda: {link.client.name for link in out.gateway._parts.gateway.links} == {"web", "renamed"})
+        await eventually(lambda: {link.client.name for link in out.gateway._parts.client_listener.links} == {"web", "renamed"})
         caller = await bob.caller()
         assert caller is not None
         assert caller.name == "renamed"
         assert client.node == before
         gates.let_go("gate")
         assert await waiting == "gate"  # the old connection stays until its answers are there
-        await eventually(lambda: {link.client.name for link in out.gateway._parts.gateway.links} == {"renamed"})
+        await eventually(lambda: {link.client.name for link in out.gateway._parts.client_listener.links} == {"renamed"})
 
 
 async def test_wrong_secret_wrong_cluster_and_expiry_are_explained(out: Outside) -> None:

@@ -19,7 +19,7 @@ CART = "tests.unit.runtime.outside:Cart"
 
 def named(client: Client, key: Any, node: str | None = None) -> Any:
     """Return a ref that no node has handed out."""
-    return client._kinds.ref_by_name(CART, key, node)
+    return client._classes.ref_by_name(CART, key, node)
 
 
 def links(out: Outside) -> list[Any]:
@@ -42,7 +42,7 @@ async def test_a_wrong_node_id_from_a_client_misroutes_no_other_call(tmp_path: P
         spawned: Any = await out.owner.spawn(props(Cart), name="w")
         at_the_gateway = named(client, spawned._key, out.gateway.id)
         assert await at_the_gateway.add("tea") == 1, "its keeper knows better"
-        here: Any = out.gateway._host.kinds.ref_by_name(CART, spawned._key, spawned._node)
+        here: Any = out.gateway._host.classes.ref_by_name(CART, spawned._key, spawned._node)
         assert await here.add("tea") == 2
         made_up = named(client, (spawned._key[0], "/nobody"), spawned._node)
         assert isinstance(await raised(made_up.add("tea")), ActorStopped)
@@ -59,9 +59,9 @@ async def test_credit_for_a_spawned_actor_comes_back_to_a_client(tmp_path: Path)
 async def test_a_name_that_is_too_long_ends_the_clients_connection_and_no_other(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
         await client.ref(Cart, "ann").add("tea")
-        before, (own,) = links(out), out.gateway._parts.gateway.links
+        before, (own,) = links(out), out.gateway._parts.client_listener.links
         client._uplink.gateway.send_frame([wire.CALL, 99, CART, "m" * (NAME_MAX + 1), "ann", None, 1000, b"", None])
-        await eventually(lambda: own not in out.gateway._parts.gateway.links)
+        await eventually(lambda: own not in out.gateway._parts.client_listener.links)
         assert links(out) == before
 
 
@@ -74,9 +74,9 @@ async def test_a_call_refused_by_the_owner_costs_the_gateway_no_credit(tmp_path:
     async with outside(tmp_path, remote=False) as out:
         options: dict[str, Any] = {"cluster": out.cluster, "secret": tmp_path / "secret"}
         async with Node(**options, discovery=[Seeds([out.gateway.address])], authorize=no_clients) as owner:
-            kinds = out.gateway._host.kinds
-            await eventually(lambda: len(kinds.hosts(kinds.named(CART))) == 2)
-            key = next(key for key in range(1000) if kinds.owner(kinds.named(CART), key, None) == owner.id)
+            classes = out.gateway._host.classes
+            await eventually(lambda: len(classes.hosts(classes.named(CART))) == 2)
+            key = next(key for key in range(1000) if classes.owner(classes.named(CART), key, None) == owner.id)
             async with out.client() as client:
                 for _ in range(wire.WINDOW + 1):
                     error = await raised(client.ref(Cart, key).add("tea"))

@@ -223,7 +223,7 @@ async def test_a_client_whose_messages_hold_the_loop_waits_and_no_other(tmp_path
         out.client(credential=out.credential("other")) as other,
     ):
         waiting = [submit(heavy.ref(Cart, "ann").add, [()] * 7000) for _ in range(60)]
-        [link] = [link for link in out.gateway._parts.gateway.links if link.client.name == "web"]
+        [link] = [link for link in out.gateway._parts.client_listener.links if link.client.name == "web"]
         await eventually(lambda: link.quota.wait(time.monotonic()) > 1.0)
         async with out.client() as again:  # is let in, and waits, too
             behind = submit(again.ref(Cart, "bob").lines)
@@ -248,7 +248,7 @@ async def test_many_small_clients_of_one_name_are_served_at_once(
     async with outside(tmp_path, remote=False, config=config) as out, AsyncExitStack() as stack:
         clients = [out.client(connect_timeout=timeout) for _ in range(count)]
         await asyncio.gather(*map(stack.enter_async_context, clients))
-        [budget] = out.gateway._parts.gateway._budgets.values()
+        [budget] = out.gateway._parts.client_listener._budgets.values()
         assert len(budget.links) == count
         now = time.monotonic()
         assert budget.quota.wait(now) < 0  # their handshakes together took much longer than may be at once
@@ -260,20 +260,20 @@ async def test_many_small_clients_of_one_name_are_served_at_once(
 
 async def test_reconnecting_does_not_reset_the_quota(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False, config=NodeConfig(client_share=0.0001)) as out:
-        gateway = out.gateway._parts.gateway
+        client_listener = out.gateway._parts.client_listener
         async with out.client():
-            [link] = gateway.links
+            [link] = client_listener.links
             link.quota.spend(BURST / 2, time.monotonic())  # and a greeting may be a long step, too
-        await eventually(lambda: not gateway.links)
+        await eventually(lambda: not client_listener.links)
         async with out.client():
-            [again] = gateway.links
+            [again] = client_listener.links
             assert again.quota is link.quota
 
 
 async def test_decoding_on_other_members_is_charged_to_the_client(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
         assert await client.ref(Cart, "ann").add([1] * 7000) == 1
-        [link] = out.gateway._parts.gateway.links
+        [link] = out.gateway._parts.client_listener.links
         assert not link.quota.is_full(time.monotonic())
 
 
@@ -295,7 +295,7 @@ class Busy(Actor, expose=True):
 
 async def test_a_slow_handler_is_not_charged_to_the_client(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client() as client:
-        [link] = out.gateway._parts.gateway.links
+        [link] = out.gateway._parts.client_listener.links
         for _ in range(3):
             await client.ref(Busy, 0).compute()
             assert link.quota.wait(time.monotonic()) <= 0
@@ -310,7 +310,7 @@ async def test_a_call_to_an_idle_actor_leaves_no_garbage_and_skips_the_mailbox(
         monkeypatch.setattr("ringcast.runtime.clients.pace.INLINE", math.inf)
         monkeypatch.delattr("ringcast.runtime.activation.messages.mailbox.Mailbox.put")
         call = submit(cart.wait, "opened")
-        [link] = out.gateway._parts.gateway.links
+        [link] = out.gateway._parts.client_listener.links
         await eventually(lambda: bool(link.under_way))
         relayed = weakref.ref(next(iter(link.under_way)))
         gc.disable()
@@ -352,13 +352,13 @@ async def test_a_large_message_behind_many_frames_is_whole(tmp_path: Path) -> No
                 answered += [frame[1] for frame in unpacker if isinstance(frame, list) and frame[0] == wire.REPLY]
         assert answered[-1] == 1000
         writer.transport.abort()
-        await eventually(lambda: not out.gateway._parts.gateway.links)
+        await eventually(lambda: not out.gateway._parts.client_listener.links)
 
 
 @pytest.mark.parametrize("more", [0, 1])
 async def test_frames_per_client_batch_are_limited(more: int, tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client():
-        [link] = out.gateway._parts.gateway.links
+        [link] = out.gateway._parts.client_listener.links
         connection = link.connection
         assert connection is not None
         connection.data_received(packed(*([[wire.CANCEL, 1, True]] * (wire.BATCH_FRAMES + more))))
@@ -371,7 +371,7 @@ async def test_frames_per_client_batch_are_limited(more: int, tmp_path: Path) ->
 
 async def test_many_frames_are_split_into_acceptable_batches(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     async with outside(tmp_path, remote=False) as out, out.client():
-        [link] = out.gateway._parts.gateway.links
+        [link] = out.gateway._parts.client_listener.links
         connection, written = link.connection, list[bytes]()
         assert connection is not None
         monkeypatch.setattr(connection, "transport", Sink(written.append))

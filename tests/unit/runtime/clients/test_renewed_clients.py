@@ -22,7 +22,7 @@ SOON = 60.0
 def link_of(out: Outside, client: Client) -> ClientLink:
     """Return the gateway's side of the only connection."""
     assert client.node == out.gateway.id
-    [link] = out.gateway._parts.gateway.links
+    [link] = out.gateway._parts.client_listener.links
     return link
 
 
@@ -38,7 +38,7 @@ async def test_pending_calls_survive_a_certificate_renewal(tmp_path: Path) -> No
             old = link_of(out, client)
             write_private(file, out.credential().render())
             old.dismiss("its credential has ended", SOON)
-            await eventually(lambda: len(out.gateway._parts.gateway.links) == 2)
+            await eventually(lambda: len(out.gateway._parts.client_listener.links) == 2)
             assert await client.ref(Cart, 3).add("tea") == 1
             assert old._end is not None
             assert old._ends_at > asyncio.get_running_loop().time() + 500, "it is not closed soon any more"

@@ -264,7 +264,7 @@ async def test_ticks_missed_during_downtime(store: MemoryStore, misfire: str, le
     assert row.payload is not None
     async with books(LOCAL, store) as place:
         clock = place.node.ref(Clock, "c")
-        cell = place.node._host.kinds.named("test.Clock").cells
+        cell = place.node._host.classes.named("test.Clock").cells
         await clock.read()
         found: Any = cell["c"]
         reminders = found.reminders
@@ -334,5 +334,5 @@ async def test_a_keyed_call_is_sent_again_when_its_link_is_lost() -> None:
 
 async def _waiting(place: Place) -> None:
     """Return when a second message waits in the book's mailbox."""
-    cells = place.owner._host.kinds.named("test.Book").cells
+    cells = place.owner._host.classes.named("test.Book").cells
     await eventually(lambda: bool(cells["b"].queue))

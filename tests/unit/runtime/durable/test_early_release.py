@@ -32,7 +32,7 @@ async def test_idle_actors_stop_before_the_leave_is_announced(monkeypatch: pytes
         announce = node._membership.announce_leaving
 
         async def observed() -> None:
-            active.update(cell.kind.name for cell in node._host.cells())
+            active.update(cell.actor_class.name for cell in node._host.cells())
             await announce()
 
         monkeypatch.setattr(node._membership, "announce_leaving", observed)

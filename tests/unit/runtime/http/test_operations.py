@@ -193,7 +193,7 @@ async def test_workers_answer_for_each_other_and_for_no_one_else(monkeypatch: py
             with pytest.raises(ConfigError, match="another cluster"):
                 await serving(http=address, cluster="another").start()
             for node in (first, second):
-                node._parts.system.rpc_handlers["metrics"] = asyncio.Event().wait
+                node._parts.node_calls.rpc_handlers["metrics"] = asyncio.Event().wait
             assert len((await scrape(address, missing=1)).by_node("ready")) == 1
         assert (await scrape(address)).by_node("ready").keys() == {first.id}
 

@@ -205,7 +205,7 @@ async def test_a_limited_node_answers_no_calls_but_those_made_to_it(out: Outside
 async def test_a_connection_ends_with_its_credential(out: Outside) -> None:
     async with out.client(credential=out.credential(ttl=3.0)) as client:  # certificates count whole seconds
         assert await client.ref(Cart, "ann").add("tea") == 1
-        [link] = out.gateway._parts.gateway.links
+        [link] = out.gateway._parts.client_listener.links
         assert link._end is not None
         assert 0.0 < link._ends_at - asyncio.get_running_loop().time() <= 3.0
         await eventually(lambda: client.node is None, 8.0)
@@ -392,14 +392,14 @@ async def test_frames_that_no_client_sends_end_the_connection_and_nothing_else(f
     await raw.said()
     raw.say(frame)
     await raw.ended()
-    await eventually(lambda: not out.gateway._parts.gateway.links)
+    await eventually(lambda: not out.gateway._parts.client_listener.links)
     assert await out.gateway.ref(Cart, "ann").lines() == ["tea"]
     async with out.client() as client:
         assert await client.ref(Cart, "ann").lines() == ["tea"]
 
 
 async def test_names_that_a_client_makes_up_are_not_remembered(out: Outside) -> None:
-    kinds, routes = out.gateway._host.kinds, out.gateway._router.routes
+    classes, routes = out.gateway._host.classes, out.gateway._router.routes
     raw = await Raw.dial(out)
     await raw.said()
     raw.say(*([wire.CALL, n, f"no:C{n}", "m", n, None, 1000, EMPTY, None] for n in range(1, 500)))
@@ -410,7 +410,7 @@ async def test_names_that_a_client_makes_up_are_not_remembered(out: Outside) -> 
     async with asyncio.timeout(30):
         while len(answered) < 1000:
             answered.update({frame[1] for frame in await raw.frames() if frame[0] == wire.ERROR})
-    assert not any(name.startswith("no:") for name in kinds.by_name)
+    assert not any(name.startswith("no:") for name in classes.by_name)
     assert len(routes) < 10
     assert await out.gateway.ref(Cart, "ann").lines() == []
 

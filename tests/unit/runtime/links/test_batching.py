@@ -116,7 +116,7 @@ async def test_later_frames_of_a_tick_share_one_write(there: Place) -> None:
 async def test_replies_are_written_at_the_end_of_a_read(there: Place) -> None:
     echo, link = there.node.ref(Echo, "e"), link_from(there)
     await asyncio.gather(echo.say("defined"), there.node.ref(Echo, "f").say("here"))
-    await eventually(lambda: all(cell.task is None for cell in there.owner._host.kinds.named(ECHO).cells.values()))
+    await eventually(lambda: all(cell.task is None for cell in there.owner._host.classes.named(ECHO).cells.values()))
     number = message_number(link, "say")
     seen = writes_of(link)
     hear(link, *([wire.REQUEST, 1, number, key, 1000, 0, "x"] for key in "ef"))
@@ -207,7 +207,7 @@ async def test_a_batch_into_a_full_mailbox_returns_no_credit(there: Place) -> No
     waiting = submit(narrow.wait, "gate")
     await gates.entered("gate")
     note = message_number(link, "note")
-    cell = there.owner._host.kinds.named(NARROW).cells["n"]
+    cell = there.owner._host.classes.named(NARROW).cells["n"]
     owed = (cell.unsent_credit or {}).get(link, 0)
     hear(link, *([wire.TELL, note, "n", 0, number] for number in range(5)))
     assert len(cell.withheld_credit or ()) == 3, "two have found room"

@@ -92,8 +92,8 @@ class Edge:
 
 def key_of(owner: Node) -> str:
     """Return a key that this node owns."""
-    kinds = owner._host.kinds
-    return next(key for key in map(str, range(1000)) if kinds.owner(kinds.named(SHOP), key, None) == owner.id)
+    classes = owner._host.classes
+    return next(key for key in map(str, range(1000)) if classes.owner(classes.named(SHOP), key, None) == owner.id)
 
 
 def say_hello(trust: Trust, node: Node, writer: asyncio.StreamWriter, **more: object) -> None:
@@ -210,7 +210,7 @@ async def test_a_limited_node_cannot_redirect_replies(edge: Edge) -> None:
 
 async def test_a_limited_node_cannot_tell_in_the_name_of_another(edge: Edge, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = list[str]()
-    monkeypatch.setattr(edge.node._parts.gateway.guard, "_authorize", lambda who, *_: seen.append(who.name) or True)
+    monkeypatch.setattr(edge.node._parts.client_listener.guard, "_authorize", lambda who, *_: seen.append(who.name) or True)
     key, teller = key_of(edge.node), _msgpack.packb([edge.other.id, bytes(32), None, None])
     edge.say([wire.DEFINE, 9, SHOP, "say", False, None], [wire.TELL_X, 9, key, 1, [[1], {}, None, None, 1], teller])
     await edge.call("say", key, 1)
@@ -229,9 +229,9 @@ async def test_a_limited_node_gets_no_remembered_replies_of_others(edge: Edge) -
     shop = edge.other.ref(Shop, key)
     assert await using(shop, idempotency_key="once").say("mine") == "mine"
     assert await using(shop, idempotency_key="once").say("mine") == "mine"
-    turns = edge.node._host.kinds.named(SHOP).cells[key].number
+    turns = edge.node._host.classes.named(SHOP).cells[key].number
     assert (await edge.call("say", key, "mine", meta=[["mine"], {}, [], None, None, 0, "once"]))[2] == "mine"
-    assert edge.node._host.kinds.named(SHOP).cells[key].number == turns + 1, "the handler runs for it"
+    assert edge.node._host.classes.named(SHOP).cells[key].number == turns + 1, "the handler runs for it"
 
 
 async def test_a_connection_ends_when_the_credential_expires(tmp_path: Path) -> None:

@@ -77,20 +77,20 @@ async def test_a_malformed_ref_is_refused_with_a_reason(here: Place, parts: list
 
 
 async def test_peers_cannot_fill_the_memory_with_names(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    kinds = here.node._host.kinds
-    monkeypatch.setattr(kinds_module, "KINDS_MAX", len(kinds.by_name) + 10)
+    classes = here.node._host.classes
+    monkeypatch.setattr(kinds_module, "KINDS_MAX", len(classes.by_name) + 10)
     for n in range(10):
-        kinds.named(f"nowhere:Class{n}")
+        classes.named(f"nowhere:Class{n}")
     with pytest.raises(CodecError, match="one too many"):
-        kinds.named("nowhere:Another")
-    assert kinds.named("nowhere:Class3") is kinds.by_name["nowhere:Class3"]
-    assert kinds.named(ECHO).is_here
+        classes.named("nowhere:Another")
+    assert classes.named("nowhere:Class3") is classes.by_name["nowhere:Class3"]
+    assert classes.named(ECHO).is_here
 
 
 async def test_a_class_that_is_not_here_is_not_looked_for_each_time(
     here: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    kinds, looks = here.node._host.kinds, 0
+    classes, looks = here.node._host.classes, 0
 
     def counted(name: str) -> Any:
         nonlocal looks
@@ -100,7 +100,7 @@ async def test_a_class_that_is_not_here_is_not_looked_for_each_time(
     monkeypatch.setattr(kinds_module, "imported_type", counted)
     begun = perf_counter()
     for _ in range(10_000):
-        kinds.named("nowhere:Missing")
+        classes.named("nowhere:Missing")
     assert looks <= 1 + (perf_counter() - begun) / kinds_module.SEARCH_INTERVAL
 
 

@@ -571,7 +571,7 @@ async def test_no_operation_is_missing_from_the_table(tmp_path: Path) -> None:
     }
     options = {name for name, one in inspect.signature(handler).parameters.items() if one.kind is one.KEYWORD_ONLY}
     async with a_site(tmp_path) as site:
-        served = site.owner._parts.system.rpc_handlers.items()
+        served = site.owner._parts.node_calls.rpc_handlers.items()
         operations = {name for name, serve in served if {"durable", "clients"} & {*serve.__module__.split(".")}}
     listed = METHODS, HANDLER_OPTIONS, COMMANDS, RUN_COMMANDS, RPC_METHODS
     assert [methods, options, set(state.commands), set(runs.commands), operations] == [set(one) for one in listed]

@@ -113,7 +113,7 @@ HANDSHAKE = 0.5
 async def test_an_unanswered_dial_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         async with a_place(REMOTE, handshake_timeout=HANDSHAKE) as place:
-            members = place.node._host.kinds.members
+            members = place.node._host.classes.members
             address = f"127.0.0.1:{silent.getsockname()[1]}"
             members[place.owner.id] = replace(members[place.owner.id], address=address)
             started = time.monotonic()

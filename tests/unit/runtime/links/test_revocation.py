@@ -113,7 +113,7 @@ async def test_a_client_loses_its_streams_and_the_calls_that_wait(remote: bool, 
         await loses_all(client.ref(Desk, "one"), hook, "web")
         # An owner without a hook is told to cancel, which does not stop a call that has a key.
         assert await out.owner.ref(Desk, "one").done() == (["asked once"] if remote else [])
-        [left] = [link.under_way for link in out.gateway._parts.gateway.links if link.under_way]
+        [left] = [link.under_way for link in out.gateway._parts.client_listener.links if link.under_way]
         assert [call.message.name for call in left] == ["news"]
         await kept.aclose()  # type: ignore[attr-defined]
 

@@ -115,7 +115,7 @@ async def test_a_client_learns_of_authorities_from_members_and_not_from_limited_
     async with outside(tmp_path, remote=False) as out, await edge_of(out, tmp_path) as edge:
         for node, believed in ((edge, False), (out.gateway, True)):
             async with out.client(nodes=[node.address]) as client:
-                [link] = node._parts.gateway.links
+                [link] = node._parts.client_listener.links
                 link.send_frame([wire.AUTHORITIES, others])
                 await raised(client.ref(Porter, "one").fail("word"))  # what was sent before has arrived
                 assert (client._uplink.credentials._nodes == others) is believed

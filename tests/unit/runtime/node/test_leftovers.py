@@ -76,8 +76,8 @@ async def test_caches_and_queues_in_memory_go_idle_only_when_they_are_empty(monk
 
     async def story(node: Node) -> None:
         def active() -> set[str]:
-            caches = node._host.kinds.of(actor_type(CachePart)).cells
-            return {name for name, _ in caches} | set(node._host.kinds.of(actor_type(MemoryQueueOwner)).cells)
+            caches = node._host.classes.of(actor_type(CachePart)).cells
+            return {name for name, _ in caches} | set(node._host.classes.of(actor_type(MemoryQueueOwner)).cells)
 
         await node.cache("expired", str, ttl=10).set("a", "x")
         await node.cache("kept", str).set("a", "x")

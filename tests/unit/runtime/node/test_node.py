@@ -163,7 +163,7 @@ async def test_classes_that_are_made_later_are_hosted_too(there: Place) -> None:
 
 def is_hosted(place: Place, ref: Any) -> bool:
     host = place.node._host  # pyright: ignore[reportPrivateUsage]
-    return place.owner.id in host.kinds.hosts(host.kinds.named(ref._type_name))
+    return place.owner.id in host.classes.hosts(host.classes.named(ref._type_name))
 
 
 async def test_a_class_of_a_function_travels_by_value(there: Place) -> None:
@@ -295,9 +295,9 @@ async def test_leaving_hands_over_and_queued_calls_go_to_the_new_owner() -> None
             queued = [submit(guest.hello) for _ in range(5)]
             await caller.ref(Guest, key + 1000).hello()
             leaving = asyncio.create_task(leaves.leave())
-            hosts = caller._host.kinds  # pyright: ignore[reportPrivateUsage]
-            kind = hosts.named(f"{__name__}:Guest")
-            await eventually(lambda: hosts.hosts(kind) == (stays.id,))
+            hosts = caller._host.classes  # pyright: ignore[reportPrivateUsage]
+            actor_class = hosts.named(f"{__name__}:Guest")
+            await eventually(lambda: hosts.hosts(actor_class) == (stays.id,))
             new = submit(using(guest, timeout=5).hello)
             await caller.ref(Guest, "an actor of another partition").hello()
             assert not new.done(), "the actor is not begun at its new owner before its turn at the old one has ended"

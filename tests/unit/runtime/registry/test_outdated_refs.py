@@ -58,7 +58,7 @@ async def outdated(cluster: testing.Cluster) -> tuple[Any, testing.ClusterNode]:
 
 def naming(caller: Node | Client, diary: Any, node_id: str) -> Any:
     """Return a caller's ref that names a node, as a message brings it."""
-    return caller._host.kinds.ref_by_name(diary._type_name, diary._key, node_id)
+    return caller._host.classes.ref_by_name(diary._type_name, diary._key, node_id)
 
 
 def writer(diary: Any, padding: bytes = b"") -> Any:

@@ -101,8 +101,8 @@ async def test_old_and_faulty_members_do_not_spoil_the_overview() -> None:
         async def faulty(*_: object) -> object:
             return faults.pop()
 
-        del c.node(1).node._parts.system.rpc_handlers["observe"]
-        c.node(2).node._parts.system.rpc_handlers["observe"] = faulty
+        del c.node(1).node._parts.node_calls.rpc_handlers["observe"]
+        c.node(2).node._parts.node_calls.rpc_handlers["observe"] = faulty
         while faults:
             found = await overview(c.node(0))
             assert found["summary"] == "3 nodes, 2 without a report; all is well"

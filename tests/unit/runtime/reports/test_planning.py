@@ -37,8 +37,8 @@ async def observe(c: Cluster) -> Observed:
 
 
 def owners(c: Cluster) -> tuple[str, ...]:
-    kinds = c.node(0).node._host.kinds
-    return kinds.owners(kinds.named("office:Clerk"))
+    classes = c.node(0).node._host.classes
+    return classes.owners(classes.named("office:Clerk"))
 
 
 @simulated

@@ -46,7 +46,7 @@ class Lag:
 
     async def until_received(self) -> None:
         """Wait until the owner has read all that the sender has sent."""
-        await self.sender._parts.system.call(self.owner.id, rpc.LOAD())
+        await self.sender._parts.node_calls.call(self.owner.id, rpc.LOAD())
 
     def catch_up(self) -> None:
         for events, view in self.views:
@@ -85,7 +85,7 @@ async def lag(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Lag]:
         with monkeypatch.context() as patch:
             patch.setattr(ClusterEvents, "_install", install)
             await leaver.leave()
-            await eventually(lambda: leaver.id not in sender._host.kinds.members, 20)
+            await eventually(lambda: leaver.id not in sender._host.classes.members, 20)
             await eventually(lambda: any(view.member(leaver.id) is None for _, view in lag.views), 20)
             yield lag
         lag.catch_up()
@@ -134,19 +134,19 @@ async def test_a_message_is_forwarded_if_its_view_does_not_come(lag: Lag, monkey
 async def test_a_spawned_actor_first_gets_the_messages_that_waited_for_it(
     here: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    parts, start = here.node._parts, type(here.node._parts.lifecycle.hosting)._create_cell
+    parts, start = here.node._parts, type(here.node._parts.supervision.hosting)._create_cell
 
-    def start_between_messages(spawner: Any, kind: HostedClass, key: Any, spawn_state: Any) -> Any:
+    def start_between_messages(spawner: Any, actor_class: HostedClass, key: Any, spawn_state: Any) -> Any:
         def arrives(number: int) -> None:
-            envelope = Envelope(kind.actor.messages["note"], [number])
-            parts.incoming._place(None, kind, key, envelope, 0, 0, None)
+            envelope = Envelope(actor_class.actor.messages["note"], [number])
+            parts.incoming._place(None, actor_class, key, envelope, 0, 0, None)
 
         arrives(0)
-        cell = start(spawner, kind, key, spawn_state)
+        cell = start(spawner, actor_class, key, spawn_state)
         arrives(1)
         return cell
 
-    monkeypatch.setattr(type(parts.lifecycle.hosting), "_create_cell", start_between_messages)
+    monkeypatch.setattr(type(parts.supervision.hosting), "_create_cell", start_between_messages)
     await here.node.spawn(props(Notes))
     await eventually(lambda: len(gates.seen) == 2)
     assert gates.seen == [0, 1]

@@ -28,11 +28,11 @@ async def test_a_message_for_a_node_that_is_lost_goes_to_the_next_owner() -> Non
     async with Node(cluster="again", discovery=[]) as node:
         ref = node.ref(Heard, "h")
         host, peers = node._host, node._parts.peers
-        kind = host.kinds.of(actor_type(Heard))
-        message = kind.actor.messages["say"]
+        actor_class = host.classes.of(actor_type(Heard))
+        message = actor_class.actor.messages["say"]
         lost = peers.link("a node that is no member")
         told = Envelope(message, ["forwarded"])
-        lost.backlog.append(ForwardedMessage(host, lost, kind, "h", told, 1, None))
+        lost.backlog.append(ForwardedMessage(host, lost, actor_class, "h", told, 1, None))
 
         peers._drop("a node that is no member")
 

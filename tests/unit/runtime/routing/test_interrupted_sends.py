@@ -170,7 +170,7 @@ async def test_node_calls_need_no_credit(pair: Pair, trouble: str) -> None:
         pair.disconnect()
     else:
         pair.link.hold_back(trouble, True)
-    calls = asyncio.gather(*(pair.caller._parts.system.call(pair.peer.id, rpc.LOAD()) for _ in range(3 * wire.WINDOW)))
+    calls = asyncio.gather(*(pair.caller._parts.node_calls.call(pair.peer.id, rpc.LOAD()) for _ in range(3 * wire.WINDOW)))
     await asyncio.sleep(0)
     pair.link.hold_back("line", False)
     assert set(await calls) == {1}
@@ -183,9 +183,9 @@ async def test_a_large_node_call_does_not_wait_for_room_in_mailboxes(pair: Pair)
     async def size(data: bytes) -> int:
         return len(data)
 
-    pair.peer._parts.system.serve(method, size)
+    pair.peer._parts.node_calls.serve(method, size)
     pair.link.hold_back("peer", True)
-    assert await pair.caller._parts.system.call(pair.peer.id, method(bytes(200_000))) == 200_000
+    assert await pair.caller._parts.node_calls.call(pair.peer.id, method(bytes(200_000))) == 200_000
     pair.link.hold_back("peer", False)
 
 
@@ -194,7 +194,7 @@ async def test_a_hold_that_begins_in_the_middle_of_sending_stops_the_rest(pair: 
     link.hold_back("the test", True)
     tells = asyncio.gather(*(tell(clerk.take, "x" * 60_000) for _ in range(400)))
     await asyncio.sleep(0)
-    (route,) = [route for route in link.routes if route.kind.name.endswith("Clerk")]
+    (route,) = [route for route in link.routes if route.actor_class.name.endswith("Clerk")]
     unneeded = route.hidden_credit - len(route.waiting)
     link.hold_back("the test", False)
     assert link.is_held

@@ -66,16 +66,16 @@ async def owned_by(node: Node, caller: Node) -> tuple[int, Page]:
 
 
 def known(node: Node) -> tuple[HostedClass, Message]:
-    kind = node._host.kinds.of(actor_type(Page))
-    return kind, kind.actor.messages["note"]
+    actor_class = node._host.classes.of(actor_type(Page))
+    return actor_class, actor_class.actor.messages["note"]
 
 
 async def test_a_message_to_the_wrong_node_is_forwarded() -> None:
     async with two_hosts() as (one, two):
         key, ref = await owned_by(two, one)
-        kind, message = known(one)
+        actor_class, message = known(one)
         frame: list[Any] = [wire.TELL, message.number, key, one.view.number, "astray"]
-        one._parts.incoming.message(None, kind, message, frame)
+        one._parts.incoming.message(None, actor_class, message, frame)
         await eventually(lambda: one.stats()["forwarded"] == 1)
         async with asyncio.timeout(5):
             while not (notes := await ref.notes()):
@@ -86,9 +86,9 @@ async def test_a_message_to_the_wrong_node_is_forwarded() -> None:
 async def test_a_forwarding_loop_is_ended() -> None:
     async with two_hosts() as (one, two):
         key, ref = await owned_by(two, one)
-        kind, message = known(one)
+        actor_class, message = known(one)
         meta: list[Any] = [["round and round"], {}, None, None, wire.MAX_HOPS]
-        one._parts.incoming.message(None, kind, message, [wire.TELL_X, message.number, key, one.view.number, meta])
+        one._parts.incoming.message(None, actor_class, message, [wire.TELL_X, message.number, key, one.view.number, meta])
         letter = next(iter(one.dead_letters))
         assert letter.method == "note"
         assert f"sent on {wire.MAX_HOPS} times" in letter.reason
@@ -99,9 +99,9 @@ async def test_a_message_waits_for_the_view_that_its_sender_has_seen(monkeypatch
     monkeypatch.setattr(early_messages, "HOLD", 60.0)  # only the view can release it, however long the leave takes
     async with two_hosts() as (one, two):
         key, ref = await owned_by(two, one)
-        kind, message = known(one)
+        actor_class, message = known(one)
         frame: list[Any] = [wire.TELL, message.number, key, one.view.number + 1, "early"]
-        one._parts.incoming.message(None, kind, message, frame)
+        one._parts.incoming.message(None, actor_class, message, frame)
         assert one.stats()["forwarded"] == 0, "it is held"
         await two.leave()  # the view that makes this node the owner
         assert await ref.notes() == ["early"]
@@ -112,7 +112,7 @@ async def test_a_reply_waits_for_the_first_connection_to_the_caller(size: int) -
     """A forwarded call may complete before the owner is connected to its caller."""
     async with two_hosts() as (one, two):
         key, _ = await owned_by(one, one)
-        kind, message = known(one)
+        actor_class, message = known(one)
         link = one._parts.peers.link(two.id)
         if link.connection is not None:
             link.down(link.connection, "it is to come anew")
@@ -120,9 +120,9 @@ async def test_a_reply_waits_for_the_first_connection_to_the_caller(size: int) -
         asked.number, asked.message, asked.link, asked.outbound, asked.deadline = 999, message, None, b"", math.inf
         two._router.calls[999] = asked
         meta: list[Any] = [["x" * size], {}, [], None, two.id, 1, None]
-        note = kind.actor.messages["repeat"]
+        note = actor_class.actor.messages["repeat"]
         one._parts.incoming.message(
-            None, kind, note, [wire.REQUEST_X, 999, note.number, key, 5000, one.view.number, meta]
+            None, actor_class, note, [wire.REQUEST_X, 999, note.number, key, 5000, one.view.number, meta]
         )
         async with asyncio.timeout(5):
             assert await asked == "x" * size
@@ -131,21 +131,21 @@ async def test_a_reply_waits_for_the_first_connection_to_the_caller(size: int) -
 async def test_a_leaving_node_reports_a_failed_forward_to_the_caller() -> None:
     async with two_hosts() as (one, two):
         key, ref = await owned_by(two, one)
-        kind, message = known(two)
+        actor_class, message = known(two)
         asked = submit(ref.hold, "for ever")
         await gates.entered("for ever")
         (number,) = [number for number, call in one._router.calls.items() if call.message.name == "hold"]
         link = two._parts.peers.link("a node that is no member")
         request = Envelope(message, ["second"], sink=two._parts.peers.link(one.id), number=number)
-        two._parts.incoming.undeliverable(ForwardedMessage(two._host, link, kind, key, request, 1, None), "it is gone")
+        two._parts.incoming.undeliverable(ForwardedMessage(two._host, link, actor_class, key, request, 1, None), "it is gone")
         with pytest.raises(Unreachable, match="it is gone") as refused:
             await asked
         assert refused.value.certainty is NOT_SENT
         gates.let_go("for ever")
 
         told = Envelope(message, ["told"])
-        two._parts.incoming.undeliverable(ForwardedMessage(two._host, link, kind, key, told, 1, None), "it is gone")
-        reason = f"{kind.name}[{key}]: it is gone (not sent)"
+        two._parts.incoming.undeliverable(ForwardedMessage(two._host, link, actor_class, key, told, 1, None), "it is gone")
+        reason = f"{actor_class.name}[{key}]: it is gone (not sent)"
         assert [(letter.method, letter.reason) for letter in two.dead_letters] == [("note", reason)]
 
 

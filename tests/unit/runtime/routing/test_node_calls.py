@@ -37,30 +37,30 @@ def scripted(*outcomes: object) -> tuple[Callable[[], Awaitable[Any]], list[floa
 async def test_an_attempt_is_repeated_after_the_pause_that_it_asks_for() -> None:
     async with cluster(1) as c:
         attempt, times = scripted(SILENCE, AT_ONCE, TryAgain(5), TryAgain(), False)
-        assert await c.node(0).node._parts.system.repeat(attempt, iter([1.0, 2.0])) is False
+        assert await c.node(0).node._parts.node_calls.repeat(attempt, iter([1.0, 2.0])) is False
         assert times == [0, 1, 1, 6, 8]
 
 
 @simulated
 async def test_an_attempt_is_given_up_when_its_pauses_or_its_condition_end() -> None:
     async with cluster(1) as c:
-        system = c.node(0).node._parts.system
+        node_calls = c.node(0).node._parts.node_calls
         attempt, times = scripted(*[TryAgain()] * 9)
-        assert (await system.repeat(attempt, iter([1.0])), len(times)) == (None, 2)
-        assert (await system.repeat(attempt, 1.0, while_=lambda: len(times) < 5), len(times)) == (None, 5)
+        assert (await node_calls.repeat(attempt, iter([1.0])), len(times)) == (None, 2)
+        assert (await node_calls.repeat(attempt, 1.0, while_=lambda: len(times) < 5), len(times)) == (None, 5)
         with pytest.raises(CodecError):
-            await system.repeat(scripted(CodecError("malformed"))[0], 1.0)
+            await node_calls.repeat(scripted(CodecError("malformed"))[0], 1.0)
         with pytest.raises(CallError):
-            await system.repeat(scripted(SILENCE)[0], 1.0, despite=())
+            await node_calls.repeat(scripted(SILENCE)[0], 1.0, despite=())
 
 
 @simulated
 async def test_a_view_ends_the_usual_pause_and_a_stopped_node_the_loop() -> None:
     async with cluster(2) as c:
-        system = c.node(0).node._parts.system
+        node_calls = c.node(0).node._parts.node_calls
 
         async def repeat(_: object, **options: Any) -> Any:
-            return await system.repeat(scripted(TryAgain(), "done")[0], 600.0, **options)
+            return await node_calls.repeat(scripted(TryAgain(), "done")[0], 600.0, **options)
 
         usual = asyncio.create_task(c.node(0).run(repeat))
         sleeping = asyncio.create_task(c.node(0).run(partial(repeat, wait=asyncio.sleep)))
@@ -69,14 +69,14 @@ async def test_a_view_ends_the_usual_pause_and_a_stopped_node_the_loop() -> None
         assert not sleeping.done()
         assert await sleeping == "done"
     with pytest.raises(NodeStopped):
-        await system.repeat(scripted(SILENCE)[0], 1.0)
+        await node_calls.repeat(scripted(SILENCE)[0], 1.0)
 
 
 @simulated
 async def test_an_rpc_method_is_offered_by_the_members_that_announce_its_feature() -> None:
     async with cluster(2) as c:
-        system, peer = c.node(0).node._parts.system, c.node(1).id
-        assert system.can_call(peer, rpc.HALT_RUN)
-        assert system.can_call(peer, rpc.HALT)
-        assert not system.can_call(peer, rpc.RpcMethod[[], None]("later", feature="of a later release"))
-        assert not system.can_call("no member", rpc.HALT)
+        node_calls, peer = c.node(0).node._parts.node_calls, c.node(1).id
+        assert node_calls.can_call(peer, rpc.HALT_RUN)
+        assert node_calls.can_call(peer, rpc.HALT)
+        assert not node_calls.can_call(peer, rpc.RpcMethod[[], None]("later", feature="of a later release"))
+        assert not node_calls.can_call("no member", rpc.HALT)

@@ -31,7 +31,7 @@ async def test_a_node_that_hosts_nothing_runs_built_in_actors_and_opens_its_stor
         assert node._parts.store.store_id is None
         assert await node._shared.ref(Tally, "a").add() == 1
         with pytest.raises(CallError, match="does not support the operation"):
-            await node._parts.system.call(node.id, rpc.SHARED("os", "system"))
+            await node._parts.node_calls.call(node.id, rpc.SHARED("os", "system"))
 
 
 def test_hosts_have_the_feature_and_preferably_the_secret_and_a_store() -> None:

@@ -150,7 +150,7 @@ async def test_a_join_does_not_report_a_living_actor_as_lost() -> None:
         await c.leave(2)
         await watcher.follow(job)
         await c.start(2)
-        watchers, later = c.node(2).node._parts.lifecycle.watchers, ["a node of a later view", 1]
+        watchers, later = c.node(2).node._parts.supervision.watchers, ["a node of a later view", 1]
         assert not await c.node(2).run(
             lambda _: watchers.moves._on_handover(("Other", 0), ("Job", 0), None, later, 1, None)
         )

@@ -43,7 +43,7 @@ async def stop_child(node: Node, name: str) -> bool:
 def node_of(c: Cluster, ref: Any) -> ClusterNode:
     """Return the node that runs a spawned actor."""
     kind, key = ref._type_name, ref._key
-    return next(node for node in c.running if key in node.node._host.kinds.named(kind).cells)
+    return next(node for node in c.running if key in node.node._host.classes.named(kind).cells)
 
 
 async def lose(c: Cluster, ref: Any, how: str) -> None:
@@ -87,7 +87,7 @@ async def test_names_that_are_not_declared_are_not_remembered() -> None:
         for number in range(20):
             await tree.add_child(ChildSpec(props(Leaf), name=f"extra-{number}"))
             assert await tree.remove_child(f"extra-{number}")
-        cell = node_of(c, tree).node._host.kinds.named(tree._type_name).cells[tree._key]
+        cell = node_of(c, tree).node._host.classes.named(tree._type_name).cells[tree._key]
         assert cell.spawn_state is not None
         assert require_spawn_state(cell).notes.removed == ()
         assert await tree.names() == list("abcdef")

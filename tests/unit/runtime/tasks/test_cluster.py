@@ -120,7 +120,7 @@ async def test_a_task_waits_for_a_suitable_node_and_a_kept_value_is_lost_with_it
 @virtual
 async def test_a_member_without_tasks_is_left_alone() -> None:
     async with cluster(2) as c:
-        del c.node(1).node._parts.system.rpc_handlers["tasks.deliver"]
+        del c.node(1).node._parts.node_calls.rpc_handlers["tasks.deliver"]
         assert await on_first(c, lambda node: node.map(work.nap, range(20))) == list(range(20))
         assert c.node(0).node.executor().slots == 2
 

@@ -109,7 +109,7 @@ async def test_a_clients_task_outlasts_a_connection_but_not_the_client(place: Ou
     async with place.client(credential=place.credential("other")) as client:
         pending = client.submit(work.wait, "a", 600)
         await eventually(lambda: "a" in work.runs, 30)
-        next(link for link in place.gateway._parts.gateway.links if link.client.name == "other").close("test")
+        next(link for link in place.gateway._parts.client_listener.links if link.client.name == "other").close("test")
         await eventually(lambda: work.runs.count("a") == 2, 30)
     with pytest.raises(NodeStopped):
         await pending

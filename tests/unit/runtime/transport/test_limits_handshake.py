@@ -48,7 +48,7 @@ def shaking(node: Node, channel: bytes) -> int:
     """Return the number of pending handshakes."""
     counts: dict[bytes, Callable[[], int]] = {
         LINKS: lambda: len(list(node._parts.peers._pending_handshakes)),
-        CLIENTS: lambda: len(list(node._parts.gateway._handshakes)),
+        CLIENTS: lambda: len(list(node._parts.client_listener._handshakes)),
         CONTROL: lambda: len(node._run.control._handshakes),
     }
     return counts[channel]()

@@ -174,7 +174,7 @@ async def test_a_tree_is_fenced_in_slices_from_its_top(here: Place) -> None:
     old = node._host.cells()
     gates.seen.clear()
     fence(node)
-    assert not next(cell for cell in old if cell.kind.actor.cls is Landlord).is_registered
+    assert not next(cell for cell in old if cell.actor_class.actor.cls is Landlord).is_registered
     await node.spawn(props(Guest), on=Local())
     counts = set[int]()
     while node._run.cluster_events._is_fencing:

@@ -235,7 +235,7 @@ async def test_other_keys_do_not_wait_for_ever_for_a_member_that_takes_no_pins()
         [key] = await keys_of(c, c.node(2))
         stream = listen(c.node(0), key, 100)
         for node in c.running:
-            del node.node._parts.system.rpc_handlers["pins"]
+            del node.node._parts.node_calls.rpc_handlers["pins"]
         await c.start(2)
         assert (await using(c.ref(Chat, neighbour_of(key)), timeout=25).status())[0] == c.node(2).id
         with pytest.raises(CallError):

@@ -135,7 +135,7 @@ def story(seed: int, faults: list[str]) -> Record:
             for node in c.running:
                 gauges = ("actors_lingering", "partitions_draining", "partitions_opening")
                 assert [node.stats()[gauge] for gauge in gauges] == [0, 0, 0]
-                assert not node.node._host.kinds.pins.holders
+                assert not node.node._host.classes.pins.holders
                 await asyncio.gather(*(node.ref(Talker, key).status() for key in range(KEYS)))
             return record
 

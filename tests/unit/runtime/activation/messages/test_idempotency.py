@@ -68,7 +68,7 @@ async def test_remembered_replies_per_activation_are_bounded(place: Place, monke
 
 
 def remembered_by(place: Place) -> dict[tuple[str, str], once.IdempotentCall]:
-    (cell,) = place.owner._host.kinds.named(f"{__name__}:Till").cells.values()
+    (cell,) = place.owner._host.classes.named(f"{__name__}:Till").cells.values()
     return cell.remembered or {}
 
 
@@ -149,7 +149,7 @@ async def test_remembered_bytes_per_client_are_bounded(tmp_path: Path, monkeypat
         for actor in range(1, 6):  # whichever actors' they are
             await out.owner.ref(Cart, actor).add(bytes(30_000))
             assert len(await using(web.ref(Cart, actor), idempotency_key="k").lines()) == 1
-        cells = out.owner._host.kinds.named(f"{Cart.__module__}:Cart").cells
+        cells = out.owner._host.classes.named(f"{Cart.__module__}:Cart").cells
         assert [actor for actor in range(1, 6) if cells[actor].remembered] == [3, 4, 5]
         for actor in (2, 5):
             await out.owner.ref(Cart, actor).add("milk")

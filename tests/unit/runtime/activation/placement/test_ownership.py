@@ -46,7 +46,7 @@ class Counting(Actor):
 
 def kind_of(node: Node) -> tuple[HostedClass, Share]:
     name = f"{__name__}:Guest"
-    return node._host.kinds.named(name), node._membership.shares[name]
+    return node._host.classes.named(name), node._membership.shares[name]
 
 
 def cluster_config() -> NodeConfig:
@@ -84,16 +84,16 @@ async def test_a_sole_host_counts_activations_as_one_until_another_joins() -> No
     async with Node(cluster=new_cluster(), discovery=[], config=cluster_config()) as one:
         refs = [one.ref(Guest, key) for key in range(50)]
         await asyncio.gather(*[ref.hello() for ref in refs])
-        kind, share = kind_of(one)
-        assert kind.is_bulk_counted
+        actor_class, share = kind_of(one)
+        assert actor_class.is_bulk_counted
         assert set(share.running) == {1}
-        assert {cell.partition for cell in kind.cells.values()} == {UNCOUNTED}
+        assert {cell.partition for cell in actor_class.cells.values()} == {UNCOUNTED}
         async with Node(cluster=one.cluster, discovery=[Seeds([one.address])], config=cluster_config()) as two:
             await one.wait_for_members(2, 5)
             await eventually(lambda: share.draining == 0 and share.open != ALL)
-            assert not kind.is_bulk_counted
+            assert not actor_class.is_bulk_counted
             mine = Counter(partition(key) for key in range(50) if share.open >> partition(key) & 1)
-            assert Counter(cell.partition for cell in kind.cells.values()) == mine
+            assert Counter(cell.partition for cell in actor_class.cells.values()) == mine
             assert {p: count for p, count in enumerate(share.running) if count} == mine
             assert await asyncio.gather(*[ref.hello() for ref in refs]) == ["hello"] * 50
             assert len(kind_of(two)[0].cells) == 50 - mine.total()
@@ -104,11 +104,11 @@ async def test_a_sole_host_counts_activations_as_one_until_another_joins() -> No
 async def test_a_deactivation_decrements_the_count(here: Place) -> None:
     node = here.node
     guest = node.ref(Guest, "g")
-    kind, share = kind_of(node)
+    actor_class, share = kind_of(node)
     share.open &= ~1  # activations are counted as one only while all partitions are open
     assert partition("g") != 0
     await guest.hello()
-    (cell,) = kind.cells.values()
+    (cell,) = actor_class.cells.values()
     assert cell.partition == partition("g")
     assert share.running[partition("g")] == 1
     await node.stop(guest)

@@ -315,7 +315,7 @@ async def test_a_message_waits_while_its_targets_node_refuses_it(obstacle: str) 
     async with testing.cluster(2, authorize=authorize) as cluster:
         inbox = cluster.ref(Inbox, 0)
         key = next(key for key in range(99) if cluster.owner(cluster.ref(Sender, key)) is not cluster.owner(inbox))
-        handlers = cluster.owner(inbox).node._parts.system.rpc_handlers
+        handlers = cluster.owner(inbox).node._parts.node_calls.rpc_handlers
         known = dict(handlers)
         if obstacle == "an earlier release":
             del handlers["deliver"]

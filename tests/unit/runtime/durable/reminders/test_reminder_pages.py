@@ -72,7 +72,7 @@ async def node(store: WatchedStore) -> AsyncIterator[Node]:
 
 
 def admin(node: Node) -> ShownActor:
-    return ShownActor(node._parts.durable.retention, node._parts.host.kinds.of(actor_type(Diary)), 0)
+    return ShownActor(node._parts.durable.retention, node._parts.host.classes.of(actor_type(Diary)), 0)
 
 
 async def shown(node: Node) -> dict[int, float]:
@@ -129,10 +129,10 @@ async def test_a_missing_page_is_an_error(node: Node, store: WatchedStore) -> No
 async def test_reminders_stay_in_the_row_if_a_member_or_the_store_lacks_pages(
     node: Node, store: WatchedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    diary, kinds = node.ref(Diary, 0), node._parts.host.kinds
+    diary, classes = node.ref(Diary, 0), node._parts.host.classes
     await diary.note(0)
     with monkeypatch.context() as patch:
-        patch.setattr(kinds, "members", {**kinds.members, "old": replace(kinds.members[node.id], features={})})
+        patch.setattr(classes, "members", {**classes.members, "old": replace(classes.members[node.id], features={})})
         await diary.change(dict.fromkeys(range(12), LATER))
         assert not store.last.items
     await node.stop(diary)

@@ -148,7 +148,7 @@ async def test_an_object_that_is_in_the_state_twice_is_rolled_back(node: Node) -
 async def test_a_rollback_makes_the_owner_of_a_queue_load_its_ledger_again(node: Node) -> None:
     queue = node.queue("rolled back", int)
     await queue.put(1)
-    cell: Any = node._parts.host.kinds.named("ringcast:Queue").cells["rolled back"]
+    cell: Any = node._parts.host.classes.named("ringcast:Queue").cells["rolled back"]
     ledger = cell.actor._ledger
     cell.state.restore(cell.state.last_saved)
     await queue.put(2)

@@ -115,7 +115,7 @@ async def test_a_pool_grows_and_shrinks_without_losing_a_call(node: Node) -> Non
     for _ in range(22):
         await pool.work(3)
     assert await names(pool, 4, 0.01) == {"0"}
-    assert len(node._kinds.named(f"{__name__}:Worker").cells) == 1
+    assert len(node._classes.named(f"{__name__}:Worker").cells) == 1
     for _ in range(8):
         await tell(pool.work, 0.5)
     await asyncio.sleep(5)

@@ -76,7 +76,7 @@ async def test_a_database_that_is_away_for_half_a_minute_ends_no_permanent_actor
                 await tell(using(alone, timeout=1.0).write)
             for node in c.running:  # each that is up finds out
                 for cell in list(node.node._host.cells()):
-                    if cell.actor is not None and cell.kind.name.endswith(":Client"):
+                    if cell.actor is not None and cell.actor_class.name.endswith(":Client"):
                         cell.fail(ConnectionError("the database is away"))
             await asyncio.sleep(0.5)
         Database.is_away = False

@@ -68,7 +68,7 @@ async def test_a_removed_node_cannot_halt_an_actor() -> None:
 
         async def halt(node: Node) -> None:  # as a supervisor does, which has not learned that it has a successor
             with pytest.raises(Unreachable):
-                await node._parts.system.call(target, rpc.HALT(*name))
+                await node._parts.node_calls.call(target, rpc.HALT(*name))
 
         await c.partition([2], [0, 1, 3])
         await c.until(lambda: len(c.node(0).members) == 3, 10, "the removal")

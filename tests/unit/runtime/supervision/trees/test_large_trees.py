@@ -87,7 +87,7 @@ async def test_a_lookup_that_waits_does_not_hold_up_its_batch(monkeypatch: pytes
         await node.spawn(props(Quick, 2), name="runs")
         (cell,) = (cell for cell in node._host.cells() if cell.spawn_state)
         find = node._parts.registry.find
-        waits, runs = (asyncio.ensure_future(find(cell.kind.name, ("", path))) for path in ("/waits", "/runs"))
+        waits, runs = (asyncio.ensure_future(find(cell.actor_class.name, ("", path))) for path in ("/waits", "/runs"))
         assert await asyncio.wait_for(runs, 30) == (node._parts.registry.me, None)
         assert waits.cancel()
 

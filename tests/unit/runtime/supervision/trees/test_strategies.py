@@ -359,15 +359,15 @@ async def test_the_root_retries_for_ever_and_shows_it() -> None:
         part = await here.node.spawn(props(Part, "p"), name="p")
         await eventually(lambda: gates.seen.count("start p") > 6)
         (cell,) = here.node._host.cells()  # pyright: ignore[reportPrivateUsage]
-        shown = describe_cell(cell, cast(Any, cell.host.lifecycle))
+        shown = describe_cell(cell, cast(Any, cell.host.supervision))
         assert shown["state"] == "failing"
         assert shown["supervisor"] == "root"
         assert shown["restarts"] > 3
         broken.clear()
         await eventually(lambda: cell.actor is not None)
         assert await part.get() == 0
-        assert describe_cell(cell, cast(Any, cell.host.lifecycle))["state"] == "failing"
-        await eventually(lambda: describe_cell(cell, cast(Any, cell.host.lifecycle))["state"] == "active")
+        assert describe_cell(cell, cast(Any, cell.host.supervision))["state"] == "failing"
+        await eventually(lambda: describe_cell(cell, cast(Any, cell.host.supervision))["state"] == "active")
 
 
 async def test_an_ordinary_parent_that_fails_for_its_children_ends_them(quick: Place) -> None:
@@ -614,9 +614,9 @@ async def test_a_child_is_left_running_when_the_node_of_its_parent_is_lost() -> 
         await tell(child.fail)
         await seen("fail c", "stop c: failed", "start c")
         (cell,) = [cell for cell in b._host.cells() if cell.spawn_state is not None]  # pyright: ignore[reportPrivateUsage]
-        assert describe_cell(cell, cast(Any, cell.host.lifecycle))["supervisor"] == "root"
+        assert describe_cell(cell, cast(Any, cell.host.supervision))["supervisor"] == "root"
         assert await parent.hire("c") == child
-        assert str(describe_cell(cell, cast(Any, cell.host.lifecycle))["supervisor"]).endswith(f"Placer[{key}]")
+        assert str(describe_cell(cell, cast(Any, cell.host.supervision))["supervisor"]).endswith(f"Placer[{key}]")
         gates.seen.clear()
         await tell(child.fail)
         await seen("fail c", "stop c: failed", "start c")

@@ -174,21 +174,21 @@ async def test_a_watch_handed_over_twice_notifies_once() -> None:
         quarry = await spawned(c, c.node(1), TEMPORARY)
         hunter = owned(c, Hunter, c.node(2))[0]
         await hunter.watch(quarry)
-        records = [record for node in c.running for record in node.node._parts.lifecycle.watch_backups._stored.values()]
+        records = [record for node in c.running for record in node.node._parts.supervision.watch_backups._stored.values()]
         assert len(records) == 2
         assert records[0] == records[1]
         await lose(c, c.node(2), c.node(1))
         await notices(c, "lost")
         assert not any(
-            node.node._parts.lifecycle.watch_backups._stored or node.node._parts.lifecycle.watch_backups._own
+            node.node._parts.supervision.watch_backups._stored or node.node._parts.supervision.watch_backups._own
             for node in c.running
         )
         record = records[0]
         for node in c.running:
-            node.node._parts.lifecycle.watch_backups._stored[record.id] = record
-            node.node._parts.lifecycle.watch_backups.view_changed(node.node.view)
+            node.node._parts.supervision.watch_backups._stored[record.id] = record
+            node.node._parts.supervision.watch_backups.view_changed(node.node.view)
         await notices(c, "lost")
-        assert not any(node.node._parts.lifecycle.watch_backups._stored for node in c.running)
+        assert not any(node.node._parts.supervision.watch_backups._stored for node in c.running)
 
 
 class Fickle(Hunter, idle_after=None):

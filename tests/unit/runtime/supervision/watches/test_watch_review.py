@@ -12,10 +12,10 @@ from ringcast import Member, Node, NodeConfig, Unreachable
 
 async def test_a_review_spares_the_watch_of_a_node_that_has_joined_in_a_later_view() -> None:
     async with Node(discovery=[], hosts=[]) as node:
-        host, watched, first = node._parts.host, node._parts.lifecycle.watched, node.view
+        host, watched, first = node._parts.host, node._parts.supervision.watched, node.view
 
         async def install(*others: Member) -> None:
-            host.kinds.install(view := replace(first, members=(*first.members, *others)))
+            host.classes.install(view := replace(first, members=(*first.members, *others)))
             host.view_installed()
             watched.view_changed(view)
             for _ in range(5):
@@ -34,4 +34,4 @@ async def test_a_review_spares_the_watch_of_a_node_that_has_joined_in_a_later_vi
 async def test_a_watch_from_a_node_that_never_joins_is_refused() -> None:
     async with Node(discovery=[], hosts=[], config=NodeConfig(ask_timeout=0.05)) as node:
         with pytest.raises(Unreachable, match="does not know node stranger"):
-            await node._parts.lifecycle.watched._on_watch("Target", 0, "stranger", 1, None)
+            await node._parts.supervision.watched._on_watch("Target", 0, "stranger", 1, None)
