@@ -8,6 +8,8 @@ CURRENT_NAMES = {
     "ringcast.discovery.dns:Dns": "ringcast.discovery.sources.dns:Dns",
     "ringcast.discovery.multicast:Zeroconf": "ringcast.discovery.sources.multicast:Zeroconf",
     "ringcast.discovery.source:Seeds": "ringcast.discovery.sources.source:Seeds",
+    "ringcast.langgraph_tools:LostToolError": "ringcast.langgraph._tools:LostToolError",
+    "ringcast.pydantic_ai_waits:_Pending": "ringcast.pydantic_ai._waits:_Pending",
     "ringcast.runtime.client:Client": "ringcast.runtime.clients.client:Client",
     "ringcast.runtime.dead:DeadLetter": "ringcast.runtime.flow.dead_letters:DeadLetter",
     "ringcast.runtime.durable.runs.listing:FoundRun": "ringcast.runtime.durable.workflows.handles.listing:FoundRun",

@@ -21,7 +21,7 @@ from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NodeStopped, Wron
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.ref import ActorRef
 from ....security.identity import CLIENT, HTTP_SIGNER, Identity
-from ...clients.listener import Gateway
+from ...clients.listener import ClientListener
 from ...codec.decoded_size import PART, weigh_slowly
 from ...config import NodeConfig
 from ...links.calls import SCALARS, OutboundMessage, OutstandingCall
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 class NodeBackend:
     """A `Backend` on a member."""
 
-    def __init__(self, parts: Callable[[], Gateway], responses: Callable[[], Counter[int]]) -> None:
+    def __init__(self, parts: Callable[[], ClientListener], responses: Callable[[], Counter[int]]) -> None:
         """Take getters for the node's client gateway and its counts of statuses, which are new in each run."""
         self._parts, self._responses = parts, responses
         self._calls = self._bytes = 0
@@ -104,7 +104,7 @@ class NodeBackend:
         return reader
 
     def _send(
-        self, parts: Gateway, invocation: Invocation, ref: ActorRef, stream: StreamReader | None
+        self, parts: ClientListener, invocation: Invocation, ref: ActorRef, stream: StreamReader | None
     ) -> tuple[UserCall, float]:
         """Send a call, and return it with its time limit."""
         router, message, is_told = parts.router, invocation.message, invocation.is_told
@@ -148,7 +148,7 @@ class NodeBackend:
         self._bytes += size
 
 
-def _sealed(parts: Gateway, invocation: Invocation) -> bytes:
+def _sealed(parts: ClientListener, invocation: Invocation) -> bytes:
     """Pack the arguments. Raise `WrongArguments` if they exceed the bounds within which the owner decodes them."""
     try:
         sealed = parts.seals.seal([list(invocation.args), invocation.kwargs])
@@ -180,7 +180,7 @@ def _start_span(tracer: TracerPort, call: UserCall, invocation: Invocation) -> s
     return span.field
 
 
-def _record_loss(parts: Gateway, told: UserCall) -> None:
+def _record_loss(parts: ClientListener, told: UserCall) -> None:
     if told.cancelled() or (error := told.exception()) is None:
         return
     # When this node stops, it only ceases to wait. The owner handles a tell that it has received.

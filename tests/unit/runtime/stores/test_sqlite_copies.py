@@ -168,7 +168,8 @@ async def test_a_backup_during_a_checkpoint_is_complete(
 KILLED = """
 import asyncio, os, signal, sys
 from pathlib import Path
-from ringcast.runtime.stores import Claim, Write, sqlite, sqlite_mark
+from ringcast.runtime.stores import Claim, Write
+from ringcast.runtime.stores.sqlite import mark as sqlite_mark, store as sqlite
 from ringcast.runtime.stores.sqlite import SQLiteStore
 
 async def main(path, when):
