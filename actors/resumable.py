@@ -120,15 +120,18 @@ def running_workflow(what: str) -> Any:
 
 def current_run() -> CurrentRun | None:
     """Return the workflow run that the calling code belongs to, or None. It is for code that has no ``self``."""
-    if (turn := running_turn()) is None or getattr(sink := turn.envelope.sink, "run_id", None) is None:
+    if (turn := running_turn()) is None or getattr(reply_to := turn.envelope.reply_to, "run_id", None) is None:
         return None
-    step_id, context = None if sink.try_number is None else sink.message_id, getattr(turn.cell.actor, "context", None)
-    return CurrentRun(sink.run_id, step_id, sink.try_number, cast("Context", context))
+    step_id, context = (
+        None if reply_to.try_number is None else reply_to.message_id,
+        getattr(turn.cell.actor, "context", None),
+    )
+    return CurrentRun(reply_to.run_id, step_id, reply_to.try_number, cast("Context", context))
 
 
 def emit(item: object) -> None:
     """See `Context.emit`."""
-    if (turn := running_turn()) is None or (give := getattr(turn.envelope.sink, "emit", None)) is None:
+    if (turn := running_turn()) is None or (give := getattr(turn.envelope.reply_to, "emit", None)) is None:
         raise RuntimeError(
             "emit() was called outside a step of a resumable handler. Items are saved with a step's record, and the "
             'code between steps runs again after a crash: emit inside a step, as in step("note", context.emit, item)'

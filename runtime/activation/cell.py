@@ -36,7 +36,7 @@ from . import draining
 from .cell_state import CellState
 from .context.activation_context import ActivationContext
 from .lifecycle import starting
-from .messages.envelope import Envelope, Sink
+from .messages.envelope import Envelope, ReplyTarget
 from .messages.mailbox import uncharge
 from .overload.backlog import MailboxBacklog
 from .tasks.runner import DONE, INLINE_DEPTH, resumed
@@ -250,13 +250,13 @@ class Cell(CellState):
         """Pass a turn's error to the caller, the supervisor or the dead letters. Return whether the actor failed."""
         return handler_errors.report_error(self, envelope, error)
 
-    def cancel_call(self, sink: Sink, number: int, expired: bool) -> bool:
+    def cancel_call(self, reply_to: ReplyTarget, number: int, expired: bool) -> bool:
         """Cancel a call, and return whether it was found here. If it has `expired`, tell its caller where it was."""
-        return cancellation.cancel_call(self, sink, number, expired=expired)
+        return cancellation.cancel_call(self, reply_to, number, expired=expired)
 
-    def revoke_call(self, sink: Sink, number: int) -> bool:
+    def revoke_call(self, reply_to: ReplyTarget, number: int) -> bool:
         """Cancel a call that its caller is no longer allowed to make. Return whether it was found."""
-        return self.cancel_call(sink, number, expired=False)
+        return self.cancel_call(reply_to, number, expired=False)
 
     def expire(self, envelope: Envelope) -> None:
         """Fail a message whose deadline passed while it was queued."""

@@ -46,7 +46,7 @@ from .host_services import HostServices
 from .lifecycle.ending import is_final
 from .messages.call_errors import stopped
 from .messages.delivery import DeliveryAttempt
-from .messages.envelope import Envelope, Sink, TimerTick
+from .messages.envelope import Envelope, ReplyTarget, TimerTick
 from .messages.idempotency import apply_key
 from .messages.mailbox import CreditGranter, Mailbox
 from .overload.turn_queue import TurnQueue
@@ -60,7 +60,7 @@ from .turns.streams import StreamWindow
 from .wall_clock import WallClock
 
 if TYPE_CHECKING:
-    from .interfaces import CheckpointPort, LifecyclePort, RouterPort, SharedPort
+    from .interfaces import CheckpointPort, RouterPort, SharedPort, SupervisionPort
     from .placement.lease import LeaseWatch
 
 INLINE_WINDOW = 0.004
@@ -93,7 +93,7 @@ class Host(HostServices):
 
         # The node sets these before the first message.
         self.ownership: PartitionOwnership
-        self.supervision: LifecyclePort
+        self.supervision: SupervisionPort
         self.checkpoints: CheckpointPort
         self.shared: SharedPort
         self.durable_cell: Callable[[Host, HostedClass, Any], Cell]
@@ -104,7 +104,7 @@ class Host(HostServices):
         """Seconds that a turn may keep running after its actor was assigned to another node."""
         self.invoke: Invoke = call_handler
         """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
-        self.on_stream: Callable[[Sink, int, float], None] = lambda sink, number, limit: None
+        self.on_stream: Callable[[ReplyTarget, int, float], None] = lambda reply_to, number, limit: None
         """Called when a stream begins, with the seconds that its reader has for each item."""
 
         # Running turns.
@@ -115,7 +115,7 @@ class Host(HostServices):
         self.inline_until = 0.0
         """The monotonic time until which local calls may start their turns inline; see `open_window`."""
         self._window_open = False
-        self.outflows: dict[Sink, dict[int, StreamWindow]] = {}
+        self.outflows: dict[ReplyTarget, dict[int, StreamWindow]] = {}
         """The open streams by reader and call number."""
 
         # Ending activations.
@@ -214,7 +214,7 @@ class Host(HostServices):
 
         # An ask may be dealt with before the mailbox. Each of these checks returns True if it has taken the ask. Every
         # message comes here, so most of them are called only behind a cheap test.
-        if envelope.sink is not None and (
+        if envelope.reply_to is not None and (
             (
                 handle_cycle(cell, envelope)  # a turn waits for it
                 if envelope.chain
@@ -243,10 +243,10 @@ class Host(HostServices):
         cell.put(envelope, granter)
         return None
 
-    def cancel(self, actor_class: HostedClass, key: Any, sink: Sink, number: int, expired: bool) -> bool:
+    def cancel(self, actor_class: HostedClass, key: Any, reply_to: ReplyTarget, number: int, expired: bool) -> bool:
         """Cancel a call to an actor of this node, and return whether it was found. If it `expired`, fail its caller."""
         cell = actor_class.cells.get(key)
-        return cell is not None and cell.cancel_call(sink, number, expired)
+        return cell is not None and cell.cancel_call(reply_to, number, expired)
 
     async def wait_until_hosted(self, actor_class: HostedClass) -> None:
         """Wait for the view in which this node hosts a class that it has just imported, for at most one ask timeout."""
@@ -259,37 +259,37 @@ class Host(HostServices):
 
     # ---- streams, each identified by its reader's sink and its call number -----------------------
 
-    def stream_window(self, sink: Sink, number: int) -> StreamWindow | None:
+    def stream_window(self, reply_to: ReplyTarget, number: int) -> StreamWindow | None:
         """Return the flow control window of a stream, if it is open."""
-        return self.outflows.get(sink, {}).get(number)
+        return self.outflows.get(reply_to, {}).get(number)
 
-    def pull(self, sink: Sink, number: int, count: int) -> None:
+    def pull(self, reply_to: ReplyTarget, number: int, count: int) -> None:
         """Give a stream's handler room for `count` more items."""
-        window = self.stream_window(sink, number)
+        window = self.stream_window(reply_to, number)
         if window is not None:
             window.pull(count)
 
-    def stop_stream(self, sink: Sink, number: int) -> None:
+    def stop_stream(self, reply_to: ReplyTarget, number: int) -> None:
         """Cancel a stream whose reader has already been notified of its end."""
-        window = self.stream_window(sink, number)
+        window = self.stream_window(reply_to, number)
         if window is not None:
-            window.cell.cancel_call(sink, number, expired=False)
+            window.cell.cancel_call(reply_to, number, expired=False)
 
-    def break_stream(self, sink: Sink, number: int) -> None:
+    def break_stream(self, reply_to: ReplyTarget, number: int) -> None:
         """Make a stream fail instead of continuing, because one of its items was dropped."""
-        window = self.stream_window(sink, number)
+        window = self.stream_window(reply_to, number)
         if window is not None:
             window.has_gap = True
             window.pull(1)  # wakes the handler: the reader makes no room for items that it never gets
 
-    def close_streams(self, sink: Sink) -> None:
+    def close_streams(self, reply_to: ReplyTarget) -> None:
         """End the streams of a reader whose link has ended."""
-        numbers = list(self.outflows.get(sink, ()))
-        self.run_in_slices(self._stop_streams(sink, numbers))
+        numbers = list(self.outflows.get(reply_to, ()))
+        self.run_in_slices(self._stop_streams(reply_to, numbers))
 
-    def _stop_streams(self, sink: Sink, numbers: list[int]) -> Job:
+    def _stop_streams(self, reply_to: ReplyTarget, numbers: list[int]) -> Job:
         for number in numbers:
-            self.stop_stream(sink, number)
+            self.stop_stream(reply_to, number)
             yield TASK
 
     # ---- what cells report -----------------------------------------------------------------------
@@ -342,8 +342,8 @@ class Host(HostServices):
         """Report that the runtime has cancelled a running call: to its caller, or as a dead letter for a tell."""
         if cell.life.is_fenced:
             return  # `fence_activations` has reported it
-        if envelope.sink is not None:
-            envelope.sink.fail(envelope.number, self.aborted_error(cell, envelope, why))
+        if envelope.reply_to is not None:
+            envelope.reply_to.fail(envelope.number, self.aborted_error(cell, envelope, why))
         elif envelope.message is not cell.actor_class.hooks["on_start"]:  # nobody has sent that one
             advice = "; a move waits for a handler with @handler(timeout=…)" if cell.life.reason == "moved" else ""
             self.dead_letter(cell, envelope, f"it had begun, and {why}{advice}")
@@ -362,7 +362,11 @@ class Host(HostServices):
         in its partition, so the next owner waits. It is retired even if a later view returns it, because its partition
         must drain before it opens again.
         """
-        classes = [actor_class for actor_class in self.classes.by_name.values() if actor_class.cells and not self.ownership.stays(actor_class)]
+        classes = [
+            actor_class
+            for actor_class in self.classes.by_name.values()
+            if actor_class.cells and not self.ownership.stays(actor_class)
+        ]
         owners = {actor_class: self.classes.owners(actor_class) for actor_class in classes}
         # Paused cells come first, because callers are waiting for them.
         paused = list(self.ownership.paused) if classes else []
@@ -472,12 +476,12 @@ class Host(HostServices):
         for envelope in cell.take_waiting():
             if type(envelope) is TimerTick and envelope.has_outlasted_lease:
                 continue  # it was kept only for this activation, and must not start another
-            sink = envelope.sink
+            reply_to = envelope.reply_to
             if self.supervision.is_notice(envelope):  # a call of `on_terminated` moves with its watch
                 self.supervision.repeat_notice(cell, envelope)
-            elif isinstance(sink, DeliveryAttempt):  # its sender's outbox repeats it, in order
+            elif isinstance(reply_to, DeliveryAttempt):  # its sender's outbox repeats it, in order
                 why = "was not begun before its activation ended"
-                sink.fail(envelope.number, self.aborted_error(cell, envelope, why))
+                reply_to.fail(envelope.number, self.aborted_error(cell, envelope, why))
             elif cell.spawn_state is None:
                 self.redeliver(cell.actor_class, cell.key, envelope)
             else:
@@ -562,7 +566,9 @@ class Host(HostServices):
 
     def ref_to(self, cell: Cell) -> ActorRef:
         """Return the ref of an activation of this node. That of a spawned actor names the node."""
-        return self.classes.ref_by_name(cell.actor_class.name, cell.key, None if cell.spawn_state is None else self.node_id)
+        return self.classes.ref_by_name(
+            cell.actor_class.name, cell.key, None if cell.spawn_state is None else self.node_id
+        )
 
     # ---- logs and traces -------------------------------------------------------------------------
 

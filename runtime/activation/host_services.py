@@ -68,10 +68,10 @@ class HostServices:
 
     def refuse(self, envelope: Envelope, key: Any, error: BaseException) -> None:
         """Fail a message that will reach no mailbox: an ask with `error`, and a tell as a dead letter."""
-        if envelope.sink is None:
+        if envelope.reply_to is None:
             self.dead.record(envelope.message, key, error)
         else:
-            envelope.sink.fail(envelope.number, error)
+            envelope.reply_to.fail(envelope.number, error)
 
     # ---- views -----------------------------------------------------------------------------------
 

@@ -175,7 +175,7 @@ class AlwaysOnPort(Protocol):
         ...
 
 
-class LifecyclePort(Protocol):
+class SupervisionPort(Protocol):
     """Spawns, supervises and watches actors; the host reports the start and the end of activations to it."""
 
     stop_timeout: float

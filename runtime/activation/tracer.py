@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 if TYPE_CHECKING:
     from ...actors.messages import Message
-    from .messages.envelope import Sink
+    from .messages.envelope import ReplyTarget
 
 TracedStep = Literal["load", "make", "start", "save"]
 """Work of an activation beside its handlers: claiming its row, ``__init__``, `on_start`, and a write."""
@@ -64,7 +64,7 @@ class TracerPort(Protocol):
     """Returns a false value if the running code is certainly in no trace."""
 
     def call(
-        self, message: Message, key: Any, link: Sink | None, is_told: bool = False, parent: str | None = None
+        self, message: Message, key: Any, link: ReplyTarget | None, is_told: bool = False, parent: str | None = None
     ) -> CallSpanPort | None:
         """Start the span of a call that goes over `link`, or else stays on this node. Return None outside a trace.
 

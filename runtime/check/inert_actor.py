@@ -162,7 +162,7 @@ class InertContext:
     def message_id(self) -> str | None:
         """The unique id of the run."""
         turn = running_turn()
-        return None if turn is None else cast("str | None", getattr(turn.envelope.sink, "message_id", None))
+        return None if turn is None else cast("str | None", getattr(turn.envelope.reply_to, "message_id", None))
 
     def timer(self, *schedule: object) -> Timer:
         """Return a timer that never fires, for a constructor that sets one."""

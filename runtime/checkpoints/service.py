@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
     from ..codec.codec import Codec
     from ..routing.node_calls import NodeCalls
-    from ..supervision.lifecycle import ActorLifecycle
+    from ..supervision.supervision import Supervision
 
 
 @dataclass(slots=True, eq=False)
@@ -75,9 +75,7 @@ class _CheckpointUse:
 class CheckpointService:
     """The checkpoints of one node."""
 
-    def __init__(
-        self, host: Host, calls: NodeCalls, supervision: ActorLifecycle, codec: Codec, disk: Disk | None
-    ) -> None:
+    def __init__(self, host: Host, calls: NodeCalls, supervision: Supervision, codec: Codec, disk: Disk | None) -> None:
         """Create the parts. `codec` is for stored values, and `disk` is the ``data_dir``, if the node has one."""
         self._replica = CheckpointReplica(host, calls, disk, self._restart_overtaken)
         self._host = host
@@ -132,7 +130,9 @@ class CheckpointService:
         use = self._uses_by_cell.get(cell)
         if use is None or use.epoch != cell.epoch:
             self._require_support(cell)
-            use = _CheckpointUse(cell, cell.epoch, checkpoint_name(cell.actor_class, cell.key), CheckpointValues(self._codec))
+            use = _CheckpointUse(
+                cell, cell.epoch, checkpoint_name(cell.actor_class, cell.key), CheckpointValues(self._codec)
+            )
             _require_current(use, NOT_SENT)
             self._uses_by_cell[cell] = use
             self._uses_by_name[use.name] = use

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..routing.node_calls import NodeCalls
-    from ..supervision.lifecycle import ActorLifecycle
+    from ..supervision.supervision import Supervision
     from .holders import CheckpointHolders
     from .table import CheckpointTable
 
@@ -51,7 +51,7 @@ class UnnamedCheckpoints:
         self,
         host: Host,
         calls: NodeCalls,
-        supervision: ActorLifecycle,
+        supervision: Supervision,
         table: CheckpointTable,
         holders: CheckpointHolders,
     ) -> None:

@@ -473,7 +473,9 @@ class ClientLink(PeerLink):
             call.receipt.set_result(None)
             call.add_done_callback(lambda _: router.calls.pop(number, None))
             if frame.key == TASK_KEY:
-                self.client_listener.tasks.run_for_client(call, self.client, f"{frame.class_name}:{frame.method}", frame.sealed)
+                self.client_listener.tasks.run_for_client(
+                    call, self.client, f"{frame.class_name}:{frame.method}", frame.sealed
+                )
             else:
                 self.client_listener.queries.run_for_client(self, call, frame)
             return
@@ -510,8 +512,8 @@ class ClientLink(PeerLink):
             return False
         call.receipt.set_result(None)
         if value is not SUSPENDED:
-            assert envelope.sink is not None, "also a client's tell has a sink"
-            envelope.sink.reply(envelope.number, value)
+            assert envelope.reply_to is not None, "also a client's tell has a sink"
+            envelope.reply_to.reply(envelope.number, value)
         pace.exempt(monotonic() - now)
         return True
 

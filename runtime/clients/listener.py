@@ -271,7 +271,7 @@ class ClientListener:
         route = call.route
         if (error := reauthorize(self.guard, caller, route.actor_class.name, route.key, call.message.name)) is not None:
             if (cell := route.actor_class.cells.get(route.key)) is not None:
-                withdraw(cell, self.router.sink, call.number)
+                withdraw(cell, self.router.reply_to, call.number)
             call.fail(error)
             self.router.abandon(call.number)
 

@@ -94,7 +94,9 @@ class RelayedCall(OutstandingCall):
                 client.refuse(self.asked, error)
             elif client.is_listening:
                 client.report_failed_tell(message.class_name, message.name, self.route.key, str(error[1]))
-            elif client.client_listener.router.stopped is None or self.may_be_unsent:  # else the actor's node handles it
+            elif (
+                client.client_listener.router.stopped is None or self.may_be_unsent
+            ):  # else the actor's node handles it
                 client.client_listener.host.dead.record(message, self.route.key, str(error[1]))
 
     def _finish(self) -> bool:

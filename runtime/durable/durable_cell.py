@@ -19,7 +19,7 @@ from ...actors.resumable import GuardedState
 from ...actors.stored import Stored
 from ..activation.lifecycle.life import STOPPED_REASONS
 from ..activation.messages.delivery import DeliveryAttempt
-from ..activation.messages.envelope import Envelope, Sink
+from ..activation.messages.envelope import Envelope, ReplyTarget
 from ..activation.messages.idempotency import IdempotentCall
 from ..stores import Claimed
 from .durable_context import DurableContext
@@ -84,7 +84,7 @@ class DurableCell(TransactionalCell):
     async def prepare_start(self) -> bool:
         self.reminders.forget_ticks()
         self.services.runs.forget(self.actor_class, self.key)
-        is_for_sent_message = self.queue and isinstance(next(iter(self.queue)).sink, DeliveryAttempt)
+        is_for_sent_message = self.queue and isinstance(next(iter(self.queue)).reply_to, DeliveryAttempt)
         if self.is_dormant or is_for_sent_message:  # Stored work is waiting for the store, which counts as load.
             with self.services.intakes.of(self.actor_class):
                 return await super().prepare_start()
@@ -152,14 +152,14 @@ class DurableCell(TransactionalCell):
     # ---- turns -----------------------------------------------------------------------------------
 
     def _recorded_turn(self, envelope: Envelope) -> Awaitable[Any] | None:
-        sink = envelope.sink
-        if isinstance(sink, DeliveryAttempt):
-            return run_sent_message(self.services.relay, self, sink, envelope)
+        reply_to = envelope.reply_to
+        if isinstance(reply_to, DeliveryAttempt):
+            return run_sent_message(self.services.relay, self, reply_to, envelope)
         if self.reminders.ticks and (name := self.reminders.name_of(envelope)) is not None:
             return self.reminders.run_tick(name, envelope)
         if envelope.message.options.resumable:
             return self._call_run(envelope)
-        return run_keyed(self, sink, envelope) if isinstance(sink, IdempotentCall) else None
+        return run_keyed(self, reply_to, envelope) if isinstance(reply_to, IdempotentCall) else None
 
     async def _call_run(self, envelope: Envelope) -> Any:
         return await self.open_runs().starter.call(envelope)
@@ -193,26 +193,26 @@ class DurableCell(TransactionalCell):
         """Return `Cell.calls`, and the asks that wait for a run."""
         return super().calls() if self.runs is None else [*super().calls(), *self.runs.waiting_asks()]
 
-    def cancel_call(self, sink: Sink, number: int, expired: bool) -> bool:
+    def cancel_call(self, reply_to: ReplyTarget, number: int, expired: bool) -> bool:
         """Cancel a call like `Cell.cancel_call`. An ask that waits for a run only stops waiting."""
-        if not expired and keep_without_caller(self, sink, number):
+        if not expired and keep_without_caller(self, reply_to, number):
             return True
-        return self._withdraw_call(sink, number, expired)
+        return self._withdraw_call(reply_to, number, expired)
 
     def overtakes_mailbox(self, envelope: Envelope) -> bool:
         """If the actor is busy, take a handle's cancellation of a live run ahead of the mailbox, and return True."""
         return self.task is not None and self.runs is not None and self.runs.overtaking.takes(envelope)
 
-    def revoke_call(self, sink: Sink, number: int) -> bool:
+    def revoke_call(self, reply_to: ReplyTarget, number: int) -> bool:
         """See `Cell.revoke_call`."""
-        return self._withdraw_call(sink, number, expired=False)
+        return self._withdraw_call(reply_to, number, expired=False)
 
-    def _withdraw_call(self, sink: Sink, number: int, expired: bool) -> bool:
-        if self.runs is not None and self.runs.callers.withdraw(sink, number, expired=expired):
+    def _withdraw_call(self, reply_to: ReplyTarget, number: int, expired: bool) -> bool:
+        if self.runs is not None and self.runs.callers.withdraw(reply_to, number, expired=expired):
             return True
         if not expired and isinstance(getattr(self.actor_class.actor.cls, "state", None), GuardedState):
-            withdraw_early(self, sink, number)
-        return super().cancel_call(sink, number, expired)
+            withdraw_early(self, reply_to, number)
+        return super().cancel_call(reply_to, number, expired)
 
     # ---- the parts that are made when first needed -----------------------------------------------
 

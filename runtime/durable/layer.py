@@ -32,7 +32,9 @@ if TYPE_CHECKING:
 class DurableLayer:
     """The durable features of one run of a node."""
 
-    def __init__(self, host: Host, store: NodeStore, node_calls: NodeRpc, locate: LocateActor, *, is_limited: bool) -> None:
+    def __init__(
+        self, host: Host, store: NodeStore, node_calls: NodeRpc, locate: LocateActor, *, is_limited: bool
+    ) -> None:
         self._host, self.store = host, store
         intakes = Intakes(host)
         self.alarms = Alarms(host, store, intakes)

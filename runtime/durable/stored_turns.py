@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, cast
 from ringcast.clock import monotonic
 
 from ...actors.turn import STEP_ASK, running_turn
-from ..activation.messages.delivery import DeliveryAttempt, WorkflowSink
+from ..activation.messages.delivery import DeliveryAttempt, WorkflowReplyTarget
 from ..activation.messages.idempotency import is_step_ask
 from .backpressure.pool_queue import StoredTurn
 from .rows.row_names import actor_of_row
@@ -40,7 +40,7 @@ def stored_turn(cell: DurableCell) -> StoredTurn | None:
     intakes = cell.services.intakes
     asker: ClassIntake | None = None
     timeout: float | None = None
-    if isinstance(turn.envelope.sink, WorkflowSink):
+    if isinstance(turn.envelope.reply_to, WorkflowReplyTarget):
         ask = next(_asks_of_runs(cell), None)
         if ask is not None and not is_step_ask(ask):
             # A caller awaits the workflow. As load, many such calls would keep all stored work of the class out.
@@ -72,7 +72,7 @@ def _longest_wait(cell: DurableCell, ask: Envelope) -> float | None:
 
 def _is_stored(cell: Cell, envelope: Envelope) -> bool:
     """Return whether a message is a sent one, a workflow's step or a reminder's tick."""
-    if isinstance(envelope.sink, DeliveryAttempt | WorkflowSink):
+    if isinstance(envelope.reply_to, DeliveryAttempt | WorkflowReplyTarget):
         return True
     return cell.actor_class.is_durable and cast("DurableCell", cell).reminders.name_of(envelope) is not None
 
@@ -115,6 +115,8 @@ def _has_caller(cell: DurableCell) -> bool:
     if not cell.queue:
         return False
     return any(
-        envelope.sink is not None and not isinstance(envelope.sink, DeliveryAttempt) and not is_step_ask(envelope)
+        envelope.reply_to is not None
+        and not isinstance(envelope.reply_to, DeliveryAttempt)
+        and not is_step_ask(envelope)
         for envelope in islice(cell.queue, MESSAGES_SEARCHED)
     )

@@ -95,7 +95,7 @@ class BacklogMessage(OutboundMessage):
         key: The actor's key.
     """
 
-    __slots__ = ("key", "actor_class")
+    __slots__ = ("actor_class", "key")
 
     actor_class: HostedClass
     key: Any

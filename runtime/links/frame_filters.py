@@ -27,7 +27,7 @@ from ..transport import rpc
 from .credential_patterns import check_allowed
 
 if TYPE_CHECKING:
-    from ..activation.messages.envelope import ErrorSink
+    from ..activation.messages.envelope import ErrorReplyTarget
     from .authorization import AuthorizationGuard
     from .link import PeerLink
     from .sealed_calls import SealedCodec
@@ -114,7 +114,7 @@ class HookFilter:
             return False
         return True
 
-    def _forwarded_caller(self, asker: ErrorSink) -> Identity:
+    def _forwarded_caller(self, asker: ErrorReplyTarget) -> Identity:
         """Return the identity of the node that has made a forwarded ask. `asker` is the link to that node."""
         verified: Identity | None = getattr(asker, "identity", None)
         if verified is not None:
@@ -138,7 +138,7 @@ class HookFilter:
         """Raise `NotAllowed` unless `caller` may send this message."""
         self._guard.admit(caller, class_name, key, method)
 
-    def _refuse(self, frame: list[Any], caller: Identity, asker: ErrorSink, error: NotAllowed) -> None:
+    def _refuse(self, frame: list[Any], caller: Identity, asker: ErrorReplyTarget, error: NotAllowed) -> None:
         """Return a refused message's credit to the peer, and send the error to `asker`, who waits for the reply."""
         link = self._link
         code = frame[0]

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from ...discovery.lease_gate import Gate
     from ..activation.host import Host
     from ..activation.host_services import HostServices
-    from ..activation.messages.envelope import ErrorSink
+    from ..activation.messages.envelope import ErrorReplyTarget
     from ..activation.placement.hosted_classes import HostedClass
     from ..activation.placement.lease import LeaseWatch
     from ..flow.in_flight import InFlight
@@ -117,11 +117,13 @@ class IncomingPort(Protocol):
         """Run a peer's RPC and send its reply."""
         ...
 
-    def cancel(self, link: PeerLink, actor_class: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
+    def cancel(
+        self, link: PeerLink, actor_class: HostedClass, message: Message, number: int, key: Any, expired: bool
+    ) -> None:
         """Cancel a peer's call. A call that has not arrived yet is dropped on arrival."""
         ...
 
-    def asker(self, link: PeerLink, frame: list[Any]) -> ErrorSink:
+    def asker(self, link: PeerLink, frame: list[Any]) -> ErrorReplyTarget:
         """Return where to send an error about a request that is not delivered: to the caller, not to a forwarder."""
         ...
 

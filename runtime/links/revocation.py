@@ -24,7 +24,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NotAllowed
 
 from ...security.identity import Identity
-from ..activation.messages.envelope import Envelope, Sink, key_of
+from ..activation.messages.envelope import Envelope, ReplyTarget, key_of
 from ..activation.messages.idempotency import IdempotentCall
 from .link import PeerLink
 from .sealed_calls import SealedReplies
@@ -116,9 +116,9 @@ def review_peer_calls(host: Host, guard: AuthorizationGuard) -> Iterator[bool]:
     """
     for cell in host.walk():
         for envelope in cell.calls():
-            sink = envelope.sink
+            reply_to = envelope.reply_to
             # Calls with the same idempotency key share one message, and each has its own caller.
-            askers = sink.waiting() if isinstance(sink, IdempotentCall) else [(sink, envelope.number)]
+            askers = reply_to.waiting() if isinstance(reply_to, IdempotentCall) else [(reply_to, envelope.number)]
             for asker, number in askers:
                 caller = None if asker is None else _remote_caller(guard, asker)
                 if asker is None or caller is None:
@@ -132,7 +132,7 @@ def review_peer_calls(host: Host, guard: AuthorizationGuard) -> Iterator[bool]:
         yield False
 
 
-def _remote_caller(guard: AuthorizationGuard, asker: Sink) -> Identity | None:
+def _remote_caller(guard: AuthorizationGuard, asker: ReplyTarget) -> Identity | None:
     """Return who waits behind a sink: another node, or a client of another node's gateway.
 
     None stands for this node and for its own clients, whose calls the gateway's scan checks.
@@ -142,7 +142,7 @@ def _remote_caller(guard: AuthorizationGuard, asker: Sink) -> Identity | None:
     return guard.identity_of(asker) if isinstance(asker, PeerLink) else None
 
 
-def withdraw(cell: Cell, asker: Sink, number: int, known: Envelope | None = None) -> None:
+def withdraw(cell: Cell, asker: ReplyTarget, number: int, known: Envelope | None = None) -> None:
     """Remove a queued call from an activation, or cancel a running one where possible.
 
     A workflow continues. A running call with an idempotency key completes, because its reply is cached. A queued one
@@ -158,7 +158,7 @@ def withdraw(cell: Cell, asker: Sink, number: int, known: Envelope | None = None
         return
     # The call may be one of several that share a message, because they have the same idempotency key.
     for envelope in cell.calls() if known is None else [known]:
-        shared = envelope.sink
+        shared = envelope.reply_to
         if not isinstance(shared, IdempotentCall) or (asker, number) not in shared.waiting():
             continue
         shared.dismiss(asker, number)  # this caller will not get the reply

@@ -45,13 +45,13 @@ class Route:
     """
 
     __slots__ = (
+        "actor_class",
         "ask_load",
         "blockers",
         "credit",
         "has_nested",
         "hidden_credit",
         "key",
-        "actor_class",
         "last_used",
         "link",
         "node",

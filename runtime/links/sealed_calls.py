@@ -28,7 +28,7 @@ from ...actors.messages import HandlerOptions, Message
 from ...actors.ref import display, unknown_messages
 from ...discovery.msgpack_check import check_msgpack
 from ...security.identity import CLIENT, HTTP_SIGNER, Identity
-from ..activation.messages.envelope import ClientSink, ErrorSink
+from ..activation.messages.envelope import ClientReplyTarget, ErrorReplyTarget
 from ..codec.exceptions import error_from_wire, error_to_wire
 from .calls import unencodable_reply
 from .credential_patterns import short_name
@@ -181,7 +181,7 @@ def check_exposed(message: Message, key: Any) -> None:
         )
 
 
-class SealedReplies(ClientSink):
+class SealedReplies(ClientReplyTarget):
     """Where an actor puts its answer to a client's call. It seals the answer and passes it to the gateway.
 
     Attributes:
@@ -197,7 +197,9 @@ class SealedReplies(ClientSink):
 
     seals: SealedCodec
 
-    def __init__(self, inner: ErrorSink, message: Message, packed: bytes, is_told: bool, seals: SealedCodec) -> None:
+    def __init__(
+        self, inner: ErrorReplyTarget, message: Message, packed: bytes, is_told: bool, seals: SealedCodec
+    ) -> None:
         """Wrap the sink that leads to the gateway.
 
         Args:

@@ -200,7 +200,7 @@ class ClusterEvents:
         parts.registry.fenced()
         parts.checkpoints.fenced()
         parts.router.recovery.fenced()
-        parts.router.sink.give_up()
+        parts.router.reply_to.give_up()
         for link in [*parts.peers.links.values(), *parts.client_listener.links]:
             link.give_up()
         parts.lease_watch.fenced()

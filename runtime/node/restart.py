@@ -83,7 +83,11 @@ class Restarts:
             await host.wait_until_retired(cell)
         overdue.cancel()
         host.supervision.always_on.leave_to_row(cell)  # or it would stay stopped
-        if key not in actor_class.cells and not host.is_leaving and host.classes.owner_or_none(actor_class, key) == host.node_id:
+        if (
+            key not in actor_class.cells
+            and not host.is_leaving
+            and host.classes.owner_or_none(actor_class, key) == host.node_id
+        ):
             host.activate(actor_class, key).start()  # so that `on_start` sets its timers and subscriptions up again
         return actor_class.cells.get(key)
 

@@ -103,7 +103,9 @@ class Locator:
     def _pass_on(self, actor_class: HostedClass, key: Any) -> None:
         """Send the held messages to where the actor was last seen, or else to its row's leader, which looks it up."""
         leaders = self._registry.holders(partition_of_path(key[1]))
-        self._release(actor_class, key, self._registry.locations.node_of(actor_class.name, key, leaders[0] if leaders else ""))
+        self._release(
+            actor_class, key, self._registry.locations.node_of(actor_class.name, key, leaders[0] if leaders else "")
+        )
 
     def started_here(self, actor_class: HostedClass, key: Any) -> None:
         """Deliver the held messages of an actor that has just got its cell, before later ones can overtake them."""
@@ -116,7 +118,9 @@ class Locator:
             if incoming.drop_if_cancelled(link, key, envelope):
                 continue
             if key in actor_class.cells or to is None or to == self._host.node_id:
-                incoming.place(link, actor_class, key, envelope, hops, once)  # refuses the message if the actor has ended
+                incoming.place(
+                    link, actor_class, key, envelope, hops, once
+                )  # refuses the message if the actor has ended
                 continue
             if link is not None:
                 link.grant(envelope.message, key, 1)
@@ -134,7 +138,9 @@ class Locator:
         if node is not None and node != host.node_id:
             while self._routes.peers.link(node).is_forwarding(actor_class, key):
                 await host.wait_for_view(RETRY_DELAY)
-            await self._node_calls.call(node, rpc.HAS(name, key))  # any call would do: it follows them on the connection
+            await self._node_calls.call(
+                node, rpc.HAS(name, key)
+            )  # any call would do: it follows them on the connection
 
     # ---- routes that leave a former node ---------------------------------------------------------
 

@@ -233,7 +233,9 @@ class Registry:
                 case Stopping(row):
                     if row.host is not None:
                         runs = partial(self._is_running, row)
-                        self._node_calls.post(row.host[0], rpc.STOP(row.type_name, (SPAWNED, row.path)), repeat_while=runs)
+                        self._node_calls.post(
+                            row.host[0], rpc.STOP(row.type_name, (SPAWNED, row.path)), repeat_while=runs
+                        )
         if not self._flush_scheduled:
             self._flush_scheduled = True
             self._host.loop.call_soon(self._flush)

@@ -15,7 +15,7 @@ from .wording import clipped
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.placement.hosted_classes import HostedClass
-    from ..supervision.lifecycle import ActorLifecycle
+    from ..supervision.supervision import Supervision
 
 T = TypeVar("T")
 
@@ -45,7 +45,7 @@ class Largest(Generic[T]):
 class Census:
     """The result of one walk. Call `count` for each class."""
 
-    def __init__(self, supervision: ActorLifecycle, tree_rows: int) -> None:
+    def __init__(self, supervision: Supervision, tree_rows: int) -> None:
         """Start a walk that keeps up to `tree_rows` rows of the supervision tree."""
         self.slices = Slices()
         self.supervised: dict[object, SiblingGroup] = {}

@@ -100,7 +100,9 @@ def _place_keyed(found: ActorDetail, classes: HostedClasses, actor_class: Hosted
             missing += f" and carries the labels {_labels(placement)}"
         found["state"], found["why_there"] = "nowhere", f"no member hosts its class: start a node that {missing}"
         if len(classes.members) < classes.groups.quorum:
-            found["why_there"] = f"no actor runs until the cluster has {classes.groups.quorum} members: start more nodes"
+            found["why_there"] = (
+                f"no actor runs until the cluster has {classes.groups.quorum} members: start more nodes"
+            )
         return
     found["partition"] = partition = partition_of(key_hash(actor_class.name, key))
     ring = f"its key falls into partition {partition} of {PARTITIONS:,}, which the ring gives to this node"
@@ -159,8 +161,8 @@ def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds:
 def _callers(cell: Cell) -> dict[str, int]:
     envelopes = [*(envelope for envelope, _ in rows.turns(cell)), *islice(cell.queue or (), CALLERS_READ)]
     callers = Counter(
-        display(*envelope.chain[-1][:2]) if envelope.chain else f"node {envelope.sink.peer}"
+        display(*envelope.chain[-1][:2]) if envelope.chain else f"node {envelope.reply_to.peer}"
         for envelope in envelopes
-        if envelope.sink is not None
+        if envelope.reply_to is not None
     )
     return {clipped(name): count for name, count in callers.most_common(LISTED_MAX)}

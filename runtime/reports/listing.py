@@ -17,7 +17,7 @@ from .walk import Slices
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.placement.hosted_classes import HostedClasses
-    from ..supervision.lifecycle import ActorLifecycle
+    from ..supervision.supervision import Supervision
 
 STATES: Final = ("active", "starting", "restarting", "failing", "ending", "waiting")
 
@@ -42,11 +42,11 @@ def matches(row: Mapping[str, Any], state: str | None, waiting: int) -> bool:
     return state in (None, row["state"].partition(":")[0]) and row["mailbox"] >= waiting
 
 
-def _has_state(cell: Cell, supervision: ActorLifecycle, state: str) -> bool:
+def _has_state(cell: Cell, supervision: Supervision, state: str) -> bool:
     return rows.state(cell, supervision) == state or (state == "failing" and bool(rows.failing_reminders(cell)))
 
 
-async def list_actors(classes: HostedClasses, supervision: ActorLifecycle, request: Mapping[str, Any]) -> dict[str, Any]:
+async def list_actors(classes: HostedClasses, supervision: Supervision, request: Mapping[str, Any]) -> dict[str, Any]:
     """Answer an ``actors`` request with the number of matching actors, and up to ``limit`` rows."""
     wanted, state, sort = request.get("class"), request.get("state"), request.get("sort")
     least, limit = int(request.get("waiting", 0)), min(int(request.get("limit", MAX_LISTED)), MAX_LISTED)

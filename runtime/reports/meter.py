@@ -91,7 +91,9 @@ class Meter:
         sampled, self._sampled = self._sampled, {}
         return [
             {"actor": clipped(cell.name), "turns": cell.number, "turn_seconds": seconds / turns}
-            for (actor_class, key), (seconds, turns) in heapq.nlargest(BUSIEST, sampled.items(), key=lambda item: item[1])
+            for (actor_class, key), (seconds, turns) in heapq.nlargest(
+                BUSIEST, sampled.items(), key=lambda item: item[1]
+            )
             if (cell := actor_class.cells.get(key)) is not None
         ]
 

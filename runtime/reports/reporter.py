@@ -145,7 +145,13 @@ class Reporter:
         classes: list[ClassReport] = []
         for actor_class in self._classes():
             calls = self.meter.calls.totals.get(actor_class.name)
-            if not (actor_class.cells or actor_class.ended_turns or actor_class.failures or calls or actor_class.name in self._turns):
+            if not (
+                actor_class.cells
+                or actor_class.ended_turns
+                or actor_class.failures
+                or calls
+                or actor_class.name in self._turns
+            ):
                 continue
             found = await census.count(actor_class)
             found["turns"] = self._turns[actor_class.name] = max(found["turns"], self._turns.get(actor_class.name, 0))

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from ..durable.workflows.operator_requests import OperatorRequests
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
-    from ..supervision.lifecycle import ActorLifecycle
+    from ..supervision.supervision import Supervision
     from ..tasks.service import TaskService
     from .observer import ClusterObserver
     from .reporter import Reporter
@@ -103,7 +103,7 @@ class ReportedParts(Protocol):
 
     config: NodeConfig
     host: Host
-    supervision: ActorLifecycle
+    supervision: Supervision
     checkpoints: CheckpointService
     store: NodeStore
     durable: DurableLayer

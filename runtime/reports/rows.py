@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.messages.envelope import Envelope
     from ..registry.rows import RegistryRow
-    from ..supervision.lifecycle import ActorLifecycle
+    from ..supervision.supervision import Supervision
 
 REMINDERS_MAX = 5
 """The failing reminders that are listed for one actor."""
@@ -73,7 +73,7 @@ def keeps_failing(cell: Cell) -> bool:
     return life.failures >= KEEPS_FAILING and monotonic() - life.not_before < within
 
 
-def state(cell: Cell, supervision: ActorLifecycle) -> str:
+def state(cell: Cell, supervision: Supervision) -> str:
     """Return the `state` of an activation's row."""
     if cell.life.is_ending_permanently:
         return "ending"
@@ -84,7 +84,7 @@ def state(cell: Cell, supervision: ActorLifecycle) -> str:
     return "restarting" if cell.life.failures or restarts(cell) else "starting"
 
 
-def describe_cell(cell: Cell, supervision: ActorLifecycle) -> ActorRow:
+def describe_cell(cell: Cell, supervision: Supervision) -> ActorRow:
     """Describe an activation."""
     spawn_state = spawn_state_of(cell)
     row: ActorRow = {

@@ -124,4 +124,6 @@ class EarlyMessages:
         try:
             self._place(early)
         except Exception:  # one bad message must not block later ones, or the view
-            self._host.log.exception("a message could not be delivered", actor=display(early.actor_class.name, early.key))
+            self._host.log.exception(
+                "a message could not be delivered", actor=display(early.actor_class.name, early.key)
+            )

@@ -86,14 +86,14 @@ class ForwardedCalls:
 
         Release 0.3 asks for those without naming the actor, so they cannot be found in its mailbox.
         """
-        sink = envelope.sink
-        if isinstance(sink, SealedReplies) and sink.is_told:
-            self._client_tells[sink.peer, envelope.number] = sink
+        reply_to = envelope.reply_to
+        if isinstance(reply_to, SealedReplies) and reply_to.is_told:
+            self._client_tells[reply_to.peer, envelope.number] = reply_to
 
     async def _held_tells(self, gateway: str) -> list[int]:
         """Return the numbers of a gateway's tells that this node has yet to answer or to pass on."""
         tells = self._client_tells.items()
-        return [number for (peer, number), sink in tells if peer == gateway and not sink.is_answered]
+        return [number for (peer, number), reply_to in tells if peer == gateway and not reply_to.is_answered]
 
     async def _held_calls(self, caller: str, actors: list[tuple[str, Any]]) -> list[int]:
         """Return the numbers of the node `caller`'s tells here, and of its calls that wait or run at `actors`."""
@@ -105,7 +105,7 @@ class ForwardedCalls:
                 continue
             for envelope in cell.calls():
                 # One message has several callers if they have used the same idempotency key.
-                held += [number for sink, number in callers_of(envelope) if sink.peer == caller]
+                held += [number for reply_to, number in callers_of(envelope) if reply_to.peer == caller]
         return held
 
     # ---- searching ---------------------------------------------------------------------------------

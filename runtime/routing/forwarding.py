@@ -21,7 +21,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, Unreachable
 
 from ...actors.ref import display
-from ..activation.messages.envelope import Envelope, Sink
+from ..activation.messages.envelope import Envelope, ReplyTarget
 from ..activation.messages.idempotency import IdempotentCall
 from ..links.calls import BacklogMessage
 from ..links.sealed_calls import CLIENT_CALL, SealedReplies
@@ -42,18 +42,18 @@ class Forwarder:
     forwarded_calls: ForwardedCalls
     """Set when the node's parts are assembled."""
 
-    def __init__(self, routes: RouteTable, calls: dict[int, OutstandingCall], local_sink: Sink) -> None:
+    def __init__(self, routes: RouteTable, calls: dict[int, OutstandingCall], local_reply_target: ReplyTarget) -> None:
         """Create the forwarder.
 
         Args:
             routes: The node's routes, for their links and the current view.
             calls: The node's own outstanding calls, by number.
-            local_sink: Where the replies to those calls go, by which their messages are recognised.
+            local_reply_target: Where the replies to those calls go, by which their messages are recognised.
         """
         self._routes = routes
         self._host = routes.host
         self._calls = calls
-        self._local_sink = local_sink
+        self._local_reply_target = local_reply_target
 
     def forward(
         self,
@@ -77,11 +77,13 @@ class Forwarder:
         Raises:
             Unreachable: If the actor has no owner, or the message has been forwarded too often.
         """
-        sink = envelope.sink
-        if isinstance(sink, IdempotentCall):
+        reply_to = envelope.reply_to
+        if isinstance(reply_to, IdempotentCall):
             # Calls with one idempotency key were merged here. Each is forwarded, and the new owner merges them again.
-            for caller_sink, number in sink.waiting():
-                self.forward(actor_class, key, replace(envelope, sink=caller_sink, number=number), hops, sink.key, to)
+            for caller_reply_to, number in reply_to.waiting():
+                self.forward(
+                    actor_class, key, replace(envelope, reply_to=caller_reply_to, number=number), hops, reply_to.key, to
+                )
             return
         owner = self._host.classes.owner(actor_class, key, None) if to is None else to
         if hops >= wire.MAX_HOPS:
@@ -90,21 +92,21 @@ class Forwarder:
         outbound = ForwardedMessage(self._host, link, actor_class, key, envelope, hops + 1, idempotency_key)
         if link.is_up and not outbound.pack():
             return  # the caller has been sent the error
-        if sink is not None:
+        if reply_to is not None:
             self.forwarded_calls.track_client_tell(envelope)
-            self._report_move(sink, envelope.number, link, owner)
+            self._report_move(reply_to, envelope.number, link, owner)
         link.forward(outbound)
 
-    def _report_move(self, sink: Sink, number: int, link: PeerLink, owner: str) -> None:
+    def _report_move(self, reply_to: ReplyTarget, number: int, link: PeerLink, owner: str) -> None:
         """Let the caller's node know that the reply to its call `number` will come from `owner`."""
-        if sink == self._local_sink:
+        if reply_to == self._local_reply_target:
             call = self._calls.get(number)
             if call is not None:
                 call.link = link
                 self.forwarded_calls.watch(call)
         else:
             # Even if the caller's node is the new owner: its call must survive losing the link to this node.
-            caller_link = self._routes.peers.link(sink.peer)
+            caller_link = self._routes.peers.link(reply_to.peer)
             caller_link.send_frame([wire.MOVED, number, owner, self._routes.view_number])
 
     def _too_many_hops(self, actor: str, method: str, hops: int) -> Unreachable:
@@ -148,7 +150,7 @@ class ForwardedMessage(BacklogMessage):
             idempotency_key: The call's idempotency key, if any.
         """
         # `OutboundMessage.__init__` is skipped, because it would set `frame`.
-        is_for_client = isinstance(envelope.sink, SealedReplies)
+        is_for_client = isinstance(envelope.reply_to, SealedReplies)
         self.message = CLIENT_CALL if is_for_client else envelope.message
         self.number = 0  # this node does not wait for the reply
         self.repeats = 0
@@ -177,8 +179,8 @@ class ForwardedMessage(BacklogMessage):
     @property
     def is_relayed_tell(self) -> bool:
         """Whether it is a client's tell, for whose end a gateway waits without a deadline."""
-        sink = self.envelope.sink
-        return isinstance(sink, SealedReplies) and sink.is_told
+        reply_to = self.envelope.reply_to
+        return isinstance(reply_to, SealedReplies) and reply_to.is_told
 
     def pack(self) -> bool:
         """Pack the frame for the link's peer. If it cannot be encoded or is too large, fail it and return False."""
@@ -208,25 +210,25 @@ class ForwardedMessage(BacklogMessage):
         """Return the frame of a tell, of a client's call or of an ask. See `transport.frames` for the layouts."""
         envelope = self.envelope
         message = envelope.message
-        sink = envelope.sink
+        reply_to = envelope.reply_to
         arguments = [list(envelope.args), envelope.kwargs or {}]
         view = self._host.view_number
         key = self._host.classes.wire_key(self.key)
         ttl_ms = self._milliseconds_left()
 
-        if sink is None:
+        if reply_to is None:
             frame = [wire.TELL_X, message.number, key, view, [*arguments, ttl_ms, envelope.trace, self.hops]]
             # The new owner's `authorize` hook is to see who told it. Release 0.3.0 and earlier reject that field.
             if envelope.teller is not None and self._link.reads_tellers:  # the identity of the tell's first sender
                 frame.append(envelope.teller)
             return frame
 
-        # `sink.peer` is the caller's node, to which the new owner replies.
-        routing = [envelope.trace, sink.peer, self.hops, self.idempotency_key]
-        if isinstance(sink, SealedReplies):
+        # `reply_to.peer` is the caller's node, to which the new owner replies.
+        routing = [envelope.trace, reply_to.peer, self.hops, self.idempotency_key]
+        if isinstance(reply_to, SealedReplies):
             # The arguments are still sealed, unless the call has been in a mailbox here.
-            sealed = sink.seals.seal(arguments) if envelope.sealed is None else envelope.sealed
-            options = [sealed, sink.packed, sink.is_told, *routing]
+            sealed = reply_to.seals.seal(arguments) if envelope.sealed is None else envelope.sealed
+            options = [sealed, reply_to.packed, reply_to.is_told, *routing]
             return [wire.FOR_CLIENT, envelope.number, self.actor_class.name, message.name, key, ttl_ms, view, options]
         chain = [list(entry) for entry in envelope.chain]
         return [wire.REQUEST_X, envelope.number, message.number, key, ttl_ms, view, [*arguments, chain, *routing]]

@@ -18,7 +18,7 @@ from .forwarded_calls import FAR, SEARCH_EVERY
 
 if TYPE_CHECKING:
     from ..activation.host import Host
-    from ..activation.messages.envelope import Sink
+    from ..activation.messages.envelope import ReplyTarget
     from ..links.calls import OutstandingCall
     from .node_calls import NodeCalls
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class _Stream(NamedTuple):
     """A running stream: where its items go, and the number that the reader's node has given its call."""
 
-    sink: Sink
+    reply_to: ReplyTarget
     number: int
 
 
@@ -46,12 +46,12 @@ class GoneReaders:
         """Return those of the given call numbers for which this node still waits."""
         return [number for number in numbers if number in self._calls]
 
-    def watch(self, sink: Sink, number: int, limit: float) -> None:
+    def watch(self, reply_to: ReplyTarget, number: int, limit: float) -> None:
         """Record that a stream begins, whose reader has `limit` seconds for each item. A short limit suffices."""
         if limit > FAR and self._host.ended is None:
-            if sink.peer not in self._unchecked:
-                self._host.background(self._check_periodically(sink.peer))
-            self._unchecked[sink.peer].append(_Stream(sink, number))
+            if reply_to.peer not in self._unchecked:
+                self._host.background(self._check_periodically(reply_to.peer))
+            self._unchecked[reply_to.peer].append(_Stream(reply_to, number))
 
     async def _check_periodically(self, node: str) -> None:
         """Ask a node every few seconds about its streams that are still running, until all have been checked."""
@@ -59,7 +59,7 @@ class GoneReaders:
         running = self._host.outflows
         while self._unchecked[node]:
             await asyncio.sleep(SEARCH_EVERY)
-            streams = [stream for stream in self._unchecked[node] if stream.number in running.get(stream.sink, ())]
+            streams = [stream for stream in self._unchecked[node] if stream.number in running.get(stream.reply_to, ())]
             self._unchecked[node] = []
             if streams and not await self._stop_unread(node, streams):
                 self._unchecked[node] += streams
@@ -78,5 +78,5 @@ class GoneReaders:
                 return True  # it will never say: it runs an earlier release, or either node has a limited credential
         for stream in streams:
             if stream.number not in awaited:
-                self._host.stop_stream(stream.sink, stream.number)
+                self._host.stop_stream(stream.reply_to, stream.number)
         return True

@@ -33,7 +33,7 @@ from ...actors.messages import Message
 from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import check_key
 from ...security.identity import HTTP_SIGNER
-from ..activation.messages.envelope import Envelope, ErrorSink
+from ..activation.messages.envelope import Envelope, ErrorReplyTarget
 from ..codec.digests import digest_of, either
 from ..codec.explain import without_data
 from ..flow.slices import BUDGET, CHECK
@@ -144,11 +144,11 @@ class IncomingMessages:
             if known is not None:
                 message = known
 
-        sink = self._sink_for_reply(link, origin, number) if code in _ASKS else None
-        envelope = Envelope(message, args, kwargs or None, sink, number, math.inf, chain, trace)
+        reply_to = self._reply_target(link, origin, number) if code in _ASKS else None
+        envelope = Envelope(message, args, kwargs or None, reply_to, number, math.inf, chain, trace)
         if link is not None:
             actor_class.remote_messages += 1
-            if sink is None:
+            if reply_to is None:
                 # If the tell is forwarded later, the next owner's `authorize` hook is to see who told it: the
                 # sender that a forwarded frame names, or else this peer.
                 envelope.teller = wire.teller_in(frame) or link.packed_peer
@@ -173,13 +173,13 @@ class IncomingMessages:
 
         actor_class = self._classes.named(class_name)
         message = actor_class.message(method) or named_message(class_name, method)
-        to_gateway = self._sink_for_reply(link, origin, number)
-        sink = SealedReplies(to_gateway, message, packed_caller, is_told, self.seals)
+        to_gateway = self._reply_target(link, origin, number)
+        reply_to = SealedReplies(to_gateway, message, packed_caller, is_told, self.seals)
         if idempotency_key is not None:
-            sink.arguments = hashlib.sha256(sealed).digest()  # to detect a key that is reused with other arguments
-        if is_told and sink.peer != self.node_id:
-            sink.on_failure = partial(self._client_tell_failed, sink.peer, message, key)
-        envelope = Envelope(message, sink=sink, number=number, trace=trace, sealed=sealed)
+            reply_to.arguments = hashlib.sha256(sealed).digest()  # to detect a key that is reused with other arguments
+        if is_told and reply_to.peer != self.node_id:
+            reply_to.on_failure = partial(self._client_tell_failed, reply_to.peer, message, key)
+        envelope = Envelope(message, reply_to=reply_to, number=number, trace=trace, sealed=sealed)
         if hops:
             self._forwarder.forwarded_calls.track_client_tell(envelope)
         if link is not None:
@@ -207,7 +207,7 @@ class IncomingMessages:
             # A few unknown origins may be members of a newer view. This many must be forged.
             raise CodecError(f"a message of node {origin!r:.100}, which is not a member")
 
-    def _sink_for_reply(self, link: PeerLink | None, origin: str | None, number: int) -> ErrorSink:
+    def _reply_target(self, link: PeerLink | None, origin: str | None, number: int) -> ErrorReplyTarget:
         """Return where the reply to a request goes. `origin` is the caller's node if the request was forwarded."""
         if origin is None and link is not None:
             return link
@@ -216,9 +216,9 @@ class IncomingMessages:
         call = self.router.calls.get(number)
         if call is not None:
             call.link = None  # this node's own call came back, so the reply no longer depends on a peer
-        return self.router.sink
+        return self.router.reply_to
 
-    def asker(self, link: PeerLink, frame: list[Any]) -> ErrorSink:
+    def asker(self, link: PeerLink, frame: list[Any]) -> ErrorReplyTarget:
         """Return where to send an error about a request that is not delivered: to the caller, not to a forwarder."""
         if frame[0] not in (wire.REQUEST_X, wire.FOR_CLIENT):
             return link  # no other frame is ever forwarded with a caller
@@ -226,7 +226,7 @@ class IncomingMessages:
         options = frame[6] if frame[0] == wire.REQUEST_X else frame[7]
         _, _, _, trace, origin, hops, idempotency_key = options
         self._check_header(number, None, trace, origin, hops, idempotency_key)
-        return self._sink_for_reply(link, origin, number)
+        return self._reply_target(link, origin, number)
 
     def _client_tell_failed(self, gateway: str, message: Message, key: Any, error: BaseException) -> None:
         """Record a client's failed tell as a dead letter here, if its gateway has gone and cannot report it."""
@@ -259,7 +259,9 @@ class IncomingMessages:
         if self.guard.review is not None:
             # Re-authorization stops when it finds no pending call, and it did not see this one while it was held.
             self.guard.review.begin()
-        self._place(early.link, early.actor_class, early.key, early.envelope, HAS_WAITED, early.hops, early.idempotency_key)
+        self._place(
+            early.link, early.actor_class, early.key, early.envelope, HAS_WAITED, early.hops, early.idempotency_key
+        )
 
     def place(
         self,
@@ -303,7 +305,7 @@ class IncomingMessages:
                 # The peer is under backpressure, and gets this credit back only when the message leaves the mailbox.
                 link.lend(envelope, key)
                 self.host.admit(cell, envelope, idempotency_key, link)
-            elif envelope.sink is link and view != HAS_WAITED and not hops and idempotency_key is None:
+            elif envelope.reply_to is link and view != HAS_WAITED and not hops and idempotency_key is None:
                 # An ask that the link is reading right now, straight from its caller. Its turn may start inline.
                 link.deliver(cell, envelope)
             else:
@@ -341,36 +343,38 @@ class IncomingMessages:
             CallError: If the handler streams its reply, and the client does not expect a stream.
         """
         message = envelope.message
-        sink = envelope.sink
+        reply_to = envelope.reply_to
         check_exposed(message, key)
         if message.streams and envelope.item_limit is None:
             raise CallError(f"{message.name} streams its reply: iterate over it", certainty=NOT_SENT)
-        assert isinstance(sink, SealedReplies), "only a client's arguments are sealed"
+        assert isinstance(reply_to, SealedReplies), "only a client's arguments are sealed"
         # A node's HTTP gateway has built these values already, and no validator may run twice.
-        is_validated = sink.caller.signed_by == HTTP_SIGNER and not sink.caller.key
+        is_validated = reply_to.caller.signed_by == HTTP_SIGNER and not reply_to.caller.key
         try:
             args, kwargs = self.seals.arguments(sealed, is_validated=is_validated)
         except CodecError as error:
             raise CodecError(f"the arguments could not be decoded on node {self.node_id}: {error}") from None
-        if sink.arguments is not None:
+        if reply_to.arguments is not None:
             # The digest by which calls with one idempotency key are compared. It is made only now, when the bytes are
             # known to be within bounds. An HTTP request is compared as it was sent: `either` makes a digest that equals
             # both of the two that it is given.
-            sink.arguments = digest_of(sealed) if sink.request is None else either(sink.arguments, sink.request)
+            reply_to.arguments = (
+                digest_of(sealed) if reply_to.request is None else either(reply_to.arguments, reply_to.request)
+            )
         envelope.args = args
         envelope.kwargs = kwargs or None
         envelope.sealed = None
 
     def _admit_from_this_node(self, cell: Cell, envelope: Envelope, idempotency_key: str | None) -> None:
         """Give a local actor a message that came over no link, and so is not limited by any credit."""
-        is_own_call = envelope.sink == self.router.sink
+        is_own_call = envelope.reply_to == self.router.reply_to
         call = self.router.calls.get(envelope.number) if is_own_call else None
         if call is not None and idempotency_key is None and call.start_inline(cell, envelope):
             return
         accepted = None if call is None else call.accepted
         if accepted is None or accepted.done():
             # `cell.parked` are the messages that wait for room in a full mailbox. An ask must not overtake them.
-            must_follow = bool(cell.parked) and envelope.sink is not None
+            must_follow = bool(cell.parked) and envelope.reply_to is not None
             self.host.admit(cell, envelope, idempotency_key, may_wait=must_follow)
             return
         # A client's tell, whose sender waits until the mailbox has room. `admit` returns None if it has room now.
@@ -382,7 +386,7 @@ class IncomingMessages:
         """Return a refused message's credit. Send `error` to its caller, or have a tell recorded as a dead letter."""
         if link is not None:
             link.grant(envelope.message, key, 1)
-        if link is not None and envelope.sink is None:
+        if link is not None and envelope.reply_to is None:
             link.report_dropped(envelope.message, key, error)  # the teller's node records it
         else:
             self.host.refuse(envelope, key, error)
@@ -403,7 +407,9 @@ class IncomingMessages:
     def place_again(self, outbound: OutboundMessage) -> None:
         """Find a new owner for a message that was waiting to be forwarded to a node which is no longer a member."""
         assert isinstance(outbound, ForwardedMessage), "a link's backlog holds only forwarded messages"
-        self._place(None, outbound.actor_class, outbound.key, outbound.envelope, 0, outbound.hops, outbound.idempotency_key)
+        self._place(
+            None, outbound.actor_class, outbound.key, outbound.envelope, 0, outbound.hops, outbound.idempotency_key
+        )
 
     def undeliverable(self, outbound: OutboundMessage, reason: str, certainty: Certainty = NOT_SENT) -> None:
         """Fail a message that cannot be forwarded with `Unreachable`. A tell becomes a dead letter."""
@@ -414,7 +420,9 @@ class IncomingMessages:
 
     # ---- cancellations -----------------------------------------------------------------------------
 
-    def cancel(self, link: PeerLink, actor_class: HostedClass, message: Message, number: int, key: Any, expired: bool) -> None:
+    def cancel(
+        self, link: PeerLink, actor_class: HostedClass, message: Message, number: int, key: Any, expired: bool
+    ) -> None:
         """Cancel a peer's call, whose timeout has `expired` or whose caller has stopped waiting.
 
         If the actor does not have the call, the cancellation is remembered for a while. It may have overtaken a large
@@ -435,7 +443,7 @@ class IncomingMessages:
         if link is None or not link.cancelled:
             return False
         # A forwarded call carries the number that its origin gave it, which may equal one of the peer's own.
-        is_peers_own_call = envelope.sink is not None and envelope.sink.peer == link.peer
+        is_peers_own_call = envelope.reply_to is not None and envelope.reply_to.peer == link.peer
         if not is_peers_own_call:
             return False
         now = monotonic()

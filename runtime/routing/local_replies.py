@@ -27,7 +27,7 @@ class _HeldReply(NamedTuple):
     value: Any
 
 
-class LocalSink:
+class LocalReplyTarget:
     """The sink for replies to local callers. Each method takes the number of the call that it answers.
 
     Attributes:

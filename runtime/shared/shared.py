@@ -191,7 +191,11 @@ class Shared:
         Raises:
             NotAllowed: If the reply comes from a limited node, which `members` omits from then on.
         """
-        link = self.node_calls.peers.link(node) if node != self.host.node_id and node in self.host.classes.members else None
+        link = (
+            self.node_calls.peers.link(node)
+            if node != self.host.node_id and node in self.host.classes.members
+            else None
+        )
         reply: R = await self.node_calls.call(node, rpc.SHARED(service.name, request.method, *request.args))
         if link is not None and link.identity is not None and link.identity.allow is not None:
             self._limited.add(node)

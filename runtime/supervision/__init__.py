@@ -6,7 +6,7 @@ replicated registry, which says where it runs and how to start it again. A *cell
 current activation on one node. A node *incarnation* lasts until the node stops or is *fenced*, which ends all of its
 activations because the other members may have declared it lost.
 
-`lifecycle.ActorLifecycle` holds the parts on one node, and is the only door for the rest of the runtime.
+`lifecycle.Supervision` holds the parts on one node, and is the only door for the rest of the runtime.
 
 * `rules` decides which children to stop and start. It does no I/O.
 * `spawning` creates actors, stops them, and reports their ends to the registry.

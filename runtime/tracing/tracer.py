@@ -29,7 +29,7 @@ from .spans import OpenSpan, Spans, is_traced
 if TYPE_CHECKING:
     from ...actors.messages import Message
     from ..activation.cell import Cell
-    from ..activation.messages.envelope import Envelope, Sink
+    from ..activation.messages.envelope import Envelope, ReplyTarget
     from ..activation.placement.hosted_classes import HostedClasses
     from ..activation.tracer import TracedStep
     from ..activation.turns.handlers import Invoke
@@ -108,7 +108,7 @@ class Tracer:
     # ---- calls -----------------------------------------------------------------------------------
 
     def call(
-        self, message: Message, key: Any, link: Sink | None, is_told: bool = False, parent: str | None = None
+        self, message: Message, key: Any, link: ReplyTarget | None, is_told: bool = False, parent: str | None = None
     ) -> CallSpan | None:
         """Start the caller's span under the current span, or else under `parent`."""
         context: Context | None = current_context()
@@ -194,7 +194,9 @@ class Tracer:
         if step in ("load", "save"):
             parent = _first_waiting(cell) if step == "load" else _saving_in(cell)
             return (
-                self._spans.storage(step, cell.actor_class.name, cell.key, parent) if parent and is_sampled(parent) else None
+                self._spans.storage(step, cell.actor_class.name, cell.key, parent)
+                if parent and is_sampled(parent)
+                else None
             )
         if not _start_has_span(step, cell):
             return None
@@ -206,8 +208,12 @@ def _kind_of(envelope: Envelope, cause: Cause) -> SpanKind:
     """Return the kind of a turn's span."""
     if cause.queued_at is None:
         return SpanKind.INTERNAL
-    sink = envelope.sink
-    is_told = sink is None or isinstance(sink, DeliveryAttempt) or (isinstance(sink, SealedReplies) and sink.is_told)
+    reply_to = envelope.reply_to
+    is_told = (
+        reply_to is None
+        or isinstance(reply_to, DeliveryAttempt)
+        or (isinstance(reply_to, SealedReplies) and reply_to.is_told)
+    )
     return SpanKind.CONSUMER if is_told else SpanKind.SERVER
 
 

@@ -4,8 +4,8 @@ Whatever has an effect outside the actor first checks that the activation was no
 lost, another node may be running the same actor. The context of a durable actor is a subclass, which implements the
 methods that only raise `TypeError` here.
 
-A message's *sink* takes its reply, and its class shows where the message came from: a client (`ClientSink`), an outbox
-(`DeliveryAttempt`) or a workflow (`WorkflowSink`). `refuse_between_steps` raises in a workflow's code outside its
+A message's *sink* takes its reply, and its class shows where the message came from: a client (`ClientReplyTarget`), an outbox
+(`DeliveryAttempt`) or a workflow (`WorkflowReplyTarget`). `refuse_between_steps` raises in a workflow's code outside its
 steps, which every replay runs again.
 """
 
@@ -25,8 +25,8 @@ from ....actors.ref import ActorRef, is_ref, spawned_path
 from ....actors.reminders import Cron, Schedule
 from ....actors.turn import current_turn, refuse_between_steps
 from ..lifecycle.lifespan import AnyContextManager, lifespan_of
-from ..messages.delivery import DeliveryAttempt, WorkflowSink
-from ..messages.envelope import ClientSink, Envelope
+from ..messages.delivery import DeliveryAttempt, WorkflowReplyTarget
+from ..messages.envelope import ClientReplyTarget, Envelope
 from ..messages.idempotency import IdempotentCall
 from ..placement.ownership import check_not_fenced
 from ..tasks.supervised_tasks import create_supervised
@@ -115,8 +115,8 @@ class ActivationContext:
     def message_id(self) -> str | None:
         """The id of the sent message or the workflow code that is running. It is the same in each retry."""
         envelope = self._running_envelope()
-        sink = None if envelope is None else envelope.sink
-        return sink.message_id if isinstance(sink, DeliveryAttempt | WorkflowSink) else None
+        reply_to = None if envelope is None else envelope.reply_to
+        return reply_to.message_id if isinstance(reply_to, DeliveryAttempt | WorkflowReplyTarget) else None
 
     def _running_envelope(self) -> Envelope | None:
         """Return the message that the running code handles, if that code belongs to a turn of this actor."""
@@ -335,11 +335,11 @@ def _path_of(cell: Cell) -> str:
 
 def caller_of(envelope: Envelope) -> Identity | None:
     """Return the client on whose behalf a message runs, if any. Among calls with one idempotency key, the first."""
-    sink = envelope.sink
-    if isinstance(sink, IdempotentCall):
+    reply_to = envelope.reply_to
+    if isinstance(reply_to, IdempotentCall):
         # It stands for all callers that have used one idempotency key.
-        sink = sink.first
-    return sink.caller if isinstance(sink, ClientSink | WorkflowSink) else None
+        reply_to = reply_to.first
+    return reply_to.caller if isinstance(reply_to, ClientReplyTarget | WorkflowReplyTarget) else None
 
 
 def open_transaction() -> TransactionPort | None:

@@ -175,9 +175,14 @@ class ExplicitTurn:
         name = "turn" if origin is None else origin.envelope.message.name
         trace = None if origin is None else origin.envelope.trace
         message = Message(
-            actor_class.name, name, self._stand_in, streams=False, options=HandlerOptions(), is_transaction=actor_class.is_durable
+            actor_class.name,
+            name,
+            self._stand_in,
+            streams=False,
+            options=HandlerOptions(),
+            is_transaction=actor_class.is_durable,
         )
-        return Envelope(message, sink=self, trace=trace)
+        return Envelope(message, reply_to=self, trace=trace)
 
     def _check_deadlock(self, origin: Turn | None, give_up_at: float) -> None:
         """Fail the waiting block if a running turn awaits its task, and otherwise check again later.

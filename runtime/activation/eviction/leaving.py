@@ -142,7 +142,9 @@ class NodeDrain:
         """Retire the activations that need not stay any longer. Return whether some must be checked again soon."""
         host = self._host
         must_poll = False
-        has_application_actors = any(actor_class.cells and not actor_class.traits.leaves_last for actor_class in host.classes.by_name.values())
+        has_application_actors = any(
+            actor_class.cells and not actor_class.traits.leaves_last for actor_class in host.classes.by_name.values()
+        )
 
         def may_retire(cell: Cell) -> bool:
             nonlocal must_poll
@@ -191,7 +193,7 @@ class NodeDrain:
         if not (is_overfilled or is_revived_too_often):
             return False
         # A message from an outbox is not refused, and nor is any while another member can take over.
-        if isinstance(envelope.sink, DeliveryAttempt) or self._host.supervision.has_successors():
+        if isinstance(envelope.reply_to, DeliveryAttempt) or self._host.supervision.has_successors():
             return False
         self._host.refuse(envelope, cell.key, self.not_begun(cell.name, envelope))
         return True

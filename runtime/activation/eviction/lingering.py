@@ -89,7 +89,12 @@ class LingeringActors:
         key = (actor_class.name, cell.key)
         if self._pins.is_mine(key):
             return True
-        if not self._may_linger or not _has_long_work(cell) or actor_class.share is None or not actor_class.traits.may_linger:
+        if (
+            not self._may_linger
+            or not _has_long_work(cell)
+            or actor_class.share is None
+            or not actor_class.traits.may_linger
+        ):
             return False
 
         partition = partition_of(key_hash(actor_class.name, cell.key))

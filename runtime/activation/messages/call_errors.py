@@ -45,13 +45,13 @@ def stopped(cell: Cell, envelope: Envelope) -> CallError:
 
 def report_cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
     """Tell the caller, if there is one, that the actor has ended its call with `Context.cancel`."""
-    sink = envelope.sink
-    if isinstance(sink, DeliveryAttempt) and envelope.message.options.background:
-        sink.reply(envelope.number, None)  # after a failure, the sender's outbox would deliver the message again
-    elif sink is not None:
+    reply_to = envelope.reply_to
+    if isinstance(reply_to, DeliveryAttempt) and envelope.message.options.background:
+        reply_to.reply(envelope.number, None)  # after a failure, the sender's outbox would deliver the message again
+    elif reply_to is not None:
         method = envelope.message.name
         what = f"{cell.name}.{method} was cancelled by its actor, with context.cancel(self.{method})"
-        sink.fail(envelope.number, cell.error(CallError, envelope.message, what, MAYBE_EXECUTED))
+        reply_to.fail(envelope.number, cell.error(CallError, envelope.message, what, MAYBE_EXECUTED))
 
 
 # ---- timeouts ------------------------------------------------------------------------------------

@@ -20,7 +20,7 @@ DeliveryFailure = tuple[str, bool]
 
 
 @dataclass(slots=True, eq=False)
-class WorkflowSink:
+class WorkflowReplyTarget:
     """The sink of a workflow's run or step. It drops all answers, because the outcome goes into the run's history.
 
     It exists to tell the running code, through its envelope, on whose behalf it runs.

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from ...flow.in_flight import Weight
 
 
-class Sink(Protocol):
+class ReplyTarget(Protocol):
     """The destination of replies: a peer's link, or a caller on this node. `number` says which call is answered."""
 
     peer: str
@@ -50,7 +50,7 @@ class Sink(Protocol):
         ...
 
 
-class ErrorSink(Sink, Protocol):
+class ErrorReplyTarget(ReplyTarget, Protocol):
     """A sink that also accepts errors that are encoded already."""
 
     def refuse(self, number: int, error: list[Any]) -> None:
@@ -70,7 +70,7 @@ class Sealer(Protocol):
         ...
 
 
-class ClientSink:
+class ClientReplyTarget:
     """Base class of the sinks of calls that a gateway node makes on behalf of a client.
 
     Attributes:
@@ -86,7 +86,7 @@ class ClientSink:
     caller: Identity
     is_told: bool
     arguments: bytes | None
-    inner: ErrorSink
+    inner: ErrorReplyTarget
     seals: Sealer
 
 
@@ -98,7 +98,7 @@ class Envelope:
         message: The handler to call.
         args: Its positional arguments.
         kwargs: Its keyword arguments; None for none.
-        sink: Where the answer goes; None for a told message.
+        reply_to: Where the answer goes; None for a told message.
         number: The call's number at its caller; 0 for a told message.
         deadline: The monotonic time after which it is not started; infinity for no limit.
         chain: The turns that wait for the answer, from the first ask that led here. Empty for a call from outside.
@@ -114,7 +114,7 @@ class Envelope:
     message: Message
     args: Sequence[Any] = ()
     kwargs: dict[str, Any] | None = None
-    sink: Sink | None = None
+    reply_to: ReplyTarget | None = None
     number: int = 0
     deadline: float = math.inf
     chain: tuple[ChainEntry, ...] = ()
@@ -146,4 +146,4 @@ _field_values = attrgetter(*Envelope.__slots__)
 
 def key_of(envelope: Envelope) -> object:
     """Return the key by which a message is found: ``(sink, number)`` for an ask, the envelope itself for a tell."""
-    return envelope if envelope.sink is None else (envelope.sink, envelope.number)
+    return envelope if envelope.reply_to is None else (envelope.reply_to, envelope.number)

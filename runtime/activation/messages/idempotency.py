@@ -8,7 +8,7 @@ Clients choose both keys and actors, so their replies have a second limit. These
 counted in bytes per credential and node. Above `CLIENT_BYTES_MAX` that credential's oldest reply is evicted, whichever
 actor holds it. So one client cannot use up the bytes of another.
 
-A *sink* is where a call's reply goes. That of a client's call is a `ClientSink`, and to *seal* a reply is to encode it
+A *sink* is where a call's reply goes. That of a client's call is a `ClientReplyTarget`, and to *seal* a reply is to encode it
 as the client receives it. A caller is *dismissed* if it must no longer get the reply that it waits for. A parameter
 `once` holds an idempotency key.
 """
@@ -24,7 +24,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError, WrongArguments
 
 from ....actors.turn import STEP_ASK
-from .envelope import ClientSink, Envelope, Sealer, Sink
+from .envelope import ClientReplyTarget, Envelope, ReplyTarget, Sealer
 from .retried_arguments import is_retry
 
 if TYPE_CHECKING:
@@ -63,14 +63,14 @@ def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) ->
     Returns:
         Whether the ask is a duplicate. It then gets its answer from the first call, and must not be queued.
     """
-    sink = envelope.sink
-    if sink is None or (once is None and type(sink) is not IdempotentCall):
+    reply_to = envelope.reply_to
+    if reply_to is None or (once is None and type(reply_to) is not IdempotentCall):
         return False
     if cell.remembered is None:
         cell.remembered = OrderedDict()
     cache = cell.remembered
     if once is None:  # the call got its sink in the mailbox of an earlier cell, and is being redelivered
-        cast("IdempotentCall", sink).move_to(cache)
+        cast("IdempotentCall", reply_to).move_to(cache)
         return False
 
     cache_key = (envelope.message.name, once)
@@ -81,9 +81,9 @@ def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) ->
         first_call.join(digest, envelope, cell.name, codec)
         return True
     make_room(cache)
-    first_call = IdempotentCall(cache, cache_key, digest, sink, envelope.number, codec.copy)
+    first_call = IdempotentCall(cache, cache_key, digest, reply_to, envelope.number, codec.copy)
     cache[cache_key] = first_call
-    envelope.sink = first_call
+    envelope.reply_to = first_call
     return False
 
 
@@ -105,12 +105,12 @@ def forget_replies(cache: ReplyCache | None) -> None:
         cache.update(waiting)
 
 
-def callers_of(envelope: Envelope) -> list[tuple[Sink, int]]:
+def callers_of(envelope: Envelope) -> list[tuple[ReplyTarget, int]]:
     """Return the sink and the number of each call that waits for a message's reply, duplicates included."""
-    sink = envelope.sink
-    if isinstance(sink, IdempotentCall):
-        return sink.waiting()
-    return [] if sink is None else [(sink, envelope.number)]
+    reply_to = envelope.reply_to
+    if isinstance(reply_to, IdempotentCall):
+        return reply_to.waiting()
+    return [] if reply_to is None else [(reply_to, envelope.number)]
 
 
 def is_step_ask(envelope: Envelope) -> bool:
@@ -153,7 +153,7 @@ class IdempotentCall:
         cache: ReplyCache,
         cache_key: tuple[str, str],
         arguments: bytes,
-        sink: Sink,
+        reply_to: ReplyTarget,
         number: int,
         copy: Callable[[Any], Any],
     ) -> None:
@@ -163,20 +163,20 @@ class IdempotentCall:
             cache: The cache of the activation.
             cache_key: The handler's name and the idempotency key.
             arguments: The digest of the call's arguments, which tells a retry from a reused key.
-            sink: The first caller's sink.
+            reply_to: The first caller's sink.
             number: The first caller's call number.
             copy: Copies the reply, so that the actor cannot change it afterwards.
         """
         self._cache = cache
         self._cache_key = cache_key
         _, self.key = cache_key
-        self.arguments = _arguments_digest(arguments, sink)
-        self.peer = sink.peer
+        self.arguments = _arguments_digest(arguments, reply_to)
+        self.peer = reply_to.peer
         self.is_done = False
         self.expires = monotonic() + REPLY_TTL
         self._value: Any = None
-        self._waiting = [(sink, number)]
-        self._dismissed: list[tuple[Sink, int]] = []
+        self._waiting = [(reply_to, number)]
+        self._dismissed: list[tuple[ReplyTarget, int]] = []
         self._copy = copy
 
     def move_to(self, cache: ReplyCache) -> None:
@@ -200,38 +200,38 @@ class IdempotentCall:
             actor: The actor's name, for the error.
             codec: The node's codec.
         """
-        sink = envelope.sink
+        reply_to = envelope.reply_to
         number = envelope.number
-        assert sink is not None, "only an ask has a key"
+        assert reply_to is not None, "only an ask has a key"
         is_same_call = (
-            _arguments_digest(arguments, sink) == self.arguments
+            _arguments_digest(arguments, reply_to) == self.arguments
             or is_step_ask(envelope)
             or is_retry(self.arguments, envelope, codec)  # a deployment has added fields with defaults
         )
         if not is_same_call:
             method = envelope.message.name
             what = f"{actor}.{method}: {OTHER_ARGUMENTS}"
-            sink.fail(number, WrongArguments(what, certainty=NOT_SENT, actor=actor, method=method))
+            reply_to.fail(number, WrongArguments(what, certainty=NOT_SENT, actor=actor, method=method))
         elif self.is_done:
-            self._answer(sink, number, self._value)
+            self._answer(reply_to, number, self._value)
         else:
-            self._waiting.append((sink, number))
+            self._waiting.append((reply_to, number))
 
     @property
-    def first(self) -> Sink | None:
+    def first(self) -> ReplyTarget | None:
         """The sink of the first caller; None once the call has finished."""
         if not self._waiting:
             return None
-        sink, _ = self._waiting[0]
-        return sink
+        reply_to, _ = self._waiting[0]
+        return reply_to
 
-    def waiting(self) -> list[tuple[Sink, int]]:
+    def waiting(self) -> list[tuple[ReplyTarget, int]]:
         """Return the sink and the call number of each caller that still wants the reply."""
         return [caller for caller in self._waiting if caller not in self._dismissed]
 
-    def dismiss(self, sink: Sink, number: int) -> None:
+    def dismiss(self, reply_to: ReplyTarget, number: int) -> None:
         """Exclude a waiting caller from the reply. `first` is not affected."""
-        self._dismissed.append((sink, number))
+        self._dismissed.append((reply_to, number))
 
     # ---- as a sink -------------------------------------------------------------------------------
 
@@ -242,7 +242,7 @@ class IdempotentCall:
             self._cache.move_to_end(self._cache_key)
         first = self.first
         try:
-            if isinstance(first, ClientSink):
+            if isinstance(first, ClientReplyTarget):
                 value = _SealedReply(first.seals.seal(value))
                 self._value = value
                 _client_replies_of(first).add(self, len(value) + _ENTRY_OVERHEAD)
@@ -252,25 +252,25 @@ class IdempotentCall:
             self.forget()  # the reply cannot be encoded; each sink reports that below
         callers = self.waiting()
         self._waiting = []
-        for sink, call_number in callers:
-            self._answer(sink, call_number, value)
+        for reply_to, call_number in callers:
+            self._answer(reply_to, call_number, value)
 
-    def _answer(self, sink: Sink, number: int, value: Any) -> None:
+    def _answer(self, reply_to: ReplyTarget, number: int, value: Any) -> None:
         """Send a reply to one caller. One that was encoded for a client can only go to a client."""
         if not isinstance(value, _SealedReply):
-            sink.reply(number, value)
-        elif isinstance(sink, ClientSink):
-            sink.inner.reply(number, bytes(value))
+            reply_to.reply(number, value)
+        elif isinstance(reply_to, ClientReplyTarget):
+            reply_to.inner.reply(number, bytes(value))
         else:  # a member used a key with the prefix of client keys
-            sink.fail(number, CallError("this idempotency key is a client's; take another one", certainty=NOT_SENT))
+            reply_to.fail(number, CallError("this idempotency key is a client's; take another one", certainty=NOT_SENT))
 
     def fail(self, number: int, error: BaseException) -> None:
         """Send the error to all waiting callers, and free the key, so that a retry runs the handler again."""
         self.forget()
         callers = self.waiting()
         self._waiting = []
-        for sink, call_number in callers:
-            sink.fail(call_number, error)
+        for reply_to, call_number in callers:
+            reply_to.fail(call_number, error)
 
     def item(self, number: int, value: Any) -> None:
         """Raise `AssertionError`: streams cannot have idempotency keys."""
@@ -281,10 +281,10 @@ class IdempotentCall:
         raise AssertionError("a stream takes no idempotency key")
 
 
-def _arguments_digest(arguments: bytes, sink: Sink) -> bytes:
+def _arguments_digest(arguments: bytes, reply_to: ReplyTarget) -> bytes:
     """Return the digest by which a call is compared: for a client that of the bytes it sent, otherwise `arguments`."""
-    if isinstance(sink, ClientSink) and sink.arguments:
-        return sink.arguments
+    if isinstance(reply_to, ClientReplyTarget) and reply_to.arguments:
+        return reply_to.arguments
     return arguments
 
 
@@ -326,7 +326,7 @@ _client_replies: weakref.WeakKeyDictionary[Sealer, dict[str, _ClientReplies]] = 
 """By node (each node has its own sealer), and then by the name of the credential."""
 
 
-def _client_replies_of(sink: ClientSink) -> _ClientReplies:
+def _client_replies_of(reply_to: ClientReplyTarget) -> _ClientReplies:
     """Return the count for the credential of a client's call, on the node that runs the call."""
-    by_credential = _client_replies.setdefault(sink.seals, {})
-    return by_credential.setdefault(sink.caller.name, _ClientReplies())
+    by_credential = _client_replies.setdefault(reply_to.seals, {})
+    return by_credential.setdefault(reply_to.caller.name, _ClientReplies())

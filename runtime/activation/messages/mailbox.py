@@ -29,7 +29,7 @@ from ringcast.errors import NOT_SENT, CallError, Certainty, RingcastError
 from ....actors.messages import Message
 from ....actors.ref import display
 from ...flow.in_flight import GRANT_EVERY
-from .envelope import Envelope, Sink, TimerTick, key_of
+from .envelope import Envelope, ReplyTarget, TimerTick, key_of
 from .keyed_queue import KeyedQueue, Queue
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class CreditGranter(Protocol):
 class Mailbox:
     """The waiting messages of one activation. Each collection is None until it is needed."""
 
-    __slots__ = ("host", "key", "actor_class", "parked", "queue", "task", "unsent_credit", "withheld_credit")
+    __slots__ = ("actor_class", "host", "key", "parked", "queue", "task", "unsent_credit", "withheld_credit")
 
     def __init__(self, host: Host, actor_class: HostedClass, key: Any) -> None:
         self.host = host
@@ -98,10 +98,10 @@ class Mailbox:
     # ---- adding messages -------------------------------------------------------------------------
 
     def post(
-        self, message: Message, args: tuple[Any, ...] = (), *, sink: Sink | None = None, cause: object = None
+        self, message: Message, args: tuple[Any, ...] = (), *, reply_to: ReplyTarget | None = None, cause: object = None
     ) -> Envelope:
         """Queue a message of the runtime itself, such as a hook, regardless of the bound."""
-        envelope = Envelope(message, args, sink=sink, cause=cause)
+        envelope = Envelope(message, args, reply_to=reply_to, cause=cause)
         self.put(envelope)
         return envelope
 
@@ -149,7 +149,7 @@ class Mailbox:
         """
         if self.parked is None:
             self.parked = OrderedDict()
-        if accepted is None and envelope.sink is None:
+        if accepted is None and envelope.reply_to is None:
             accepted = self.host.loop.create_future()
         self.parked[key_of(envelope)] = (envelope, accepted)
         return accepted
@@ -260,8 +260,8 @@ class Mailbox:
                 self.put_back(envelope)
             elif accepted is not None:
                 accepted.set_exception(make(envelope))
-            elif envelope.sink is not None:
-                envelope.sink.fail(envelope.number, make(envelope))
+            elif envelope.reply_to is not None:
+                envelope.reply_to.fail(envelope.number, make(envelope))
             else:
                 self.host.dead_letter(self, envelope, str(make(envelope)))
 

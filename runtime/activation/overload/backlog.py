@@ -49,8 +49,8 @@ class MailboxBacklog(Line):
     def refuse_if_late(self, cell: Cell, envelope: Envelope, now: float) -> bool:
         """Fail an arriving ask if it would not get through the mailbox in time. Return whether it was failed."""
         message = envelope.message
-        sink = envelope.sink
-        if sink is None or envelope.deadline == math.inf:
+        reply_to = envelope.reply_to
+        if reply_to is None or envelope.deadline == math.inf:
             return False
         self._newest_deadline = envelope.deadline
         waiting = cell.waiting
@@ -63,7 +63,7 @@ class MailboxBacklog(Line):
         if self.admits(turns_ahead, seconds_left, now):
             return False
         error = not_queued(cell, message, waiting, self.wait(waiting))
-        sink.fail(envelope.number, early(error, seconds_left))
+        reply_to.fail(envelope.number, early(error, seconds_left))
         return True
 
     def drop_head_if_late(self, cell: Cell, now: float) -> bool:
@@ -104,8 +104,8 @@ def drop_head(cell: Cell, now: float, error: CallError) -> None:
     envelope = cell.queue.popleft()
     uncharge(envelope)
     cell.use_freed_room()
-    if envelope.sink is not None:
-        envelope.sink.fail(envelope.number, early(error, envelope.deadline - now))
+    if envelope.reply_to is not None:
+        envelope.reply_to.fail(envelope.number, early(error, envelope.deadline - now))
     else:
         cell.host.dead_letter(cell, envelope, "the actor is overloaded, and the message was about to expire")
 

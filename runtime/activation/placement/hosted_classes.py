@@ -474,7 +474,9 @@ class HostedClasses:
         if actor_class.traits.group is not None:
             return actor_class.traits.group
         actor = actor_class.actor if actor_class.is_here else None
-        is_by_value = "@" in actor_class.name if actor is None else actor.by_value  # only such a class has "@" in its name
+        is_by_value = (
+            "@" in actor_class.name if actor is None else actor.by_value
+        )  # only such a class has "@" in its name
         if not is_by_value:
             return actor_class.name
 

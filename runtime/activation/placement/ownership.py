@@ -147,7 +147,12 @@ class PartitionOwnership:
                 return False
 
         # This node is the only host, and bulk counting can begin.
-        if not actor_class.is_bulk_counted and actor_class.is_alone and owners[0] == self._node_id and share.open == _ALL_PARTITIONS:
+        if (
+            not actor_class.is_bulk_counted
+            and actor_class.is_alone
+            and owners[0] == self._node_id
+            and share.open == _ALL_PARTITIONS
+        ):
             actor_class.is_bulk_counted = True
             _add_to_all_partitions(share, 1)
             return self.enter(cell)  # check again, after counting

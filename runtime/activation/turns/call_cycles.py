@@ -31,14 +31,14 @@ def handle_cycle(cell: Cell, envelope: Envelope) -> bool:
     if not any(_is_waiting_turn(cell, *entry) for entry in envelope.chain):
         return False
     message = envelope.message
-    sink = envelope.sink
+    reply_to = envelope.reply_to
     if message.options.reentrant and cell.host.gate.is_open:
         side_runner.start(cell, envelope)
-    elif sink is not None and message.options.reentrant:
+    elif reply_to is not None and message.options.reentrant:
         # The node has no lease, so no turn may start. The call cannot wait for the lease in the mailbox either.
-        sink.fail(envelope.number, cell.host.lease_watch.refusal(cell.name, message.name))
-    elif sink is not None:
-        sink.fail(envelope.number, _cycle_error(cell, envelope))
+        reply_to.fail(envelope.number, cell.host.lease_watch.refusal(cell.name, message.name))
+    elif reply_to is not None:
+        reply_to.fail(envelope.number, _cycle_error(cell, envelope))
     return True
 
 

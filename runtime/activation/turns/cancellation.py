@@ -16,7 +16,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError
 from ....actors.messages import Message
 from ...flow.refusals import mailbox_full
 from ..messages.call_errors import describe_wait, report_cancelled_by_actor, timed_out
-from ..messages.envelope import Envelope, Sink, key_of
+from ..messages.envelope import Envelope, ReplyTarget, key_of
 from ..messages.mailbox import uncharge
 
 if TYPE_CHECKING:
@@ -26,24 +26,24 @@ RETRY_AFTER_SAVE = 0.02
 """Seconds until a cancellation is tried again that came while the actor's state was being saved."""
 
 
-def cancel_call(cell: Cell, sink: Sink, number: int, *, expired: bool) -> bool:
+def cancel_call(cell: Cell, reply_to: ReplyTarget, number: int, *, expired: bool) -> bool:
     """Cancel a call, wherever it is in this activation, and return whether it was found.
 
     If the call has `expired`, its caller gets an error that says how far it had got. Otherwise the caller has gone,
     and gets nothing.
     """
     # It may be waiting for room in the mailbox.
-    parked = cell.parked.pop((sink, number), None) if cell.parked else None
+    parked = cell.parked.pop((reply_to, number), None) if cell.parked else None
     if parked is not None:
         if expired:
             envelope, _ = parked
             cell.record_missed_deadline()
             place = describe_wait(cell, "waiting for room in the mailbox")
-            sink.fail(number, mailbox_full(cell.name, envelope.message.name, cell.host.node_id, place))
+            reply_to.fail(number, mailbox_full(cell.name, envelope.message.name, cell.host.node_id, place))
         return True
 
     # It may be queued.
-    queued = cell.withdraw((sink, number))
+    queued = cell.withdraw((reply_to, number))
     if queued is not None:
         # Release its bytes from its peer's memory limit, and let a waiting sender have its place.
         uncharge(queued)
@@ -54,10 +54,10 @@ def cancel_call(cell: Cell, sink: Sink, number: int, *, expired: bool) -> bool:
 
     # It may be running, as the exclusive turn or as a side turn.
     current = cell.current
-    if current is not None and current.sink == sink and current.number == number:
+    if current is not None and current.reply_to == reply_to and current.number == number:
         _cancel_running(cell, current, cell.turn, cell.task, cell.since, expired=expired)
         return True
-    if cell.side and (turn := cell.side.turn_of(sink, number)) is not None:
+    if cell.side and (turn := cell.side.turn_of(reply_to, number)) is not None:
         side_turn = cell.side[turn]
         _cancel_running(cell, side_turn.envelope, turn, side_turn.task, side_turn.since, expired=expired)
         return True
@@ -69,20 +69,20 @@ def _cancel_running(
 ) -> None:
     """Report the timeout of a call that has run in `task` from the time `since`, and cancel it if that is allowed."""
     message = envelope.message
-    sink = envelope.sink
-    if sink is None:
+    reply_to = envelope.reply_to
+    if reply_to is None:
         return
     if expired:
         cell.record_missed_deadline()
         place = f"running for {monotonic() - since:.1f} s on node {cell.host.node_id}"
-        sink.fail(envelope.number, timed_out(cell, message, MAYBE_EXECUTED, place))
+        reply_to.fail(envelope.number, timed_out(cell, message, MAYBE_EXECUTED, place))
     if task is None or not (message.options.cancellable or message.streams):
         return
 
     is_exclusive = task is cell.task
     if cell.is_saving and (is_exclusive or not message.streams):
         # A save must not be interrupted. The cancellation is not dropped, since the save need not be the call's last.
-        cell.host.loop.call_later(RETRY_AFTER_SAVE, cell.cancel_call, sink, envelope.number, False)
+        cell.host.loop.call_later(RETRY_AFTER_SAVE, cell.cancel_call, reply_to, envelope.number, False)
     elif is_exclusive:
         # By this the cell's task knows that only this call is cancelled, and carries on with the next.
         cell.cancelling = turn
@@ -95,10 +95,10 @@ def expire(cell: Cell, envelope: Envelope) -> None:
     """Fail a message whose deadline passed while it was queued: an ask with a timeout, a tell as a dead letter."""
     place = describe_wait(cell, "queued")
     cell.record_missed_deadline()
-    if envelope.sink is None:
+    if envelope.reply_to is None:
         cell.host.dead_letter(cell, envelope, f"its time ran out while it was {place}")
     else:
-        envelope.sink.fail(envelope.number, timed_out(cell, envelope.message, NOT_SENT, place))
+        envelope.reply_to.fail(envelope.number, timed_out(cell, envelope.message, NOT_SENT, place))
 
 
 def expired_in_queue(cell: Cell, envelope: Envelope) -> CallError:

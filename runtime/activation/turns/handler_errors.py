@@ -94,20 +94,20 @@ def report_error(cell: Cell, envelope: Envelope, error: BaseException) -> bool:
     The caller of an ask always gets it. `blame` decides whether the supervisor does too. A tell whose error goes to
     neither becomes a dead letter.
     """
-    sink = envelope.sink
+    reply_to = envelope.reply_to
     cell.actor_class.handler_errors += 1
     # Any error of a told handler fails the actor. In an ask only `SystemExit` and the class's `failures` do, which are
     # `Fatal` and its ``restart_on``.
     blamed = blame(
         error,
-        is_asked=sink is not None,
+        is_asked=reply_to is not None,
         has_run=not _was_refused(cell, envelope, error),
         failures=cell.actor_class.actor.failures,
     )
     fails_actor = bool(blamed & Blame.SUPERVISOR)
 
-    if sink is not None:
-        sink.fail(envelope.number, error)
+    if reply_to is not None:
+        reply_to.fail(envelope.number, error)
         if isinstance(error, (KeyboardInterrupt, GeneratorExit)) and not fails_actor:
             raise error  # these are meant for the process or the task, and must not be swallowed
     elif isinstance(error, KeyboardInterrupt):

@@ -74,7 +74,7 @@ async def run(
         charged: The message, if it stays charged to its peer's account until the turn ends.
     """
     message = envelope.message
-    sink = envelope.sink
+    reply_to = envelope.reply_to
     number = envelope.number
     side = cell.side
     assert side is not None, "a side turn is recorded until it ends"
@@ -91,8 +91,8 @@ async def run(
             elif not number % PROBE_EVERY:
                 turn_queue.probe(envelope)
             value = await running
-            if sink is not None:
-                sink.reply(number, value)
+            if reply_to is not None:
+                reply_to.reply(number, value)
     except BaseException as error:
         # If the task itself was not cancelled, a CancelledError came from something that the handler awaited.
         was_cancelled = isinstance(error, asyncio.CancelledError) and side[turn].task.cancelling()

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import NamedTuple
 
-from ..messages.delivery import WorkflowSink
-from ..messages.envelope import Envelope, Sink, key_of
+from ..messages.delivery import WorkflowReplyTarget
+from ..messages.envelope import Envelope, ReplyTarget, key_of
 
 NOTICE_DELAY = 0.25
 """Seconds that `on_terminated` keeps its place behind a message which waits for readers."""
@@ -79,7 +79,7 @@ class SideTurns(dict[int, SideTurn]):
         envelope = side_turn.envelope
         self.blocking += side_turn.is_blocking
         self.background += envelope.message.options.background
-        self.steps += type(envelope.sink) is WorkflowSink
+        self.steps += type(envelope.reply_to) is WorkflowReplyTarget
         if self._by_call is not None:
             self._by_call[key_of(envelope)] = turn
         elif len(self) == INDEX_AT:
@@ -90,7 +90,7 @@ class SideTurns(dict[int, SideTurn]):
         envelope, task, _, is_blocking = self.pop(turn)
         self.blocking -= is_blocking
         self.background -= envelope.message.options.background
-        self.steps -= type(envelope.sink) is WorkflowSink
+        self.steps -= type(envelope.reply_to) is WorkflowReplyTarget
 
         if self._by_call is not None:
             key = key_of(envelope)
@@ -119,9 +119,9 @@ class SideTurns(dict[int, SideTurn]):
         """Return whether a turn is running, and exclusive turns wait for it."""
         return turn in self and self[turn].is_blocking
 
-    def turn_of(self, sink: Sink, number: int) -> int | None:
+    def turn_of(self, reply_to: ReplyTarget, number: int) -> int | None:
         """Return the number of the turn that handles a call, if there is one."""
-        return self._index().get((sink, number))
+        return self._index().get((reply_to, number))
 
     def holds(self, envelope: Envelope) -> bool:
         """Return whether a turn is handling this message."""

@@ -86,9 +86,9 @@ async def stream_turn(cell: Cell, envelope: Envelope, run: Callable[[Envelope], 
 
     The end cannot be sent with the last item, because middleware or a save may still fail after that.
     """
-    sink = envelope.sink
+    reply_to = envelope.reply_to
     number = envelope.number
-    assert sink is not None, "a stream is never told"
+    assert reply_to is not None, "a stream is never told"
     limit = envelope.item_limit
     if limit is None:
         # A caller unaware that the method streams sends a plain deadline. It gets an error and cancels the call.
@@ -98,38 +98,38 @@ async def stream_turn(cell: Cell, envelope: Envelope, run: Callable[[Envelope], 
     host = cell.host
     windows = host.outflows
     window = StreamWindow(cell, limit)
-    windows.setdefault(sink, {})[number] = window
-    host.on_stream(sink, number, limit)
+    windows.setdefault(reply_to, {})[number] = window
+    host.on_stream(reply_to, number, limit)
     try:
         await run(envelope)
         if window.has_gap:
             why = "lost items while its reader's node was not connected"
-            sink.fail(number, host.aborted_error(cell, envelope, why))
+            reply_to.fail(number, host.aborted_error(cell, envelope, why))
         elif not window.has_timed_out:  # otherwise `serve_stream` has sent an error
-            sink.end(number)
+            reply_to.end(number)
     finally:
-        if sink in windows:
-            windows[sink].pop(number, None)
-            if not windows[sink]:
-                del windows[sink]
+        if reply_to in windows:
+            windows[reply_to].pop(number, None)
+            if not windows[reply_to]:
+                del windows[reply_to]
 
 
 async def serve_stream(cell: Cell, envelope: Envelope, items: AsyncGenerator[object, None]) -> None:
     """Send what a streaming handler yields, as fast as the reader makes room. It runs within `stream_turn`."""
-    sink = envelope.sink
+    reply_to = envelope.reply_to
     number = envelope.number
-    assert sink is not None, "a stream is never told"
-    window = cell.host.outflows[sink][number]
+    assert reply_to is not None, "a stream is never told"
+    window = cell.host.outflows[reply_to][number]
     async with aclosing(items):
         async for item in items:
             if not await window.take():
                 method = envelope.message.name
                 what = f"{cell.name}.{method}: the reader took no item for {window.limit:.1f} s, so it was ended"
-                sink.fail(number, CallTimeout(what, actor=cell.name, method=method, certainty=MAYBE_EXECUTED))
+                reply_to.fail(number, CallTimeout(what, actor=cell.name, method=method, certainty=MAYBE_EXECUTED))
                 return
             if window.has_gap:
                 return
-            sink.item(number, item)
+            reply_to.item(number, item)
 
 
 def is_feed(call: Envelope) -> bool:
@@ -151,7 +151,7 @@ def end_quiet_feeds(cell: Cell, items_before: int | None = None) -> None:
     if not calls or not cell.is_registered or not cell.life.is_graceful:
         return
     host = cell.host
-    windows = [host.stream_window(call.sink, call.number) for call in calls if call.sink is not None]
+    windows = [host.stream_window(call.reply_to, call.number) for call in calls if call.reply_to is not None]
     items_sent = sum(window.items for window in windows if window is not None)
     are_quiet_feeds = all(map(is_feed, calls)) and items_sent == items_before
     if cell.task is None and (cell.is_always_on or are_quiet_feeds):

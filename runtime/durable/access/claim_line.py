@@ -104,4 +104,4 @@ def _deadline(cell: Cell) -> float:
     """Return until when somebody waits for a cell's actor. A tell waits for good."""
     if cell.parked:
         return math.inf
-    return max((math.inf if one.sink is None else one.deadline for one in cell.queue or ()), default=-math.inf)
+    return max((math.inf if one.reply_to is None else one.deadline for one in cell.queue or ()), default=-math.inf)

@@ -54,13 +54,13 @@ class SaveLine:
             self._host.refuse_if_store_is_late = self._turns_away
 
     def _turns_away(self, cell: Cell, envelope: Envelope) -> bool:
-        line, message, sink, now = self.line, envelope.message, envelope.sink, monotonic()
-        if line is None or sink is None or self.pending < LEAST or envelope.deadline == math.inf:
+        line, message, reply_to, now = self.line, envelope.message, envelope.reply_to, monotonic()
+        if line is None or reply_to is None or self.pending < LEAST or envelope.deadline == math.inf:
             return False
         if not message.is_transaction or message.is_side or message.streams:
             return False
         line.advance(now)
         if line.admits(self.pending, envelope.deadline - now, now):
             return False
-        sink.fail(envelope.number, early(not_saved_in_time(cell, message, self.pending), envelope.deadline - now))
+        reply_to.fail(envelope.number, early(not_saved_in_time(cell, message, self.pending), envelope.deadline - now))
         return True

@@ -99,7 +99,9 @@ class Unsent:
             classes = self._host.classes
             for row in rows:
                 name, key = actor_of_row(row) or ("", "")
-                if is_spawned(key) or (classes.is_known(name) and classes.owner_or_none(classes.named(name), key) == node):
+                if is_spawned(key) or (
+                    classes.is_known(name) and classes.owner_or_none(classes.named(name), key) == node
+                ):
                     active.add(row)
 
         if rows:

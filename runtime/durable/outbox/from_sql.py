@@ -32,7 +32,9 @@ def takes_sql(actor_class: HostedClass) -> bool:
     return actor_class.is_here and any(message.is_from_sql for message in actor_class.actor.messages.values())
 
 
-def checked_call(actor_class: HostedClass, handler: str, body: bytes, read_json: JsonReader) -> tuple[Message, Arguments]:
+def checked_call(
+    actor_class: HostedClass, handler: str, body: bytes, read_json: JsonReader
+) -> tuple[Message, Arguments]:
     """Return the handler and the decoded arguments of a call from SQL.
 
     Args:
@@ -48,7 +50,9 @@ def checked_call(actor_class: HostedClass, handler: str, body: bytes, read_json:
     if message is None:
         raise RejectedError(f"{actor_class.name} has no handler {handler!r}")
     if not message.is_from_sql or message.streams:
-        raise RejectedError(f"ringcast_send may not reach {actor_class.name}.{handler}: that takes @handler(from_sql=True)")
+        raise RejectedError(
+            f"ringcast_send may not reach {actor_class.name}.{handler}: that takes @handler(from_sql=True)"
+        )
     if actor_class.actor.required:
         raise RejectedError(f"{actor_class.name} cannot be reached by a key, because its constructor needs arguments")
     try:

@@ -87,7 +87,7 @@ async def run_sent_message(
 
 async def prefetch_receipts(relay: OutboxRelay, cell: TransactionalCell, envelopes: list[Envelope]) -> None:
     """Read at once what the sent messages among `envelopes`, which share a commit, would each read from the store."""
-    deliveries = [envelope.sink for envelope in envelopes if isinstance(envelope.sink, DeliveryAttempt)]
+    deliveries = [envelope.reply_to for envelope in envelopes if isinstance(envelope.reply_to, DeliveryAttempt)]
     if deliveries:
         await _prefetch(relay, cell, deliveries)
 

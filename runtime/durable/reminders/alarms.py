@@ -170,7 +170,11 @@ class Alarms:
 
     def _owns(self, actor_class: HostedClass, key: Any) -> bool:
         host = self._host
-        return actor_class.is_here and host.router.stopped is None and host.classes.owner_or_none(actor_class, key) == host.node_id
+        return (
+            actor_class.is_here
+            and host.router.stopped is None
+            and host.classes.owner_or_none(actor_class, key) == host.node_id
+        )
 
     def wake(self, actor_class: HostedClass, key: Any) -> None:
         """Activate a keyed actor, if this node owns it, as soon as its class takes more stored work."""
@@ -204,7 +208,9 @@ class Alarms:
         held = self._held.get(actor_class)
         if held:
             key = next(iter(held))
-            self._activate(actor_class, key)  # The new activation asks for `held_period`, so the key is removed afterwards.
+            self._activate(
+                actor_class, key
+            )  # The new activation asks for `held_period`, so the key is removed afterwards.
             held.pop(key, None)
         if not held:
             self._held.pop(actor_class, None)

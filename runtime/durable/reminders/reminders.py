@@ -359,7 +359,9 @@ class Reminders(TurnParticipant):
             self._pauses.put(name, now + LONG_PAUSE)
         elif message is None or message.options.read_only:
             what = "a reminder's message is gone, or read_only by now: name it again, or forget the reminder"
-            advice = f"if it was renamed, add `{method} = new_name` to the body of {cell.actor_class.actor.cls.__qualname__}"
+            advice = (
+                f"if it was renamed, add `{method} = new_name` to the body of {cell.actor_class.actor.cls.__qualname__}"
+            )
             cell.host.log.error(what, actor=cell.name, reminder=name, method=method, advice=advice)
             self.failed(name, f"its handler {method} is gone or read_only; {advice}")
             self._pauses.put(name, now + LONG_PAUSE)

@@ -226,7 +226,9 @@ class Collector:
         host = self._host
         if row.schema and self._node_store.has_former_names(actor_class.actor, key):  # it hides their states
             return False
-        is_active = key in actor_class.cells or self._node_store.row_of(actor_class.actor, key) in self._node_store.held_rows
+        is_active = (
+            key in actor_class.cells or self._node_store.row_of(actor_class.actor, key) in self._node_store.held_rows
+        )
         is_owner = host.ended is None and host.gate.is_open and self._owns(actor_class, key)
         claimant = row.owner.partition(" ")[0]
         return may_remove_row(claimant, host.node_id, host.classes.members, is_owner=is_owner, is_active=is_active)

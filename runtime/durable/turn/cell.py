@@ -8,7 +8,7 @@ A failed claim fails the waiting calls and is retried with the next call, so an 
 
 A *participant* adds one feature's changes to each write of the row. The claim is *stale* once another activation may
 own the row, or the outcome of a write is unknown. A *sink* takes a turn's reply, and its class shows where the message
-came from: `DeliveryAttempt` for a sent message or maintenance, `WorkflowSink` for a workflow's code. `kind` is the
+came from: `DeliveryAttempt` for a sent message or maintenance, `WorkflowReplyTarget` for a workflow's code. `kind` is the
 node's record of the actor's class.
 """
 
@@ -26,7 +26,7 @@ from ....actors.actor import Actor
 from ....actors.turn import IN_A_METHOD, Turn, current_turn, refuse_between_steps
 from ...activation.cell import NOT_NOW, Cell
 from ...activation.context.activation_context import open_transaction
-from ...activation.messages.delivery import DeliveryAttempt, WorkflowSink
+from ...activation.messages.delivery import DeliveryAttempt, WorkflowReplyTarget
 from ...activation.messages.envelope import Envelope
 from ...activation.tasks.guarded_coroutine import GuardedCoroutine
 from ...stores import Claimed
@@ -228,7 +228,7 @@ class TransactionalCell(Cell):
     def run_handler(self, envelope: Envelope) -> Awaitable[Any]:
         """Return the coroutine of a turn, wrapped in what its kind of handler needs."""
         message = envelope.message
-        sink = envelope.sink
+        reply_to = envelope.reply_to
 
         # Handlers without a transaction.
         if message.options.background:  # Like a task, it may change the state between turns, so its steps are reported.
@@ -243,7 +243,7 @@ class TransactionalCell(Cell):
             return self.read_guard.run(super().run_handler, envelope)
 
         # Transactions.
-        if isinstance(sink, DeliveryAttempt) and not sink.sender:  # `MaintenanceTurns.post` has queued it.
+        if isinstance(reply_to, DeliveryAttempt) and not reply_to.sender:  # `MaintenanceTurns.post` has queued it.
             return _run_maintenance(self, envelope)
         recorded_turn = self._recorded_turn(envelope)
         if recorded_turn is not None:
@@ -307,7 +307,7 @@ class TransactionalCell(Cell):
     def is_in_plain_step(self) -> bool:
         """Return whether the running code is a workflow's step that runs in the background, outside any transaction."""
         turn = current_turn.get()
-        if turn is None or not isinstance(turn.envelope.sink, WorkflowSink):
+        if turn is None or not isinstance(turn.envelope.reply_to, WorkflowReplyTarget):
             return False
         message = turn.envelope.message
         return message.options.background and not self.is_in_transaction()
@@ -385,8 +385,8 @@ class TransactionalCell(Cell):
 
         # For a keyed actor, being fenced does not count as a failure: it is activated again without a backoff.
         self.host.log.warning("an activation ends because another may own its row", actor=self.name, error=str(error))
-        if envelope.sink is not None:
-            envelope.sink.fail(envelope.number, error)
+        if envelope.reply_to is not None:
+            envelope.reply_to.fail(envelope.number, error)
         else:
             self.host.dead_letter(self, envelope, str(error))
         self.retire("moved")

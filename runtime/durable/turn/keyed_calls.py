@@ -31,41 +31,41 @@ if TYPE_CHECKING:
     from .cell import TransactionalCell
 
 
-async def run_keyed(cell: TransactionalCell, sink: IdempotentCall, envelope: Envelope) -> Any:
+async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope) -> Any:
     """Answer a call that has an idempotency key from its stored reply, or run its handler and store the reply.
 
     Args:
         cell: The activation of the actor that is called.
-        sink: Takes the reply, and has the idempotency key and the digest of the arguments.
+        reply_to: Takes the reply, and has the idempotency key and the digest of the arguments.
         envelope: The call.
     """
     method = envelope.message.name
-    key = reply_key(method, sink.key)
+    key = reply_key(method, reply_to.key)
     step = StepAsk.of(envelope)
 
     def encode_reply(value: Any) -> Reply:
         """Return what the transaction stores of the handler's result. Raising here undoes the handler's changes."""
         try:
-            reply = _new_reply(cell, key, [sink.arguments, value], REPLY_TTL)
+            reply = _new_reply(cell, key, [reply_to.arguments, value], REPLY_TTL)
         except CodecError as error:
             assert cell.transaction is not None
             why = f"its reply cannot be stored with its key: {error}"
             raise CodecError(f"{cell.name}.{method} was {cell.transaction.undone_phrase} because {why}") from error
         if step is not None:
-            stage_receipt(cell, step, sink.key, reply.reply)
+            stage_receipt(cell, step, reply_to.key, reply.reply)
         return reply
 
     async def run_at_most_once(step: StepAsk) -> Any:
         """Save an empty receipt before the handler runs, so that after a crash it is known to have begun."""
         assert cell.transaction is not None
-        stage_receipt(cell, step, sink.key, None)
+        stage_receipt(cell, step, reply_to.key, None)
         await cell.transaction.save_early()
         return await cell.invoke(envelope)
 
     # The row often knows that it has no such reply, which saves a read. It does not know that of a step's receipt, or
     # of a reply under another name of a renamed handler.
     if step is not None or cell.row.may_have_reply(key) or method in cell.actor_class.actor.aliases:
-        found = await stored_reply(cell, sink, envelope)
+        found = await stored_reply(cell, reply_to, envelope)
         if found is not None:
             return found[0]
     if step is not None:
@@ -84,13 +84,13 @@ async def prefetch_replies(cell: TransactionalCell, envelopes: list[Envelope]) -
     reply_keys: list[str] = []
     receipt_keys: list[str] = []
     for envelope in envelopes:
-        if not isinstance(envelope.sink, IdempotentCall):  # It has no idempotency key.
+        if not isinstance(envelope.reply_to, IdempotentCall):  # It has no idempotency key.
             continue
-        key = reply_key(envelope.message.name, envelope.sink.key)
+        key = reply_key(envelope.message.name, envelope.reply_to.key)
         if cell.row.may_have_reply(key):
             reply_keys.append(key)
         if StepAsk.of(envelope) is not None:
-            receipt_keys.append(STEP_RECEIPT + envelope.sink.key)
+            receipt_keys.append(STEP_RECEIPT + envelope.reply_to.key)
     if reply_keys:
         cell.shared.stored_replies = await cell.store.replies(cell.row.name, reply_keys)
     if receipt_keys:
@@ -124,7 +124,7 @@ def _new_reply(cell: TransactionalCell, key: str, parts: list[object], seconds: 
 
 
 async def stored_reply(
-    cell: TransactionalCell, sink: IdempotentCall, envelope: Envelope, *, raises: bool = True
+    cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope, *, raises: bool = True
 ) -> tuple[Any] | None:
     """Return ``(result,)`` if an earlier call with the same idempotency key has a stored reply, and otherwise None.
 
@@ -134,7 +134,7 @@ async def stored_reply(
         WrongArguments: If the key was first used with other arguments.
         StepInterrupted: If the call is a step with ``once=True`` that was cut off.
     """
-    outcome = await _stored_outcome(cell, sink, envelope)
+    outcome = await _stored_outcome(cell, reply_to, envelope)
     if outcome is None:
         return None
     value, *failure = outcome
@@ -144,19 +144,19 @@ async def stored_reply(
     return (value,)
 
 
-async def _stored_outcome(cell: TransactionalCell, sink: IdempotentCall, envelope: Envelope) -> list[Any] | None:
+async def _stored_outcome(cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope) -> list[Any] | None:
     """Return the parts of a call's stored reply that follow the digest of its arguments, or None if it has none."""
     receipt = None
     if StepAsk.of(envelope) is not None:
         # A receipt outlives the ordinary reply, and is found even if the handler was renamed.
-        receipt = await reply_in_receipt(cell, envelope, sink.key)
+        receipt = await reply_in_receipt(cell, envelope, reply_to.key)
     # The first call may have come before the handler was renamed, or may have used its old name.
     for name in cell.actor_class.actor.names_of(envelope.message.name):
-        found = receipt or await _read_reply(cell, reply_key(name, sink.key))
+        found = receipt or await _read_reply(cell, reply_key(name, reply_to.key))
         if found is not None:
             stored: list[Any] = cell.store.codec.unpack_stored(found, value_at=1)
             arguments, *outcome = stored
-            if repeats_call(cell, name, arguments, sink, envelope):
+            if repeats_call(cell, name, arguments, reply_to, envelope):
                 return outcome
     return None
 
@@ -170,7 +170,9 @@ async def _read_reply(cell: TransactionalCell, key: str) -> bytes | None:
     return None
 
 
-def repeats_call(cell: TransactionalCell, name: str, arguments: Any, sink: IdempotentCall, envelope: Envelope) -> bool:
+def repeats_call(
+    cell: TransactionalCell, name: str, arguments: Any, reply_to: IdempotentCall, envelope: Envelope
+) -> bool:
     """Return whether a call repeats an earlier one that had the same idempotency key.
 
     Under another name of the handler and with other arguments, it is a call of its own: a class may offer one function
@@ -180,13 +182,13 @@ def repeats_call(cell: TransactionalCell, name: str, arguments: Any, sink: Idemp
         cell: The activation of the actor that is called.
         name: The handler's name in the earlier call.
         arguments: The stored digest of the earlier call's arguments.
-        sink: Has the digest of this call's arguments.
+        reply_to: Has the digest of this call's arguments.
         envelope: This call.
 
     Raises:
         WrongArguments: If the earlier call had the same name, and other arguments.
     """
-    if arguments == sink.arguments:
+    if arguments == reply_to.arguments:
         return True
     # A workflow's step is identified by its key alone: a replay or a deployment may compute other arguments.
     if is_step_ask(envelope):

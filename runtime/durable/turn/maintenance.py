@@ -187,7 +187,7 @@ class MaintenanceTurns:
         delivery = DeliveryAttempt(cell.host.node_id, "", "", 0, _describe_failure)
         # An envelope needs a handler, but this one is never called. The name marks the turn as maintenance.
         placeholder = replace(cell.actor_class.hooks["on_start"], name=UPKEEP)
-        cell.post(placeholder, (work,), sink=delivery)
+        cell.post(placeholder, (work,), reply_to=delivery)
         return delivery
 
 

@@ -156,7 +156,9 @@ class RowClaim:
         while not cell.life.is_ending:
             view = host.classes.view
             assert view is not None, "messages come with the first view"
-            self.name, claimed = await cell.store.claim_actor(cell.actor_class.actor, cell.key, view.lineage, view.number)
+            self.name, claimed = await cell.store.claim_actor(
+                cell.actor_class.actor, cell.key, view.lineage, view.number
+            )
             if claimed is not None:
                 loaded = await self._load(claimed)
                 if loaded is not None:

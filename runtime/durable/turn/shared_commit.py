@@ -30,7 +30,7 @@ from ringcast.errors import CodecError, StoreError
 from ....actors.blame import Blame, blame
 from ....actors.turn import Turn, set_turn
 from ...activation.messages.call_errors import classify_error
-from ...activation.messages.delivery import DeliveryAttempt, WorkflowSink
+from ...activation.messages.delivery import DeliveryAttempt, WorkflowReplyTarget
 from ...activation.messages.envelope import Envelope
 from ...activation.messages.mailbox import uncharge
 from .containers import SCALARS
@@ -200,7 +200,7 @@ class SharedCommit:
     async def _run_turn(self, envelope: Envelope, prefetch_for: list[Envelope] | None = None) -> None:
         """Run one message up to its savepoint, and hold its outcome. First read ahead for `prefetch_for`, if given."""
         cell = self._cell
-        sink = envelope.sink
+        reply_to = envelope.reply_to
         self._begin_turn(envelope)
         try:
             if prefetch_for is not None:
@@ -213,7 +213,7 @@ class SharedCommit:
             self._has_actor_failed |= cell.handle_error(envelope, cancelled)
         except BaseException as raised:
             error = classify_error(cell, envelope.message, raised)
-            blamed = blame(error, is_asked=sink is not None, has_run=True, failures=cell.actor_class.actor.failures)
+            blamed = blame(error, is_asked=reply_to is not None, has_run=True, failures=cell.actor_class.actor.failures)
             will_fail_actor = blamed & Blame.SUPERVISOR
             # The exception may refer to parts of the state, which a later turn could change before it is sent.
             error_parts = (*error.args, *vars(error).values())
@@ -221,9 +221,11 @@ class SharedCommit:
                 self.is_closed = True
             self._held.append(_HeldOutcome(envelope, None, error))
         else:
-            if isinstance(sink, DeliveryAttempt):  # A sent message has no reply. The next of its sender may now run.
-                sink.is_staged = True
-            elif sink is not None and type(value) not in SCALARS:
+            if isinstance(
+                reply_to, DeliveryAttempt
+            ):  # A sent message has no reply. The next of its sender may now run.
+                reply_to.is_staged = True
+            elif reply_to is not None and type(value) not in SCALARS:
                 # The result may be a part of the state too. If it cannot be encoded, answering reports that.
                 with contextlib.suppress(CodecError):
                     value = cell.host.codec.copy(value)
@@ -314,7 +316,9 @@ class SharedCommit:
         elif combined is not None:
             # The write is a turn of its own, which belongs to all callers. Its sink is none of theirs, so that none of
             # them can cancel it.
-            envelope = Envelope(first.message, sink=WorkflowSink(cell.host.node_id, "", None), cause=first.cause)
+            envelope = Envelope(
+                first.message, reply_to=WorkflowReplyTarget(cell.host.node_id, "", None), cause=first.cause
+            )
             self._begin_turn(envelope)
             cell.shared = None
             cell.transaction = combined
@@ -343,8 +347,8 @@ class SharedCommit:
         for envelope, value, error in outcomes:
             if error is not None:
                 self._has_actor_failed |= self._cell.report_error(envelope, error)
-            elif envelope.sink is not None:
-                envelope.sink.reply(envelope.number, value)
+            elif envelope.reply_to is not None:
+                envelope.reply_to.reply(envelope.number, value)
 
     # ---- writing the earlier turns while a later one runs ----------------------------------------
 

@@ -63,11 +63,11 @@ class StepAsk(NamedTuple):
     @classmethod
     def of(cls, envelope: Envelope) -> StepAsk | None:
         """Return the description that an ask carries, or None if the ask is not a well-formed step of a workflow."""
-        sink = envelope.sink
-        if not (is_step_ask(envelope) and isinstance(sink, IdempotentCall)):  # The latter has the idempotency key.
+        reply_to = envelope.reply_to
+        if not (is_step_ask(envelope) and isinstance(reply_to, IdempotentCall)):  # The latter has the idempotency key.
             return None
         # The key becomes part of a receipt's name, so anything but a step's id is treated as an ordinary call.
-        if not _STEP_ID.fullmatch(sink.key):
+        if not _STEP_ID.fullmatch(reply_to.key):
             return None
         match envelope.chain[0][1]:
             # A later release may append fields.

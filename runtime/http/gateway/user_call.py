@@ -100,6 +100,6 @@ class _Receipt(asyncio.Future[None]):
 
     def set_exception(self, exception: type[BaseException] | BaseException) -> None:
         assert isinstance(exception, BaseException)
-        self.router.sink.fail(self.number, exception)
+        self.router.reply_to.fail(self.number, exception)
         if not self.done():
             self.set_result(None)

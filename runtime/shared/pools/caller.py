@@ -333,6 +333,8 @@ def pool_ref(shared: Shared, key: Any, node: str | None) -> ActorRef:
     classes = shared.host.classes
     supervisor = ref_class(classes.named(POOL).actor)(shared.router, POOL, key, node)
     name = key[1][1:].rpartition("#")[0]
-    actor_class = classes.named(name) if classes.is_known(name) else None  # a client's made-up names must not be recorded
+    actor_class = (
+        classes.named(name) if classes.is_known(name) else None
+    )  # a client's made-up names must not be recorded
     cls = ref_class(actor_class.actor) if actor_class is not None and actor_class.is_here else UnknownRef
     return cls(PoolCaller(shared, supervisor), POOL, key, node)

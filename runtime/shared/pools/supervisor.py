@@ -74,7 +74,9 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         name, blob, args, kwargs = self._spec
         actor_class = self._shared.host.classes.learn(name, blob)
         if not actor_class.is_here:
-            raise CallError(f"the pool of {name} cannot start actors: its node {actor_class.why_not_here}", certainty=NOT_SENT)
+            raise CallError(
+                f"the pool of {name} cannot start actors: its node {actor_class.why_not_here}", certainty=NOT_SENT
+            )
         return Props(actor_class.actor.cls, args, kwargs)
 
     async def _fill(self, size: int) -> None:
@@ -102,7 +104,9 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         )
         fewest = min((counts[node] for node in hosts), default=0)
         nodes = sorted(node for node in hosts if counts[node] == fewest)
-        loads = await asyncio.gather(*(shared.node_calls.call(node, rpc.LOAD()) for node in nodes), return_exceptions=True)
+        loads = await asyncio.gather(
+            *(shared.node_calls.call(node, rpc.LOAD()) for node in nodes), return_exceptions=True
+        )
         known = [(load, node) for load, node in zip(loads, nodes, strict=True) if isinstance(load, int)]
         return (on_one_of(shared, class_name, [min(known)[1]]) if known else None) or self._on
 
@@ -161,7 +165,9 @@ async def start_pool(
     actor_class = host.classes.of(actor_type(actors.cls))
     path = _path(actor_class.name, uuid.uuid4().hex[:12] if name is None else checked_name("pool", name))
     await host.wait_until_hosted(actor_class)
-    host.classes.owner(actor_class, path, host.node_id if isinstance(on, Local) else None)  # raises if no member hosts the class
+    host.classes.owner(
+        actor_class, path, host.node_id if isinstance(on, Local) else None
+    )  # raises if no member hosts the class
     is_local = isinstance(on, Local) or (actor_class.actor.by_value and actor_class.group is None)
     spec = [actor_class.name, None if is_local else host.classes.blob(actor_class.name), actors.args, actors.kwargs]
     described = props(PoolSupervisor, spec, placement_to_wire(on), least, most, isinstance(route, RoundRobin))

@@ -192,7 +192,10 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
         """See `LedgerOwner`. A deleted queue asks the nodes to close their accounts, and its row goes with the last."""
         result, ledger = await super().command(command, argument), self._ledger
         if isinstance(ledger, QueueLedger) and ledger.is_deleted and command[0] in ("deleted", "close"):
-            members, request = self._cell.host.classes.members, rpc.CLOSE_ACCOUNT(self._cell.actor_class.name, self._cell.key)
+            members, request = (
+                self._cell.host.classes.members,
+                rpc.CLOSE_ACCOUNT(self._cell.actor_class.name, self._cell.key),
+            )
             for sender in ledger.accounts if command[0] == "deleted" else ():
                 if rpc.CLOSE_ACCOUNT.is_offered_by(members.get(node := sender.rpartition(" ")[0])):
                     self._shared.post(node, Sessions, request)

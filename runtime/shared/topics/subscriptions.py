@@ -44,7 +44,7 @@ from ..shared import Shared
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
-    from ...supervision.lifecycle import ActorLifecycle
+    from ...supervision.supervision import Supervision
 
 
 _UNNAMED = re.compile(r"/[0-9a-f]{12}(/|$)")
@@ -303,14 +303,18 @@ class Subscriptions:
                 cell.reminders.keep(Reminder(SUBSCRIPTION + text, 1.0, None, "once", SUBSCRIPTION, (text,)))
         elif (state := spawn_state_of(cell)) is not None:
             state.subscriptions = tuple(sorted({*filter(stays, state.subscriptions), *added}))
-            await cast("ActorLifecycle", cell.host.supervision).row_writer.write(state)
+            await cast("Supervision", cell.host.supervision).row_writer.write(state)
 
 
 def _own_cursor(cell: Cell, terms: Terms) -> str | None:
     """Return the name of the cursor for an actor that has named none, if its subscription follows it."""
     if is_spawned(cell.key):
         return _cursor_name(str(cell.key[1]), terms)
-    return _cursor_name(cell.store.row_of(cell.actor_class.actor, cell.key), terms) if isinstance(cell, DurableCell) else None
+    return (
+        _cursor_name(cell.store.row_of(cell.actor_class.actor, cell.key), terms)
+        if isinstance(cell, DurableCell)
+        else None
+    )
 
 
 def open_own_cursor(shared: Shared, actor: str, record: str) -> Cursor[Any] | None:

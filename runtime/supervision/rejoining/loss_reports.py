@@ -24,7 +24,7 @@ from .snapshot import for_each_row
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ...registry.rows import RegistryRow
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 REPORT_AFTER = 10.0
 """Seconds after which an actor that is not brought back is looked up, and logged if nothing has spawned it again."""
@@ -36,7 +36,7 @@ REPORT_TRIES = 3
 class LossReports:
     """Writes one node's warnings about the actors that do not come back after a fence."""
 
-    def __init__(self, host: Host, supervision: ActorLifecycle, request_slots: asyncio.Semaphore) -> None:
+    def __init__(self, host: Host, supervision: Supervision, request_slots: asyncio.Semaphore) -> None:
         """Create the reporter. Each of its lookups takes one of the `request_slots`."""
         self._host = host
         self._supervision = supervision

@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
     from ..declaration import ChildDeclaration
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 
 class ProvisionalActors:
     """Both ends of the RPC method `CONFIRM_OR_STOP`."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

@@ -49,7 +49,7 @@ from .tree_changes import as_provisional, row_for_revival, with_inner_skips
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 FIRST_RETRY = 0.5
 LAST_RETRY = 30.0
@@ -77,7 +77,7 @@ CLAIMS_AT_ONCE = 100
 class ActorRevival:
     """Saves what one node knew at each fence, and brings it back."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Have the registry report each fence, and install the request handler."""
         self._host = host
         self._node_calls = node_calls

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...registry.rows import RegistryRow
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 BATCH = 500
 """The most stops in one message."""
@@ -55,7 +55,7 @@ _GENERATION_CHARACTERS = 8
 class StopExchange:
     """One node's log of stops, and its exchange with the other members."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self.log = StopLog()
         self._host = host
         self._node_calls = node_calls

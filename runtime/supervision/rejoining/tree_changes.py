@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from ....discovery.member import Identity
     from ...activation.cell import Cell
     from ...activation.host import Host
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
     from .snapshot import RowsByParent
 
 FIRST_RETRY = 0.1
@@ -73,7 +73,7 @@ def with_inner_skips(row: RegistryRow, children: RowsByParent) -> RegistryRow:
 class TreeChanges:
     """Sends the changes of the trees that one node knew, and applies those for its own supervisors."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...registry.rows import RegistryRow, RowId
     from ...routing.routes import RouteTable
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 REPORT_TIMEOUT = 5.0
 """Seconds that ``stop`` waits for the registry and the supervisor to acknowledge an actor's end."""
@@ -46,7 +46,7 @@ END_BATCH_INTERVAL = 0.005
 class DepartureReports:
     """The reports about the spawned actors whose cells were removed from one node."""
 
-    def __init__(self, host: Host, routes: RouteTable, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, routes: RouteTable, supervision: Supervision) -> None:
         """Create the reporter. It has `routes` look again for an actor that has left."""
         self._host = host
         self._routes = routes

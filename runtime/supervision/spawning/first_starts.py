@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 _Outcome = list[Exception] | None
 """The result of a first start, as it is sent: no error, one error, or None if the actor is no longer on its node."""
@@ -30,7 +30,7 @@ _Outcome = list[Exception] | None
 class FirstStarts:
     """Both ends of the RPC method `FIRST_START`, which starts a new child and returns how that went."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._supervision = supervision
         self._outcomes: dict[Cell, asyncio.Future[_Outcome]] = {}

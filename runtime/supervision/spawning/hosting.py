@@ -30,13 +30,13 @@ if TYPE_CHECKING:
     from ...activation.placement.hosted_classes import HostedClass
     from ...routing.node_calls import NodeCalls
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 
 class SpawnedCells:
     """Creates the cells of one node's spawned actors, and answers other nodes' questions about them."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._supervision = supervision
         self._registry = supervision.registry
@@ -121,7 +121,14 @@ class SpawnedCells:
     # ---- creating a cell -------------------------------------------------------------------------
 
     def start_without_row(
-        self, actor_class: HostedClass, key: Any, props: Props[Any], restart: Restart, parent: ActorId | None, *, is_held: bool
+        self,
+        actor_class: HostedClass,
+        key: Any,
+        props: Props[Any],
+        restart: Restart,
+        parent: ActorId | None,
+        *,
+        is_held: bool,
     ) -> None:
         """Create the cell of an unnamed, node-local actor. If it `is_held`, it waits for its supervisor to start it."""
         state = SpawnState(props.args, props.kwargs, restart, self._parent_ref(parent), is_down=is_held)

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
     from ...routing.router import Router
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 RETRY_DELAY = 0.02
 """Seconds between claims while the registry catches up with an actor that has just ended or moved."""
@@ -95,7 +95,7 @@ class _PendingSpawn:
 class Spawner:
     """Carries out the spawns that are made on one node."""
 
-    def __init__(self, host: Host, router: Router, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, router: Router, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create the spawner. The refs that it makes send their messages through `router`."""
         self._host = host
         self._router = router
@@ -331,12 +331,16 @@ class Spawner:
         parent_id = None if parent is None else (parent.actor_class.name, parent.key)
         is_revivable = is_named and _comes_back_after_fence(declaration, parent)
         if is_revivable:
-            await supervision.stop_exchange.wait_for_first_copy()  # its start must count as later than all earlier stops
+            await (
+                supervision.stop_exchange.wait_for_first_copy()
+            )  # its start must count as later than all earlier stops
         me = self._registry.me
         assert me is not None, "a running node is in its own view"
         if declaration.is_local and not is_named:
             # Nobody looks it up by name, and it never moves. So it needs no row.
-            supervision.hosting.start_without_row(actor_class, ref._key, props, declaration.restart, parent_id, is_held=is_held)
+            supervision.hosting.start_without_row(
+                actor_class, ref._key, props, declaration.restart, parent_id, is_held=is_held
+            )
             return SpawnResult(self._host.node_id, is_new=True)
 
         claim_id = self._new_claim_id(me, parent, is_named=is_named)

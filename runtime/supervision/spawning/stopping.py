@@ -20,7 +20,7 @@ from .departures import REPORT_TIMEOUT
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 RETRY_DELAY = 0.02
 """Seconds between attempts while the registry catches up with an actor that has just ended or moved."""
@@ -32,7 +32,7 @@ LEAVE_DELAY = 1.0
 class ActorStopper:
     """Carries out the stops that are asked for on one node."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create the stopper, which reaches other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from ....discovery.member import Identity
     from ...activation.cell import Cell
     from ...activation.host import Host
-    from ..lifecycle import ActorLifecycle
     from ..rules.children import SupervisedChildren
+    from ..supervision import Supervision
 
 RETRY_DELAY = 1.0
 """Seconds until a child is looked up again whose spawn is still running. A new view ends the wait early."""
@@ -43,7 +43,7 @@ RETURN_WAIT = 2.0
 class AbsentChildren:
     """Tracks the children that are away, for the supervisors on one node."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create the tracker. Its `view_changed` must be called for each view."""
         self._host = host
         self._node_calls = node_calls

@@ -63,7 +63,7 @@ class ChildLookups:
 
     def _may_skip_queue(self, supervisor: Cell, envelope: Envelope) -> bool:
         """Return whether a message is a call of `Supervisor.child` that a waiting supervisor answers at once."""
-        has_caller = envelope.sink is not None
+        has_caller = envelope.reply_to is not None
         if envelope.message.name != _LOOKUP or not has_caller or supervisor.children is None:
             return False
         # A subclass may have replaced the method with one that needs its own turn.

@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 
 class ChildReports:
     """Sends the reports of one node's spawned actors."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create the sender, which reaches other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls

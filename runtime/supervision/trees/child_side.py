@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...activation.messages.envelope import Envelope
     from ...routing.node_calls import NodeCalls
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 SIBLINGS_LOGGED = 100
 """The most restarts of healthy siblings that a node logs one by one in a second. Further ones are counted."""
@@ -37,7 +37,7 @@ SIBLINGS_LOGGED = 100
 class ChildSide:
     """Starts, halts and ends the spawned actors of one node. It also carries out the stops of its keyed actors."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._supervision = supervision
         self._order_count = 0
@@ -317,7 +317,9 @@ class ChildSide:
         """Name the turn for which the stop of a keyed actor still waits. It may be long work that must finish."""
         if cell.current is turn and cell.is_registered:
             what = "the stop of a keyed actor still waits for its turn: `ringcast restart` cancels one that hangs"
-            self._host.log.warning(what, actor=cell.name, method=turn.message.name, after=self._supervision.stop_timeout)
+            self._host.log.warning(
+                what, actor=cell.name, method=turn.message.name, after=self._supervision.stop_timeout
+            )
 
     def _cancel_turns_if_overdue(self, cell: Cell) -> None:
         """Cancel the running turns of a stopping actor unless they finish within its stop timeout."""

@@ -33,7 +33,7 @@ from ..spawning.spawner import new_actor_key
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 DECLARING_MAX = 256
 """The number of declared children whose rows and cells are created concurrently. They still start one at a time."""
@@ -44,7 +44,7 @@ _DECLARED = ChildOptions(is_declared=True)
 class ChildDeclarer:
     """Carries out the declarations of one node's supervisors."""
 
-    def __init__(self, host: Host, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, supervision: Supervision) -> None:
         """Create the declarer for the supervisors of `host`."""
         self._host = host
         self._supervision = supervision
@@ -88,7 +88,7 @@ class ChildDeclarer:
 class _DeclaringSupervisor:
     """One start of one supervisor, while it goes through its declarations."""
 
-    def __init__(self, host: Host, supervision: ActorLifecycle, cell: Cell) -> None:
+    def __init__(self, host: Host, supervision: Supervision, cell: Cell) -> None:
         self._host = host
         self._supervision = supervision
         self._spawner = supervision.spawner

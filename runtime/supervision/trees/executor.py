@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
-    from ..lifecycle import ActorLifecycle
     from ..rules.children import SupervisedChildren
+    from ..supervision import Supervision
 
 
 class _StartOptions(NamedTuple):
@@ -47,7 +47,7 @@ class _StartOptions(NamedTuple):
 class DirectiveExecutor:
     """Executes the decisions of the supervisors on one node. In all methods, a `parent` of None is the node's root."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create the executor, which reaches other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls

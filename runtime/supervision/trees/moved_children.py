@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 # The supervisor's answers, as they are sent.
 ACCEPTED = "taken"
@@ -81,7 +81,7 @@ class _TurnWait:
 class MovedChildren:
     """Both ends of the RPC method `RETURNED`, with which a child that has moved asks its supervisor for a start."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision
@@ -95,7 +95,9 @@ class MovedChildren:
         if parent is None:
             return False
         actor_class = self._host.classes.named(parent._type_name)
-        return not actor_class.is_here or orders_children(actor_class)  # a class that this node lacks may order its children
+        return not actor_class.is_here or orders_children(
+            actor_class
+        )  # a class that this node lacks may order its children
 
     def wait_for_turn(self, cell: Cell) -> None:
         """Report a child that has got a cell here and is down, and check each second whether it has waited too long."""

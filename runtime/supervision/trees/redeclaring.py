@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
     from ..declaration import ChildDeclaration
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 RECHECK_DELAY = 1.1
 """Seconds between the two evaluations of ``children()``. A time in whole seconds has changed by then."""
@@ -58,7 +58,7 @@ class _Suspect(NamedTuple):
 class ChildRedeclarer:
     """Both ends of the RPC methods `REDECLARE` and `RENEW`, which give a child new settings and arguments."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

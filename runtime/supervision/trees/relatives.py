@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...registry.rows import RowId
     from ...transport.rpc import RpcMethod, RpcRequest
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 R = TypeVar("R")
 
@@ -37,7 +37,7 @@ LOOKUP_GRACE = 0.5
 class RelativeLocator:
     """Reaches the children and supervisors of one node's actors."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create the locator, which reaches other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls

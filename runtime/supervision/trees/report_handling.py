@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
-    from ..lifecycle import ActorLifecycle
     from ..rules.children import SupervisedChildren
     from ..rules.directives import Directive
+    from ..supervision import Supervision
 
 
 class ReportHandler:
     """Receives the reports for the supervisors on one node, and for its root."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._supervision = supervision
         self._registry = supervision.registry

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from ...activation.placement.hosted_classes import HostedClass
     from ...registry.rows import RegistryRow
     from ...routing.node_calls import NodeCalls
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 NODE_IS_GOING = frozenset({"leaving", FENCED})
 """The stop reasons of an activation that ends only because its node does. The actor may continue elsewhere."""
@@ -57,7 +57,7 @@ class _InheritedChild(NamedTuple):
 class SupervisorSide:
     """Starts and stops the children of one node's actors, and holds the node's root."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle, root: Strategy) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision, root: Strategy) -> None:
         """Create this node's root, which supervises the actors without a parent by the strategy `root`."""
         self._host = host
         self._node_calls = node_calls
@@ -97,7 +97,9 @@ class SupervisorSide:
 
     # ---- when the supervisor starts --------------------------------------------------------------
 
-    async def restore_children(self, actor_class: HostedClass, key: Any, rows: Iterable[RegistryRow]) -> SupervisedChildren:
+    async def restore_children(
+        self, actor_class: HostedClass, key: Any, rows: Iterable[RegistryRow]
+    ) -> SupervisedChildren:
         """Rebuild, from their rows, the children of a supervisor that restarts here after its node left or was lost."""
         parent = self._host.classes.ref_by_name(actor_class.name, key, self._host.node_id)
         children = self._new_children(actor_class, parent, declares=True)

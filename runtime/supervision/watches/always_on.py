@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 RETRY_DELAY = 0.5
 """Seconds until an unanswered handover is repeated."""
@@ -37,7 +37,7 @@ RETRY_DELAY = 0.5
 class AlwaysOnActors:
     """The actors that one node must keep running, or hand over. A durable one counts only until its row says so."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create the table of duties, which it hands over through `node_calls`."""
         self._host = host
         self._node_calls = node_calls

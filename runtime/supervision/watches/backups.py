@@ -41,7 +41,7 @@ from .handover_format import (
 if TYPE_CHECKING:
     from ...activation.host_services import HostServices
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 BACKUPS = 2
 """The number of members that store a record, besides the actor's node."""
@@ -56,7 +56,7 @@ BATCH = 50
 class WatchBackups:
     """The records that one node has sent to its backups, and those that it stores as a backup of other nodes."""
 
-    def __init__(self, host: HostServices, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: HostServices, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._supervision = supervision
         self._registry = supervision.registry
@@ -127,7 +127,9 @@ class WatchBackups:
 
         # `call_while` repeats an unanswered call. This loop only drops the records that have been replaced meanwhile.
         while batch := list(filter(is_current, records)):
-            await self._node_calls.call_while(are_all_current, node, rpc.WITNESS([record.to_wire() for record in batch]))
+            await self._node_calls.call_while(
+                are_all_current, node, rpc.WITNESS([record.to_wire() for record in batch])
+            )
             if are_all_current():
                 return
 

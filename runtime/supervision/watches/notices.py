@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ...activation.messages.envelope import Envelope
     from ...activation.messages.mailbox import Mailbox
     from ...routing.node_calls import NodeCalls
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
     from .watch_table import Watch, WatchTable
 
 RETRY_DELAY = 0.5
@@ -32,7 +32,7 @@ RETRY_DELAY = 0.5
 class NoticeDelivery:
     """Tells the watchers on one node that their targets have ended."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle, table: WatchTable) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision, table: WatchTable) -> None:
         """Install the handler for the notices of other nodes."""
         self._host = host
         self._supervision = supervision

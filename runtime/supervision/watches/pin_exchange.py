@@ -78,7 +78,9 @@ class PinExchange:
             return None
         node, _ = member
         changes = [[type_name, plain_key(key), is_pinned] for (type_name, key), is_pinned in update.changes]
-        is_accepted = await self._node_calls.call_while(lambda: True, node, rpc.PINS(me, member, update.number, changes))
+        is_accepted = await self._node_calls.call_while(
+            lambda: True, node, rpc.PINS(me, member, update.number, changes)
+        )
         if not is_accepted:
             return TryAgain()
         # This returns the released keys of which all members now know. Their waiting messages go to the new owners.

@@ -22,7 +22,7 @@ from ...transport import rpc
 if TYPE_CHECKING:
     from ....discovery.member import Identity
     from ...activation.host import Host
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
     from .notices import NoticeDelivery
     from .watch_table import Watch, WatchTable
 
@@ -41,7 +41,7 @@ class WatchRegistration:
     """Registers the watches of one node with the nodes of their targets."""
 
     def __init__(
-        self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle, table: WatchTable, notices: NoticeDelivery
+        self, host: Host, node_calls: NodeCalls, supervision: Supervision, table: WatchTable, notices: NoticeDelivery
     ) -> None:
         """Register the watches of `table`, and have `notices` fire those whose targets are gone."""
         self._host = host
@@ -128,7 +128,9 @@ class WatchRegistration:
 
         # A spawned target's node, or the leader of its row, may be lost. The target then continues elsewhere.
         retried_errors = () if watch.has_keyed_target else CallError
-        await self._node_calls.repeat(attempt, RETRY_DELAY, while_=lambda: self._is_waiting(watch), despite=retried_errors)
+        await self._node_calls.repeat(
+            attempt, RETRY_DELAY, while_=lambda: self._is_waiting(watch), despite=retried_errors
+        )
 
     async def _register_with(self, watch: Watch, node: str) -> bool:
         """Register a watch with one node. Return False if the target is not there any more, and must be looked up."""

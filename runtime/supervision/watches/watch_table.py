@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 NOTIFIED_MAX = 10_000
 """The number of ended watches that are remembered, to ignore duplicate handovers of them."""
@@ -93,7 +93,7 @@ class Watch:
 class WatchTable:
     """Stores one node's watches by number and by watcher, and ends them."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create an empty table, which withdraws ended watches from other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls

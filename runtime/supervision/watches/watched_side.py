@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from ...activation.host_services import HostServices
     from ...routing.node_calls import NodeCalls
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 POLL_TIMEOUT = 2.0
 """Seconds until a limited node answers a poll with "not ended yet". Each new poll costs a message."""
@@ -44,7 +44,7 @@ A watch of application code has none, because it lasts across the incarnations o
 class WatchedSide:
     """The watches that others hold on the actors of one node."""
 
-    def __init__(self, host: HostServices, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: HostServices, node_calls: NodeCalls, supervision: Supervision) -> None:
         self._host = host
         self._supervision = supervision
         self._node_calls = node_calls

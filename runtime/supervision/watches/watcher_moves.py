@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from ....discovery.member import Identity
     from ...activation.host import Host
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
     from .watcher_side import WatcherSide
 
 FOLLOW_ATTEMPTS = 4
@@ -47,7 +47,7 @@ FOLLOW_ATTEMPTS = 4
 class WatcherMoves:
     """Sends the watches of the watchers that leave one node, and receives those of the watchers that arrive."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle, watchers: WatcherSide) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision, watchers: WatcherSide) -> None:
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

@@ -35,13 +35,13 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...routing.node_calls import NodeCalls
     from ..actor_ids import ActorId
-    from ..lifecycle import ActorLifecycle
+    from ..supervision import Supervision
 
 
 class WatcherSide:
     """The watches that one node holds, and the parts that work on them."""
 
-    def __init__(self, host: Host, node_calls: NodeCalls, supervision: ActorLifecycle) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
         """Create the parts, which install their request handlers."""
         self._host = host
         self._supervision = supervision

@@ -164,8 +164,8 @@ def _refusal_text(answer: Answer, why: str) -> str:
 
 def _authenticated_name(call: Envelope) -> str | None:
     """Return the name that the sender of a message has proved. None for this node itself, and without certificates."""
-    sink = call.sink.first if isinstance(call.sink, IdempotentCall) else call.sink
-    identity = caller_of(call) or getattr(sink, "identity", None)
+    reply_to = call.reply_to.first if isinstance(call.reply_to, IdempotentCall) else call.reply_to
+    identity = caller_of(call) or getattr(reply_to, "identity", None)
     return None if identity is None else identity.name
 
 

@@ -165,7 +165,7 @@ class Overtaking:
             return False
         id, request = parsed
         # The following get an ordinary turn, which deals with the idempotency key, or refuses the forced cancellation.
-        if isinstance(envelope.sink, IdempotentCall):
+        if isinstance(envelope.reply_to, IdempotentCall):
             return False
         try:
             if request.force and not is_from_member(runner, envelope):
@@ -238,8 +238,8 @@ class Overtaking:
     async def _answer(self, envelope: Envelope, saving: asyncio.Future[bool]) -> None:
         """Answer a request when it is saved, or else, in good time, with an error after which its handle asks again."""
         cell = self._runner.cell
-        sink = envelope.sink
-        assert sink is not None
+        reply_to = envelope.reply_to
+        assert reply_to is not None
         saving.add_done_callback(self._stop_counting)
         store_failures = cell.store.failures.count
         seconds_left = envelope.deadline - monotonic()
@@ -248,16 +248,16 @@ class Overtaking:
         name = f"{cell.name}.{split_operation(envelope.message.name)[0]}"
         if saving.cancelled():
             what = f"{name}: the activation has ended before a cancellation was saved"
-            sink.fail(envelope.number, cell.error(Unreachable, envelope.message, what, MAYBE_EXECUTED))
+            reply_to.fail(envelope.number, cell.error(Unreachable, envelope.message, what, MAYBE_EXECUTED))
         elif saving.done():
-            sink.reply(envelope.number, saving.result())
+            reply_to.reply(envelope.number, saving.result())
         else:
             what = f"{name}: a cancellation is not saved yet. It will be, when the actor's present turn has ended"
             error = cell.error(CallTimeout, envelope.message, what, MAYBE_EXECUTED)
             # No call to the store has failed meanwhile, so tell the handle that only a long turn is in the way.
             if cell.store.failures.count == store_failures:
                 vars(error)[ACTOR_IS_BUSY] = True
-            sink.fail(envelope.number, error)
+            reply_to.fail(envelope.number, error)
 
     def _stop_counting(self, _: object) -> None:
         self._waiting -= 1

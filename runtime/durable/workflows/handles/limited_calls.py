@@ -34,15 +34,15 @@ def reply_after_arrival(runner: WorkflowRunner, start: Envelope, ids: tuple[str,
     _, unique_id = ids
     run = None if unique_id is None else runner.table.get(unique_id)
     arrival = None if run is None else runner.slots.arrival(run)
-    sink = start.sink
-    if arrival is None or sink is None:
+    reply_to = start.reply_to
+    if arrival is None or reply_to is None:
         return
-    start.sink = None
+    start.reply_to = None
     seconds = min(ARRIVAL_TIMEOUT, (start.deadline - monotonic()) / 2)
 
     async def reply() -> None:
         await asyncio.wait([arrival], timeout=seconds)
-        sink.reply(start.number, ids)
+        reply_to.reply(start.number, ids)
 
     runner.actor.background(reply())
 

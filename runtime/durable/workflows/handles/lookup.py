@@ -77,8 +77,8 @@ def key_prefix_of(envelope: Envelope) -> str | None:
     if client is not None:
         return None if client.signed_by == HTTP_SIGNER else f"client {client.name}: "
     # The sink is where the reply goes. If the message has an idempotency key, a `IdempotentCall` wraps that.
-    sink = envelope.sink.first if isinstance(envelope.sink, IdempotentCall) else envelope.sink
-    node = getattr(sink, "identity", None)  # Only the link to another node has one.
+    reply_to = envelope.reply_to.first if isinstance(envelope.reply_to, IdempotentCall) else envelope.reply_to
+    node = getattr(reply_to, "identity", None)  # Only the link to another node has one.
     # The certificate of a limited node lists what it may call. That of a full member has no such list.
     is_limited_node = node is not None and node.allow is not None
     return f"node {node.name}: " if node is not None and is_limited_node else MEMBER
@@ -101,7 +101,9 @@ def find_own_live_run(runner: WorkflowRunner, handler: Message, id: object, enve
         return None
     run = _Search(runner, handler, id, key_prefix_of(envelope)).own_live()
     # A unique id finds a run of any workflow, so check that it is of this one, under its name or an alias.
-    return run if run is not None and run.header.method in runner.cell.actor_class.actor.names_of(handler.name) else None
+    return (
+        run if run is not None and run.header.method in runner.cell.actor_class.actor.names_of(handler.name) else None
+    )
 
 
 class _Search:

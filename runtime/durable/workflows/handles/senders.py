@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, Unreachable
 
-from ....activation.messages.delivery import DeliveryAttempt, WorkflowSink
+from ....activation.messages.delivery import DeliveryAttempt, WorkflowReplyTarget
 from ....activation.messages.idempotency import IdempotentCall
 from .lookup import MEMBER, key_prefix_of
 
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
 def is_from_member(runner: WorkflowRunner, call: Envelope) -> bool:
     """Return whether a request is known to come from a full member. Raise `Unreachable` if that cannot be told yet."""
-    sender = call.sink.first if isinstance(call.sink, IdempotentCall) else call.sink
+    sender = call.reply_to.first if isinstance(call.reply_to, IdempotentCall) else call.reply_to
     # A handle always asks. A tell and a sent message do not show who has made them.
-    if sender is None or isinstance(sender, DeliveryAttempt | WorkflowSink):
+    if sender is None or isinstance(sender, DeliveryAttempt | WorkflowReplyTarget):
         return False
     # Clients, HTTP users and limited nodes, which may make only some calls, have another prefix for their keys.
     if key_prefix_of(call) != MEMBER:

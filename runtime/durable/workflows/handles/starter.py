@@ -19,7 +19,7 @@ from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 from .....actors.messages import concurrency_of, run_options
 from .....actors.run_operations import split_operation
 from ....activation.messages.delivery import DeliveryAttempt
-from ....activation.messages.envelope import ClientSink, Envelope, Sink
+from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
 from ....activation.messages.idempotency import IdempotentCall
 from ....codec.digests import forms_of
 from ...outbox.outbox import Outbox
@@ -62,8 +62,8 @@ class RunStarter:
         name, operation = split_operation(envelope.message.name)
         if operation is None:
             return await self._ask_or_tell(envelope)
-        if isinstance(envelope.sink, IdempotentCall):
-            envelope.sink.forget()  # The activation must not answer a retry from its cache, since runs change.
+        if isinstance(envelope.reply_to, IdempotentCall):
+            envelope.reply_to.forget()  # The activation must not answer a retry from its cache, since runs change.
         call = envelope.copy()
         call.message = self._cell.actor_class.actor.messages[name]
         if operation == "start":
@@ -79,18 +79,20 @@ class RunStarter:
 
         If that run has ended, return or raise its outcome. Otherwise return None, and leave an ask waiting for the run.
         """
-        sink = envelope.sink
+        reply_to = envelope.reply_to
         # This describes the step of another workflow that has made the call, and is None for any other caller.
         parent_step = StepAsk.of(envelope)
         run = None
-        if isinstance(sink, IdempotentCall):
+        if isinstance(reply_to, IdempotentCall):
             # The key of a parent's step finds its child under any name, because a deployment may have changed the step.
-            run = await self._live_run(None if parent_step else envelope.message.name, sink, envelope)
+            run = await self._live_run(None if parent_step else envelope.message.name, reply_to, envelope)
             if run is None:
-                ended = await self._outcome_if_ended(sink, envelope, parent_step)
+                ended = await self._outcome_if_ended(reply_to, envelope, parent_step)
                 if ended is not None:
                     return ended[0]
-            elif parent_step is not None and run.header.key == sink.key:  # A step that has only joined is no parent.
+            elif (
+                parent_step is not None and run.header.key == reply_to.key
+            ):  # A step that has only joined is no parent.
                 await self._update_parent(run, parent_step, envelope)
 
         is_new = run is None
@@ -101,18 +103,22 @@ class RunStarter:
             self._leave_waiting(envelope, run, is_from_parent=parent_step is not None, is_new=is_new)
         return None
 
-    async def _live_run(self, method: str | None, sink: IdempotentCall, envelope: Envelope) -> WorkflowRun | None:
+    async def _live_run(self, method: str | None, reply_to: IdempotentCall, envelope: Envelope) -> WorkflowRun | None:
         """Return the live run that has a call's idempotency key, at `method` or its aliases, or with None at any.
 
         Raises:
             WrongArguments: If the key was first used with other arguments.
         """
         names = [None] if method is None else self._cell.actor_class.actor.names_of(method)
-        for run in filter(None, (self._table.with_key(name, sink.key) for name in names)):
-            arguments = keys_of(run.header, run.metadata)[sink.key]
-            if arguments != sink.arguments and run.header.key == sink.key and await self._has_call(run, envelope):
+        for run in filter(None, (self._table.with_key(name, reply_to.key) for name in names)):
+            arguments = keys_of(run.header, run.metadata)[reply_to.key]
+            if (
+                arguments != reply_to.arguments
+                and run.header.key == reply_to.key
+                and await self._has_call(run, envelope)
+            ):
                 return run
-            if repeats_call(self._cell, run.header.method, arguments, sink, envelope):
+            if repeats_call(self._cell, run.header.method, arguments, reply_to, envelope):
                 return run
         return None
 
@@ -132,7 +138,7 @@ class RunStarter:
             return False
 
     async def _outcome_if_ended(
-        self, sink: IdempotentCall, envelope: Envelope, parent_step: StepAsk | None
+        self, reply_to: IdempotentCall, envelope: Envelope, parent_step: StepAsk | None
     ) -> tuple[Any] | None:
         """If the run of an ask's idempotency key has ended, return ``(result,)`` or raise its exception.
 
@@ -140,9 +146,9 @@ class RunStarter:
         """
         cell = self._cell
         handler = envelope.message
-        reply = await stored_reply(cell, sink, envelope)
+        reply = await stored_reply(cell, reply_to, envelope)
         if reply is not None:
-            sink.forget()  # The activation's cache of replies could outlast the stored one.
+            reply_to.forget()  # The activation's cache of replies could outlast the stored one.
             return reply
         if parent_step is not None and parent_step.is_parked:
             # The child has existed, since it parked this step, but has left no reply. It must not run a second time.
@@ -150,25 +156,25 @@ class RunStarter:
             raise mark_final(cell.error(RunCancelled, handler, what, MAYBE_EXECUTED))
 
         # A stored reply lasts for a day at most. Only with ``keep=`` can the archive remember a key for longer.
-        archived = await self._archived_run(sink, envelope) if run_options(handler).keep else None
+        archived = await self._archived_run(reply_to, envelope) if run_options(handler).keep else None
         if archived is None:
             return None
-        sink.forget()
+        reply_to.forget()
         result, error = await outcome_of(cell, handler, archived)
         if error is not None:
             raise error
         return (result,)
 
-    async def _archived_run(self, sink: IdempotentCall, envelope: Envelope) -> ArchivedRun | None:
+    async def _archived_run(self, reply_to: IdempotentCall, envelope: Envelope) -> ArchivedRun | None:
         """Return the archived run that has a call's idempotency key. Raise `WrongArguments` if the key is reused."""
         cell = self._cell
         if cell.row.is_new and not self._table.has_archived:
             return None  # This saves a read for an actor that was never stored before.
-        items = [key_item(name, sink.key) for name in cell.actor_class.actor.names_of(envelope.message.name)]
+        items = [key_item(name, reply_to.key) for name in cell.actor_class.actor.names_of(envelope.message.name)]
         found = await find_archived(cell.store, cell.row.name, items, cell.host.wall_clock.earliest())
         for _, archived in found:
-            arguments = keys_of(archived.header, archived.metadata).get(sink.key)
-            if repeats_call(cell, archived.header.method, arguments, sink, envelope):
+            arguments = keys_of(archived.header, archived.metadata).get(reply_to.key)
+            if repeats_call(cell, archived.header.method, arguments, reply_to, envelope):
                 return archived
         return None
 
@@ -192,10 +198,10 @@ class RunStarter:
     def _leave_waiting(self, envelope: Envelope, run: WorkflowRun, *, is_from_parent: bool, is_new: bool) -> None:
         """Have an ask answered when its run ends, and not when this turn does. `is_new`: the ask has begun the run."""
         runner = self._runner
-        if isinstance(envelope.sink, IdempotentCall):
-            envelope.sink.forget()  # A retry must get a turn of its own, so that it waits with its own deadline.
+        if isinstance(envelope.reply_to, IdempotentCall):
+            envelope.reply_to.forget()  # A retry must get a turn of its own, so that it waits with its own deadline.
         runner.callers.add(run, envelope.copy())
-        envelope.sink = None  # So the end of this turn sends no reply.
+        envelope.reply_to = None  # So the end of this turn sends no reply.
         if run.header.failure is not None:
             # The run has failed earlier, and was kept because nobody was there to hear of it. Now somebody is.
             runner.finisher.finish(run, None, rebuild_error(run.header.failure, self._cell.store.codec))
@@ -211,16 +217,16 @@ class RunStarter:
             The id for the handle, and the run's unique id. The latter is None if the run is not archived at its end, so
             that only its idempotency key will find its outcome.
         """
-        sink = envelope.sink
+        reply_to = envelope.reply_to
         run = None
-        if isinstance(sink, IdempotentCall):
-            run = await self._live_run(envelope.message.name, sink, envelope)
+        if isinstance(reply_to, IdempotentCall):
+            run = await self._live_run(envelope.message.name, reply_to, envelope)
             if run is None:
-                archived = await self._archived_run(sink, envelope)
+                archived = await self._archived_run(reply_to, envelope)
                 if archived is not None:
                     return id_for(envelope, archived.id, archived.header.key), archived.id
-                if await self._has_stored_reply(sink, envelope):
-                    return bare_key(sink.key), None
+                if await self._has_stored_reply(reply_to, envelope):
+                    return bare_key(reply_to.key), None
 
         if run is None or not run.metadata.is_started:
             run = await transact(self._cell, self._stage_started(run, envelope), envelope)
@@ -236,10 +242,10 @@ class RunStarter:
             self._table.stage_metadata(run, is_started=True)
         return run
 
-    async def _has_stored_reply(self, sink: IdempotentCall, envelope: Envelope) -> bool:
+    async def _has_stored_reply(self, reply_to: IdempotentCall, envelope: Envelope) -> bool:
         """Return whether an ask with the call's idempotency key has had a run, which has ended and left a reply."""
         try:
-            return await stored_reply(self._cell, sink, envelope, raises=False) is not None
+            return await stored_reply(self._cell, reply_to, envelope, raises=False) is not None
         except CodecError:  # There is one, although its result no longer loads.
             return True
 
@@ -252,21 +258,21 @@ class RunStarter:
         """
         table = self._table
         queues = self._runner.queues
-        sink = envelope.sink
+        reply_to = envelope.reply_to
         name = envelope.message.name
         call = self._admission.encode_call(envelope)
         concurrency = concurrency_of(envelope.message)
         if concurrency is not None:
             await check_limited_call(self._runner, envelope, concurrency)
         # `send` has returned this id to the application, which may look the run up as if it had called `start`.
-        sent_id = sink.run_id if isinstance(sink, DeliveryAttempt) else None
+        sent_id = reply_to.run_id if isinstance(reply_to, DeliveryAttempt) else None
 
         # A run that begins as cancelled only compensates, so it neither joins nor replaces another.
-        is_cancelled = self._was_cancelled_in_outbox(sink)
+        is_cancelled = self._was_cancelled_in_outbox(reply_to)
         if not is_cancelled and queues.overlap(name) == "skip":
             for other in queues.of(name):
                 if not self._runner.finisher.is_ending(other):
-                    self._stage_join(other, sink, sent_id)
+                    self._stage_join(other, reply_to, sent_id)
                     return other
         elif not is_cancelled and queues.overlap(name) == "replace":
             # The others are cancelled, and the new run waits in the queue until they have ended.
@@ -274,11 +280,11 @@ class RunStarter:
 
         header = RunHeader(name, table.next_began(self._cell.host.wall_clock.now()))
         other_digests: tuple[tuple[str, bytes | None], ...] = ()
-        if isinstance(sink, IdempotentCall):
+        if isinstance(reply_to, IdempotentCall):
             # Another process packs equal sets and models differently, so a retry may equal only the canonical digest.
-            *others, canonical = forms_of(sink.arguments)
-            header = header._replace(key=sink.key, arguments=canonical)
-            other_digests = tuple((sink.key, digest) for digest in others)
+            *others, canonical = forms_of(reply_to.arguments)
+            header = header._replace(key=reply_to.key, arguments=canonical)
+            other_digests = tuple((reply_to.key, digest) for digest in others)
         run = WorkflowRun(sent_id or os.urandom(16).hex(), header, call, cause=envelope.cause)
         waits_at_actor = queues.must_wait(name)
         is_queued = waits_at_actor or concurrency is not None
@@ -296,23 +302,23 @@ class RunStarter:
             table.stage_cancellation(run, Cancellation())
         return run
 
-    def _was_cancelled_in_outbox(self, sink: Sink | None) -> bool:
+    def _was_cancelled_in_outbox(self, reply_to: ReplyTarget | None) -> bool:
         """Return whether the actor has sent this call to itself, and has cancelled the workflow before it arrived."""
-        if not isinstance(sink, DeliveryAttempt):
+        if not isinstance(reply_to, DeliveryAttempt):
             return False
         outbox = self._cell.participant(Outbox)
-        return outbox is not None and outbox.is_cancelled(sink)
+        return outbox is not None and outbox.is_cancelled(reply_to)
 
-    def _stage_join(self, run: WorkflowRun, sink: Sink | None, sent_id: str | None) -> None:
+    def _stage_join(self, run: WorkflowRun, reply_to: ReplyTarget | None, sent_id: str | None) -> None:
         """Let a call's idempotency key, or the id that ``send`` has returned for it, find the run that it joins."""
         joined = self._table.metadata(run).joined
         keys = {key for key, _ in joined} - {run.header.key}
         # The call still shares the run, but a retry of it will not find the run by its key.
         if len(keys) >= JOINED_MAX:
             return
-        if isinstance(sink, IdempotentCall):
-            digests = () if sink.key in keys else forms_of(sink.arguments)
-            self._table.stage_metadata(run, joined=(*((sink.key, digest) for digest in digests), *joined))
+        if isinstance(reply_to, IdempotentCall):
+            digests = () if reply_to.key in keys else forms_of(reply_to.arguments)
+            self._table.stage_metadata(run, joined=(*((reply_to.key, digest) for digest in digests), *joined))
         elif sent_id is not None:
             self._table.stage_metadata(run, joined=(*joined, (sent_id, None)), is_started=True)
 
@@ -326,8 +332,10 @@ class RunStarter:
 
 def _waits_for_result(envelope: Envelope) -> bool:
     """Return whether the sender of a message waits for the result of its run, as that of an ordinary ask does."""
-    sink = envelope.sink
+    reply_to = envelope.reply_to
     # Every ask has a deadline. A message from `context.send` has none, nor has a request whose caller has hung up.
-    if sink is None or envelope.deadline == math.inf:
+    if reply_to is None or envelope.deadline == math.inf:
         return False
-    return not (isinstance(sink, ClientSink) and sink.is_told)  # A client's tell has a sink too, for its gateway.
+    return not (
+        isinstance(reply_to, ClientReplyTarget) and reply_to.is_told
+    )  # A client's tell has a sink too, for its gateway.

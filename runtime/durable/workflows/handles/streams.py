@@ -29,7 +29,7 @@ from .....actors.approvals import ForMembers
 from .....actors.messages import Message
 from .....actors.run_handle import AT_ONCE, HEARTBEAT, WITH_STATUS
 from .....actors.run_operations import split_operation
-from ....activation.messages.envelope import ClientSink, Envelope, Sink
+from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
 from ....activation.turns.streams import serve_stream
 from ...turn.stored_errors import mark_final, rebuild_error
 from ..history.archive import ArchivedRun, stored_events
@@ -100,8 +100,8 @@ class RunStreams:
         if side_turns is None:
             return
         for envelope, run in list(self._streams.items()):
-            assert envelope.sink is not None
-            turn = side_turns.turn_of(envelope.sink, envelope.number)
+            assert envelope.reply_to is not None
+            turn = side_turns.turn_of(envelope.reply_to, envelope.number)
             if turn is not None and not self._is_executing_function(run):
                 side_turns.cancel(turn)
 
@@ -214,11 +214,11 @@ class RunStreams:
         elif found not in self._runner.table:
             return  # It has ended while the archive was searched. The handle asks again, and then finds it there.
         else:
-            assert envelope.sink is not None
+            assert envelope.reply_to is not None
             self._streams[envelope] = found
-            waiter = _ResultWaiter(envelope.sink, found.open_feed(self._runner.actor).wake)
+            waiter = _ResultWaiter(envelope.reply_to, found.open_feed(self._runner.actor).wake)
             # The stream waits as one of the run's callers, so that a failure counts as heard, and is not put aside.
-            ask = Envelope(handler, sink=waiter, deadline=math.inf)
+            ask = Envelope(handler, reply_to=waiter, deadline=math.inf)
             self._runner.callers.add(found, ask)
             try:
                 async for heartbeat in self._heartbeats_until_answered(found, handler, waiter, answers_at_once):
@@ -269,8 +269,8 @@ def _final_status(found: Found) -> str | None:
 
 def _fail(envelope: Envelope, error: BaseException) -> None:
     """End a stream with an error. Raising it instead could fail the actor, as the exception of a handler may."""
-    assert envelope.sink is not None
-    envelope.sink.fail(envelope.number, error)
+    assert envelope.reply_to is not None
+    envelope.reply_to.fail(envelope.number, error)
 
 
 class _ResultWaiter:
@@ -281,11 +281,11 @@ class _ResultWaiter:
         outcome: None at first, and then ``(result, None)`` or ``(None, exception)``.
     """
 
-    def __init__(self, stream: Sink, wake: Callable[[], None]) -> None:
+    def __init__(self, stream: ReplyTarget, wake: Callable[[], None]) -> None:
         self.peer = stream.peer
         self.outcome: tuple[Any, BaseException | None] | None = None
         self._wake = wake
-        self._link = stream.inner if isinstance(stream, ClientSink) else stream
+        self._link = stream.inner if isinstance(stream, ClientReplyTarget) else stream
 
     @property
     def is_up(self) -> bool:

@@ -377,14 +377,16 @@ class RunFinisher:
         """Pass a waiting ask on to the next activation if it can find its run there, and otherwise fail it."""
         cell = self._cell
         node = cell.host
-        assert caller.sink is not None
+        assert caller.reply_to is not None
         # The actor was stopped, and the node is holding its row in order to delete it.
         is_being_deleted = cell.life.reason == "stopped" and cell.row.name in cell.store.held_rows
-        has_idempotency_key = isinstance(caller.sink, IdempotentCall)
+        has_idempotency_key = isinstance(caller.reply_to, IdempotentCall)
         if is_being_deleted:
             # At a next activation the ask would find nothing, and start the run anew.
             text = f"{self._name(run)} was stopped, because its actor is being deleted"
-            caller.sink.fail(caller.number, mark_final(cell.error(RunCancelled, caller.message, text, MAYBE_EXECUTED)))
+            caller.reply_to.fail(
+                caller.number, mark_final(cell.error(RunCancelled, caller.message, text, MAYBE_EXECUTED))
+            )
         elif has_idempotency_key and (not node.is_leaving or node.supervision.has_successors()):
             # The next activation, here or on another node, handles the ask again and finds the run by its key.
             cell.put_back(caller)
@@ -393,7 +395,7 @@ class RunFinisher:
                 f"{self._name(run)} goes on elsewhere or later, because its activation has ended. "
                 f"Another ask would start a second run, unless both have one idempotency key"
             )
-            caller.sink.fail(caller.number, cell.error(Unreachable, caller.message, text, MAYBE_EXECUTED))
+            caller.reply_to.fail(caller.number, cell.error(Unreachable, caller.message, text, MAYBE_EXECUTED))
 
     def _name(self, run: WorkflowRun) -> str:
         return f"{self._cell.name}.{run.header.method}"

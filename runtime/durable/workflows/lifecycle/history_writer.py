@@ -46,7 +46,7 @@ def _writer_message(class_name: str) -> Message:
 class HistoryWriter:
     """The unsaved changes of one activation's runs.
 
-    Towards the cell it plays two parts: the `TurnRequest` that asks for a turn, and the `Sink` that hears how that turn
+    Towards the cell it plays two parts: the `TurnRequest` that asks for a turn, and the `ReplyTarget` that hears how that turn
     has ended.
     """
 
@@ -58,7 +58,7 @@ class HistoryWriter:
     ) -> None:
         """`on_unwritable` is told of a run's change that has raised an exception, and was dropped."""
         self.peer = cell.host.node_id
-        self.envelope = Envelope(_writer_message(cell.actor_class.name), (self,), sink=self)
+        self.envelope = Envelope(_writer_message(cell.actor_class.name), (self,), reply_to=self)
         self._cell = cell
         self._table = table
         self._on_unwritable = on_unwritable
@@ -192,7 +192,7 @@ class HistoryWriter:
         else:
             self._request_next_turn()
 
-    # ---- as a `Sink` ----
+    # ---- as a `ReplyTarget` ----
 
     def reply(self, number: int, value: Any) -> None:
         """Learn that the turn was saved: forget its changes, and complete their futures."""

@@ -15,20 +15,20 @@ from ringcast.clock import monotonic
 
 from .....actors.run_operations import split_operation
 from .....security.identity import HTTP_SIGNER
-from ....activation.messages.envelope import ClientSink, Envelope, Sink
+from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
 
 if TYPE_CHECKING:
     from ....activation.cell import Cell
 
 
-def keep_without_caller(cell: Cell, sink: Sink, number: int) -> bool:
+def keep_without_caller(cell: Cell, reply_to: ReplyTarget, number: int) -> bool:
     """If a cancelled ask is an HTTP user's, and has yet to start its run, leave it where it waits and return True.
 
-    `cell` is the actor's activation. `sink`, where the reply would go, and `number` identify the ask. It is either in
+    `cell` is the actor's activation. `reply_to`, where the reply would go, and `number` identify the ask. It is either in
     the mailbox, or *parked* in front of it because the mailbox is full.
     """
-    parked = cell.parked.get((sink, number)) if cell.parked else None
-    envelope = cell.find((sink, number)) if parked is None else parked[0]
+    parked = cell.parked.get((reply_to, number)) if cell.parked else None
+    envelope = cell.find((reply_to, number)) if parked is None else parked[0]
     if envelope is None or not _starts_run_for_http_user(envelope):
         return False
     if parked is not None and envelope.deadline != math.inf:
@@ -42,8 +42,8 @@ def keep_without_caller(cell: Cell, sink: Sink, number: int) -> bool:
 
 def _starts_run_for_http_user(envelope: Envelope) -> bool:
     """Return whether a message is an HTTP user's call of a workflow, and not a request of a handle."""
-    sink = envelope.sink
-    if not (isinstance(sink, ClientSink) and sink.caller.signed_by == HTTP_SIGNER):
+    reply_to = envelope.reply_to
+    if not (isinstance(reply_to, ClientReplyTarget) and reply_to.caller.signed_by == HTTP_SIGNER):
         return False
     # A handle's request has an operation behind the workflow's name, as in "place#status".
     operation = split_operation(envelope.message.name)[1]
@@ -52,5 +52,5 @@ def _starts_run_for_http_user(envelope: Envelope) -> bool:
 
 def _give_up_parked(cell: Cell, envelope: Envelope) -> None:
     """At its deadline, make a dead letter of a request that is still waiting for room in the mailbox."""
-    if cell.parked and cell.parked.pop((envelope.sink, envelope.number), None) is not None:
+    if cell.parked and cell.parked.pop((envelope.reply_to, envelope.number), None) is not None:
         cell.host.dead_letter(cell, envelope, "its caller has hung up, and the mailbox stayed full")

@@ -72,11 +72,11 @@ class ParentParking:
             step = StepAsk.of(caller)
             # Another step may have joined the run, but only the recorded parent will be woken.
             is_parent = step is not None and (step.row, step.item) == (parent.row, parent.item)
-            if step is not None and is_parent and step.may_park and caller.sink is not None:
+            if step is not None and is_parent and step.may_park and caller.reply_to is not None:
                 self._may_have_parked.add(run)
                 self._callers.remove(run, caller)
                 # The promise is sent as a special error, which the parent's step recognises.
-                caller.sink.fail(caller.number, parking(cell, caller))
+                caller.reply_to.fail(caller.number, parking(cell, caller))
 
     def parent_to_wake(self, run: WorkflowRun) -> StepAsk | None:
         """Return the parent's step if it may be parked, and so must be woken before the run ends."""

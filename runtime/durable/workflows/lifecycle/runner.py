@@ -24,7 +24,7 @@ from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled, StoreError
 from .....actors.messages import run_options
 from .....actors.signatures import why_not_bound
 from .....security.identity import Identity
-from ....activation.messages.delivery import WorkflowSink
+from ....activation.messages.delivery import WorkflowReplyTarget
 from ....activation.messages.envelope import Envelope
 from ...rows.printable import printable
 from ...rows.row_items import AT_ONCE
@@ -529,5 +529,7 @@ def decode_call(run: WorkflowRun | StoredRun, handler: Message | None, codec: Co
         raise CallMismatch(f"its arguments do not fit its handler: {error}") from error
     # The handler's return sends no reply, since the finisher answers the callers. This sink only carries the ids and
     # the caller's identity, which the handler can read from its context.
-    sink = WorkflowSink(peer=node_id, message_id=run.id, caller=identity, run_id=id_of(run.id, run.header.key))
-    return Envelope(handler, args, kwargs, sink, trace=trace)
+    reply_to = WorkflowReplyTarget(
+        peer=node_id, message_id=run.id, caller=identity, run_id=id_of(run.id, run.header.key)
+    )
+    return Envelope(handler, args, kwargs, reply_to, trace=trace)

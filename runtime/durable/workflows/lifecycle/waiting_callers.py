@@ -15,7 +15,7 @@ from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED
 
 from ....activation.messages.call_errors import timed_out
-from ....activation.messages.envelope import ClientSink, Envelope, Sink
+from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
 from ....activation.messages.idempotency import IdempotentCall, callers_of
 from .run import WorkflowRun
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 SEARCHED = 256
 """How many messages at the head of a mailbox are searched for a cancelled ask that has an idempotency key."""
 
-CallId = tuple[Sink, int]
+CallId = tuple[ReplyTarget, int]
 """Identifies one call: where its reply goes, and its number there."""
 
 
@@ -71,16 +71,16 @@ class WaitingCallers:
     def answer(self, run: WorkflowRun, value: object, error: BaseException | None) -> None:
         """Send each ask of a run its exception `error`, or if that is None its result `value`."""
         for envelope in self.take(run):
-            sink = envelope.sink
-            assert sink is not None
+            reply_to = envelope.reply_to
+            assert reply_to is not None
             if error is not None:
-                sink.fail(envelope.number, error)
-            elif run.unstored is not None and isinstance(sink, IdempotentCall):
+                reply_to.fail(envelope.number, error)
+            elif run.unstored is not None and isinstance(reply_to, IdempotentCall):
                 # The result could not be stored, so a retry with this idempotency key would get that error. The first
                 # call gets the same, or the two would disagree.
-                sink.fail(envelope.number, run.unstored)
+                reply_to.fail(envelope.number, run.unstored)
             else:
-                sink.reply(envelope.number, value)
+                reply_to.reply(envelope.number, value)
 
     def waiting(self, run: WorkflowRun) -> Iterator[Envelope]:
         """Yield the asks of a run whose callers may still be waiting. They may be removed meanwhile."""
@@ -93,9 +93,9 @@ class WaitingCallers:
     def would_hear(self, run: WorkflowRun) -> bool:
         """Return whether an answer would reach somebody now: a caller waits for the run, and its connection is up."""
         for envelope in self.waiting(run):
-            for sink, _ in callers_of(envelope):
+            for reply_to, _ in callers_of(envelope):
                 # A sink is where a reply goes. That of a client wraps the connection over which its call has come.
-                link = sink.inner if isinstance(sink, ClientSink) else sink
+                link = reply_to.inner if isinstance(reply_to, ClientReplyTarget) else reply_to
                 if getattr(link, "is_up", True):  # A caller on this node has no connection that could be down.
                     return True
         return False
@@ -103,46 +103,46 @@ class WaitingCallers:
     def _is_waiting(self, envelope: Envelope) -> bool:
         """Return whether an ask has time left, and the node of at least one of its callers is still a member."""
         members = self._cell.host.classes.members
-        return envelope.deadline > monotonic() and any(sink.peer in members for sink, _ in callers_of(envelope))
+        return envelope.deadline > monotonic() and any(reply_to.peer in members for reply_to, _ in callers_of(envelope))
 
-    def withdraw(self, sink: Sink, number: int, *, expired: bool) -> bool:
+    def withdraw(self, reply_to: ReplyTarget, number: int, *, expired: bool) -> bool:
         """Stop a call from waiting for its run, which goes on. Return whether the call was found.
 
         Args:
-            sink: Where the call's reply would go.
+            reply_to: Where the call's reply would go.
             number: The call's number there.
             expired: Whether its time has run out. It then gets a `CallTimeout` which says that the run goes on.
                 Otherwise the caller has cancelled it, and gets nothing.
         """
-        entry = self._by_call.pop((sink, number), None)
+        entry = self._by_call.pop((reply_to, number), None)
         if entry is None:
             return False
         run, envelope = entry
         has_other_calls = False
-        if isinstance(envelope.sink, IdempotentCall):
-            envelope.sink.dismiss(sink, number)
-            has_other_calls = bool(envelope.sink.waiting())  # with the same idempotency key
+        if isinstance(envelope.reply_to, IdempotentCall):
+            envelope.reply_to.dismiss(reply_to, number)
+            has_other_calls = bool(envelope.reply_to.waiting())  # with the same idempotency key
         if not has_other_calls:
             run.callers.pop(envelope, None)
         if expired:
             place = f"running on node {self._cell.host.node_id}, where its run goes on"
-            sink.fail(number, timed_out(self._cell, envelope.message, MAYBE_EXECUTED, place))
+            reply_to.fail(number, timed_out(self._cell, envelope.message, MAYBE_EXECUTED, place))
         return True
 
 
-def withdraw_early(cell: TransactionalCell, sink: Sink, number: int) -> None:
+def withdraw_early(cell: TransactionalCell, reply_to: ReplyTarget, number: int) -> None:
     """Handle the cancellation of an ask whose run is not saved yet, but will begin all the same.
 
     That is so for the message that the actor is handling, and for a queued one with an idempotency key. Such an ask
     must not count as a waiting caller later, or a failure of its run would be sent to nobody, and then deleted.
 
-    `cell` is the actor's activation. `sink`, where the reply would go, and `number` identify the cancelled call.
+    `cell` is the actor's activation. `reply_to`, where the reply would go, and `number` identify the cancelled call.
     """
     for envelope in (cell.current, *islice(cell.queue or (), SEARCHED)):
-        if envelope is None or not envelope.message.options.resumable or (sink, number) not in callers_of(envelope):
+        if envelope is None or not envelope.message.options.resumable or (reply_to, number) not in callers_of(envelope):
             continue
         # It has an idempotency key, and other calls with that key may share the envelope. So only this call is removed.
-        if isinstance(envelope.sink, IdempotentCall):
-            envelope.sink.dismiss(sink, number)
+        if isinstance(envelope.reply_to, IdempotentCall):
+            envelope.reply_to.dismiss(reply_to, number)
         elif envelope is cell.current:
             envelope.deadline = 0.0  # An ask whose deadline has passed does not count as waiting.

@@ -86,7 +86,9 @@ class NodeRunQueues(DurableFeature):
         limits = _limits_in(actor_class, handler)
         sent_limits = None if limits is None or limits.total is None else list(limits)
         entries = [list(run) for run in runs]
-        request = rpc.UPDATE_RUN_QUEUE(actor_class.name, self._blob(actor_class, node), queue, sent_limits, entries, list(released))
+        request = rpc.UPDATE_RUN_QUEUE(
+            actor_class.name, self._blob(actor_class, node), queue, sent_limits, entries, list(released)
+        )
         self.requests_sent += 1
         waiting: list[str] = await self._store.call(node, request)
         return waiting
@@ -162,7 +164,8 @@ class NodeRunQueues(DurableFeature):
         actor_class = self._class_of(queue)
         nodes = [node for node in classes.hosts(actor_class) if rpc.RUN_LIMITS.is_offered_by(classes.members.get(node))]
         calls = (
-            self._store.call(node, rpc.RUN_LIMITS(actor_class.name, self._blob(actor_class, node), queue.handler)) for node in nodes
+            self._store.call(node, rpc.RUN_LIMITS(actor_class.name, self._blob(actor_class, node), queue.handler))
+            for node in nodes
         )
         known: list[QueueLimits] = []
         with contextlib.suppress(RingcastError, TimeoutError):

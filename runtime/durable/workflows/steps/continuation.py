@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from ringcast.errors import CodecError
 
 from .....actors.signatures import why_not_bound
-from ....activation.messages.delivery import WorkflowSink
+from ....activation.messages.delivery import WorkflowReplyTarget
 from ..history.records import INTERNAL
 
 if TYPE_CHECKING:
@@ -92,8 +92,8 @@ def _encode_call(execution: Execution, args: tuple[Any, ...], kwargs: dict[str, 
     mismatch = None if function is None else why_not_bound(function, len(args), *kwargs)
     if mismatch:
         raise TypeError(f"{what} takes the arguments of the handler: {mismatch}")
-    assert isinstance(envelope.sink, WorkflowSink)
-    caller = envelope.sink.caller
+    assert isinstance(envelope.reply_to, WorkflowReplyTarget)
+    caller = envelope.reply_to.caller
     try:
         call = store.codec.pack([list(args), kwargs, envelope.trace, caller and astuple(caller)])
     except CodecError:

@@ -6,7 +6,7 @@ from ringcast.interpreter.event_loop import running_loop
 
 from .....actors.call_limits import LimitedCalls, limited_calls
 from .....actors.turn import AskingStep, Turn
-from ....activation.messages.delivery import WorkflowSink
+from ....activation.messages.delivery import WorkflowReplyTarget
 from ....activation.messages.envelope import Envelope
 from ..replay.active_step import ActiveStep
 from ..replay.as_turn import AsTurn
@@ -43,19 +43,19 @@ class TryScope(AsTurn):
     def __init__(self, execution: Execution, step: ActiveStep, try_number: int, *, is_durable_ask: bool) -> None:
         actor = execution.actor
         run_call = execution.envelope
-        assert isinstance(run_call.sink, WorkflowSink)
+        assert isinstance(run_call.reply_to, WorkflowReplyTarget)
         # A *turn* is the scope in which an actor's code runs, and its *sink* is where the reply would go. Nobody waits
-        # for a reply here, so the sink is an `WorkflowSink`, which only describes the call. `context` and
+        # for a reply here, so the sink is an `WorkflowReplyTarget`, which only describes the call. `context` and
         # `current_run()` read the caller, the step's id and the number of the try from it.
-        sink = WorkflowSink(
-            run_call.sink.peer,
+        reply_to = WorkflowReplyTarget(
+            run_call.reply_to.peer,
             execution.run.step_id(step.record.name),
-            run_call.sink.caller,
-            run_call.sink.run_id,
+            run_call.reply_to.caller,
+            run_call.reply_to.run_id,
             try_number,
             self._emit,
         )
-        envelope = Envelope(execution.message, sink=sink, trace=run_call.trace)
+        envelope = Envelope(execution.message, reply_to=reply_to, trace=run_call.trace)
         super().__init__(actor.new_turn(AskingStep if is_durable_ask else Turn, envelope))
         self._actor = actor
         self._execution: Execution | None = execution

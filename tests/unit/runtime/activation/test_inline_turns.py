@@ -254,10 +254,10 @@ async def test_an_answer_waits_for_the_lease_if_it_ended_during_the_turn(
     monkeypatch.setattr("ringcast.runtime.routing.local_replies.boot_time", lambda: math.inf)
     answer = asyncio.ensure_future(getattr(till, ask.__name__)())
     await eventually(lambda: not times)
-    assert len(router.sink._held) == 1
+    assert len(router.reply_to._held) == 1
     assert not answer.done()
     monkeypatch.undo()
-    router.sink.resume()
+    router.reply_to.resume()
     assert await answer == ["one"]
 
 

@@ -98,7 +98,9 @@ async def test_the_next_owner_waits_for_the_slices(here: Place, monkeypatch: pyt
             await run_to_end(job)
         after = await asyncio.gather(*calls)
         assert {key for key in range(MANY) if after[key] == before[key]} == set(actor_class.cells)
-        assert +Counter(dict(enumerate(share.running))) == Counter(cell.partition for cell in actor_class.cells.values())
+        assert +Counter(dict(enumerate(share.running))) == Counter(
+            cell.partition for cell in actor_class.cells.values()
+        )
 
 
 async def test_a_fence_during_a_recount_releases_each_count_once(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,8 +147,8 @@ async def test_a_reader_cancelled_before_its_first_step_does_not_block_the_actor
     await ref.ping()
     (cell,) = here.node._host.cells()
     message = cell.actor_class.actor.messages["read"]
-    side_runner.start(cell, Envelope(message, sink=router.sink, number=-1))
-    assert here.node._host.cancel(cell.actor_class, cell.key, router.sink, -1, expired=False)
+    side_runner.start(cell, Envelope(message, reply_to=router.reply_to, number=-1))
+    assert here.node._host.cancel(cell.actor_class, cell.key, router.reply_to, -1, expired=False)
     await eventually(lambda: cell.side is None)
     assert await ref.ping()
 

@@ -90,7 +90,9 @@ class Kept(DurableActor[int], name="restart.Kept"):
 async def test_an_actor_that_keeps_running_goes_on_doing_so(here: Place) -> None:
     await here.node.ref(Kept, 1).keep()
     assert (await command(here, "Kept[1]"))[0] == 0
-    assert [cell.is_always_on for cell in here.node._parts.host.cells() if cell.actor_class.name == "restart.Kept"] == [True]
+    assert [cell.is_always_on for cell in here.node._parts.host.cells() if cell.actor_class.name == "restart.Kept"] == [
+        True
+    ]
 
 
 async def test_a_stuck_turn_is_cancelled_only_by_force(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:

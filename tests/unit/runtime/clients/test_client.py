@@ -291,7 +291,9 @@ async def test_a_credentials_file_is_read_again(out: Outside, tmp_path: Path) ->
         await gates.entered("gate")
         link.dismiss("a test wants it")
         bob = client.ref(Cart, "bob")
-        await eventually(lambda: {link.client.name for link in out.gateway._parts.client_listener.links} == {"web", "renamed"})
+        await eventually(
+            lambda: {link.client.name for link in out.gateway._parts.client_listener.links} == {"web", "renamed"}
+        )
         caller = await bob.caller()
         assert caller is not None
         assert caller.name == "renamed"

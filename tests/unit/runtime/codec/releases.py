@@ -239,7 +239,9 @@ class Release:
         if self.change == "widen and use":
             cls, fields = "Withdrawal", fields_after(None)
         values = {"who": "ann", "cents": 250, "amount": 250, "note": "gift"}
-        return Seen(cls, {"member": fields[-1]} if cell.actor_class == "enum" else {name: values[name] for name in fields})
+        return Seen(
+            cls, {"member": fields[-1]} if cell.actor_class == "enum" else {name: values[name] for name in fields}
+        )
 
     def _value(self, cell: Cell) -> object:
         name, fields = self.sample(cell)

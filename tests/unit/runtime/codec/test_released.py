@@ -24,7 +24,12 @@ PACKED = {
 """The output of that commit's `Codec.pack`."""
 
 
-@pytest.mark.parametrize("name", CURRENT_NAMES)
+# The adapters need their agent libraries, which quick tests may not import.
+OF_ADAPTERS = [name for name in CURRENT_NAMES if name.startswith(("ringcast.langgraph", "ringcast.pydantic_ai"))]
+OF_RUNTIME = [name for name in CURRENT_NAMES if name not in OF_ADAPTERS]
+
+
+@pytest.mark.parametrize("name", [*OF_RUNTIME, *(pytest.param(name, marks=pytest.mark.slow) for name in OF_ADAPTERS)])
 def test_a_moved_class_keeps_its_released_name(name: str) -> None:
     cls = import_class(name)
     assert cls is not None
@@ -32,12 +37,14 @@ def test_a_moved_class_keeps_its_released_name(name: str) -> None:
     assert name.encode() in make_codec(True).pack(cls)
 
 
-def test_moved_classes_are_found_in_a_program_that_has_named_none_of_them() -> None:
+@pytest.mark.parametrize("names", [OF_RUNTIME, pytest.param(OF_ADAPTERS, marks=pytest.mark.slow)])
+def test_moved_classes_are_found_in_a_program_that_has_named_none_of_them(names: list[str]) -> None:
     program = """if True:
-        from ringcast.actors.naming import CURRENT_NAMES, import_class, wire_name
-        assert [name for name in CURRENT_NAMES if not import_class(name) or wire_name(import_class(name)) != name] == []
+        import sys
+        from ringcast.actors.naming import import_class, wire_name
+        assert [name for name in sys.argv[1:] if not import_class(name) or wire_name(import_class(name)) != name] == []
     """
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+    subprocess.run([sys.executable, "-c", program, *names], check=True, timeout=60)
 
 
 def test_records_and_errors_have_the_released_bytes() -> None:

@@ -170,7 +170,9 @@ async def test_node_calls_need_no_credit(pair: Pair, trouble: str) -> None:
         pair.disconnect()
     else:
         pair.link.hold_back(trouble, True)
-    calls = asyncio.gather(*(pair.caller._parts.node_calls.call(pair.peer.id, rpc.LOAD()) for _ in range(3 * wire.WINDOW)))
+    calls = asyncio.gather(
+        *(pair.caller._parts.node_calls.call(pair.peer.id, rpc.LOAD()) for _ in range(3 * wire.WINDOW))
+    )
     await asyncio.sleep(0)
     pair.link.hold_back("line", False)
     assert set(await calls) == {1}

@@ -88,7 +88,9 @@ async def test_a_forwarding_loop_is_ended() -> None:
         key, ref = await owned_by(two, one)
         actor_class, message = known(one)
         meta: list[Any] = [["round and round"], {}, None, None, wire.MAX_HOPS]
-        one._parts.incoming.message(None, actor_class, message, [wire.TELL_X, message.number, key, one.view.number, meta])
+        one._parts.incoming.message(
+            None, actor_class, message, [wire.TELL_X, message.number, key, one.view.number, meta]
+        )
         letter = next(iter(one.dead_letters))
         assert letter.method == "note"
         assert f"sent on {wire.MAX_HOPS} times" in letter.reason
@@ -136,15 +138,19 @@ async def test_a_leaving_node_reports_a_failed_forward_to_the_caller() -> None:
         await gates.entered("for ever")
         (number,) = [number for number, call in one._router.calls.items() if call.message.name == "hold"]
         link = two._parts.peers.link("a node that is no member")
-        request = Envelope(message, ["second"], sink=two._parts.peers.link(one.id), number=number)
-        two._parts.incoming.undeliverable(ForwardedMessage(two._host, link, actor_class, key, request, 1, None), "it is gone")
+        request = Envelope(message, ["second"], reply_to=two._parts.peers.link(one.id), number=number)
+        two._parts.incoming.undeliverable(
+            ForwardedMessage(two._host, link, actor_class, key, request, 1, None), "it is gone"
+        )
         with pytest.raises(Unreachable, match="it is gone") as refused:
             await asked
         assert refused.value.certainty is NOT_SENT
         gates.let_go("for ever")
 
         told = Envelope(message, ["told"])
-        two._parts.incoming.undeliverable(ForwardedMessage(two._host, link, actor_class, key, told, 1, None), "it is gone")
+        two._parts.incoming.undeliverable(
+            ForwardedMessage(two._host, link, actor_class, key, told, 1, None), "it is gone"
+        )
         reason = f"{actor_class.name}[{key}]: it is gone (not sent)"
         assert [(letter.method, letter.reason) for letter in two.dead_letters] == [("note", reason)]
 

@@ -20,7 +20,7 @@ def test_searches_agree_with_a_scan(seed: int) -> None:
     for _ in range(600):
         queue = mailbox.queue = mailbox.queue or deque[Envelope]()
         for _ in range(rng.choice([0, 1, 6]) if queue else 40):
-            sent.append(Envelope(nothing, sink=cast("Any", rng.choice(["a", "b", None])), number=len(sent)))
+            sent.append(Envelope(nothing, reply_to=cast("Any", rng.choice(["a", "b", None])), number=len(sent)))
             queue.append(sent[-1])
             model.append(sent[-1])
         if rng.random() < 0.05:
@@ -38,7 +38,7 @@ def test_searches_agree_with_a_scan(seed: int) -> None:
 def test_a_keyed_queue_agrees_with_a_list_also_when_keys_repeat() -> None:
     rng, queue, model = random.Random(0), KeyedQueue(()), list[Envelope]()
     for serial in range(600):
-        model.append(Envelope(cast("Any", serial), sink=cast("Any", "peer"), number=rng.randrange(12)))
+        model.append(Envelope(cast("Any", serial), reply_to=cast("Any", "peer"), number=rng.randrange(12)))
         queue.append(model[-1])
         assert (queue[0], queue[-1], len(queue)) == (model[0], model[-1], len(model))
         if rng.random() < 0.4:

@@ -24,7 +24,7 @@ async def test_the_cancellation_of_a_turn_that_raised_in_its_first_step_spares_t
     await asyncio.sleep(0)  # the actor is idle, and a new window for inline turns opens
     (cell,) = here.node._host.cells()
     refused = submit(hasty.refuse)
-    if (turn := cell.current) is not None and turn.sink is not None:  # as a CANCEL in the same batch of frames does
-        cell.cancel_call(turn.sink, turn.number, expired=False)
+    if (turn := cell.current) is not None and turn.reply_to is not None:  # as a CANCEL in the same batch of frames does
+        cell.cancel_call(turn.reply_to, turn.number, expired=False)
     assert await submit(hasty.work) == "done"
     assert isinstance(await raised(refused), ValueError)

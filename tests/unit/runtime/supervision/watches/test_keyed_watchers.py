@@ -174,7 +174,9 @@ async def test_a_watch_handed_over_twice_notifies_once() -> None:
         quarry = await spawned(c, c.node(1), TEMPORARY)
         hunter = owned(c, Hunter, c.node(2))[0]
         await hunter.watch(quarry)
-        records = [record for node in c.running for record in node.node._parts.supervision.watch_backups._stored.values()]
+        records = [
+            record for node in c.running for record in node.node._parts.supervision.watch_backups._stored.values()
+        ]
         assert len(records) == 2
         assert records[0] == records[1]
         await lose(c, c.node(2), c.node(1))

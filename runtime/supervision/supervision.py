@@ -1,4 +1,4 @@
-"""`ActorLifecycle`: holds the parts of supervision on one node, and passes the host's calls on to them."""
+"""`Supervision`: holds the parts of supervision on one node, and passes the host's calls on to them."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from ..transport.rpc import RpcMethod
 
 
-class ActorLifecycle:
+class Supervision:
     """Spawns, supervises and watches the actors of one node. Its parts find each other through it."""
 
     def __init__(self, host: Host, router: Router, node_calls: NodeCalls, root: Strategy, stop_timeout: float) -> None:
@@ -108,7 +108,7 @@ class ActorLifecycle:
         self.tree_changes = TreeChanges(host, node_calls, self)
         self.provisional = ProvisionalActors(host, node_calls, self)
 
-        # The host calls these methods of the parts directly; see `activation.interfaces.LifecyclePort`.
+        # The host calls these methods of the parts directly; see `activation.interfaces.SupervisionPort`.
         self.spawn = self.spawner.spawn
         self.supervise = self.spawner.supervise
         self.declare = self.declarer.declare
