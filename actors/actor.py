@@ -337,7 +337,8 @@ def _aliases(messages: dict[str, Message]) -> dict[str, tuple[str, ...]]:
 
 def _handler_of(cls: type, name: str, value: Any) -> Method | None:
     """Return the handler that a class attribute provides. A mock keeps the options of the handler that it replaces."""
-    method, declared = method_of(name, value), _declared.get(cls, {}).get(name)
+    method = method_of(name, value)
+    declared = _declared.get(cls, {}).get(name)
     if declared is not None and callable(value) and (method is None or hasattr(value, "mock_calls")):
         streams, options, is_from_sql = declared
         return Method(stand_in(value, streams=streams), streams, options, is_static=False, is_from_sql=is_from_sql)

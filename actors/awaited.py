@@ -20,7 +20,8 @@ def awaited(method: F) -> F:
 
     @functools.wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:
-        running, turn = method(*args, **kwargs), current_turn.get()
+        running = method(*args, **kwargs)
+        turn = current_turn.get()
         if turn is not None and (transaction := turn.cell.transaction) is not None and turn.is_same(transaction.turn):
             transaction.require_await(running)
         return running

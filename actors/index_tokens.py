@@ -70,7 +70,8 @@ def announced(features: Mapping[str, str]) -> set[str]:
 @functools.lru_cache(256)
 def _shape_of(cls: Any) -> str:
     """Describe the fields, the members and the marks that the annotations of a class's state lead to."""
-    kinds, shapes = [cls.__state_type__], list[str]()
+    kinds = [cls.__state_type__]
+    shapes = list[str]()
     for kind in kinds:
         inner = [get_origin(kind), *get_args(kind), getattr(kind, "__value__", None)]  # the last is that of an alias
         is_class = bool(inspect.isclass(kind))

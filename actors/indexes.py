@@ -80,7 +80,11 @@ class DeclaredIndex(Generic[V]):
             raise TypeError(f"index(…, expose={expose!r:.100}): it takes True, for clients to use the index, or False")
         if type(many) is not bool:
             raise TypeError(f"index(…, many={many!r:.100}): it takes True, if the function gives several values")
-        self.name, self.function, self.version, self.expose, self.many = "", function, version, expose, many
+        self.name = ""
+        self.function = function
+        self.version = version
+        self.expose = expose
+        self.many = many
 
     def __set_name__(self, owner: type, attribute: str) -> None:
         """Take the attribute's name."""

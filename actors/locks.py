@@ -51,7 +51,8 @@ class LockAccess(SharedAccess):
         Each holder gets its own fencing token. If callers specify different capacities, the most recent applies. See
         `lock` for the other arguments and the errors.
         """
-        name, places = checked_name("semaphore", name), _count("places", places)
+        name = checked_name("semaphore", name)
+        places = _count("places", places)
         made = self._open("semaphore", "semaphore", name, places, _timeout(timeout), bool(durable))
         return cast("AbstractAsyncContextManager[int, None]", made)
 
@@ -72,7 +73,8 @@ class LockAccess(SharedAccess):
         """
         if isinstance(period, bool) or not isinstance(period, (int, float)) or not 0.001 <= period < math.inf:
             raise ValueError(f"period={period!r:.100}: it takes seconds, at least 0.001")
-        name, limit = checked_name("limiter", name), _count("limit", limit)
+        name = checked_name("limiter", name)
+        limit = _count("limit", limit)
         made = self._open("limiter", name, limit, float(period), _timeout(timeout))
         return cast("AbstractAsyncContextManager[None, None]", made)
 

@@ -54,7 +54,8 @@ def _is_same(one: object, other: object, depth: int = _DEPTH_MAX) -> bool:
         return False
     if type(one) is MethodType and one == other:  # the same function of the same object
         return True
-    ours, theirs = _parts(one), _parts(other)
+    ours = _parts(one)
+    theirs = _parts(other)
     return 0 < len(ours) == len(theirs) and all(_is_same(a, b, depth - 1) for a, b in zip(ours, theirs, strict=True))
 
 

@@ -192,7 +192,8 @@ def find_class(name: str) -> type | None:
         return _by_value.get(name)
     is_main = module_name in MAIN_MODULES or module_name == main_module_name()
     if qualname.startswith("."):  # see `fallback_name`
-        qualname, is_main = qualname[1:], is_main and module_name not in sys.modules
+        qualname = qualname[1:]
+        is_main = is_main and module_name not in sys.modules
     found: object = sys.modules.get("__main__" if is_main else module_name)
     if found is None or not qualname:
         return None

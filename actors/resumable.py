@@ -122,10 +122,8 @@ def current_run() -> CurrentRun | None:
     """Return the workflow run that the calling code belongs to, or None. It is for code that has no ``self``."""
     if (turn := running_turn()) is None or getattr(reply_to := turn.envelope.reply_to, "run_id", None) is None:
         return None
-    step_id, context = (
-        None if reply_to.try_number is None else reply_to.message_id,
-        getattr(turn.cell.actor, "context", None),
-    )
+    step_id = None if reply_to.try_number is None else reply_to.message_id
+    context = getattr(turn.cell.actor, "context", None)
     return CurrentRun(reply_to.run_id, step_id, reply_to.try_number, cast("Context", context))
 
 
@@ -179,7 +177,8 @@ def prepare_resumable(cls: type[Any]) -> None:
         method = None if name.startswith("__") else method_of(name, value)
         if method is None or not method.options.resumable:
             continue
-        has_any, where = True, f"{cls.__qualname__}.{name} is resumable"
+        has_any = True
+        where = f"{cls.__qualname__}.{name} is resumable"
         if not cls.__is_durable__:
             raise TypeError(f"{where}, and its steps are saved with a state: make the class a DurableActor[…]")
         if name.startswith("_") or name in HOOKS:

@@ -58,7 +58,8 @@ class Retry:
             raise TypeError(f"{message.name} streams its reply, and a stream cannot be resumed: iterate over it")
         may_run_twice = self.idempotent or _is_idempotent(ref, message)
         uncertain: Exception | None = None
-        attempt, has_warned = 1, False
+        attempt = 1
+        has_warned = False
         while True:
             try:
                 return await method(*args, **kwargs)

@@ -295,7 +295,8 @@ class RunHandle(Generic[Result_co]):
 
     async def _ask(self, operation: RunVerb, *args: object, retry_window: float | None = None) -> Any:
         ref: ActorRef = self._ref
-        began, pauses = monotonic(), _pauses()
+        began = monotonic()
+        pauses = _pauses()
         given = retry_window or (ref._options and ref._options.timeout)
         while True:
             try:
@@ -308,9 +309,11 @@ class RunHandle(Generic[Result_co]):
 
     async def _stream(self, operation: RunVerb, args: Callable[[], tuple[Any, ...]]) -> AsyncGenerator[Any, None]:
         """Yield the items of an operation's stream, and open another whenever that is cut off."""
-        ref, pauses = _with(self._ref, CallOptions(3 * HEARTBEAT)), _pauses()
+        ref = _with(self._ref, CallOptions(3 * HEARTBEAT))
+        pauses = _pauses()
         while True:
-            method, began = getattr(ref, operation_name(self._handler, operation)), monotonic()
+            method = getattr(ref, operation_name(self._handler, operation))
+            began = monotonic()
             try:
                 async with aclosing(method(self._unique_id or self.id, *args())) as items:
                     async for item in items:

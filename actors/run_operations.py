@@ -46,5 +46,6 @@ def operation_of_unknown_class(class_name: str, handler: str, operation: RunVerb
 def _message(handler: Message, operation: RunVerb) -> Message:
     """The function is never called. It only shows that the class is here, and gives ``start`` its signature."""
     options = HandlerOptions(read_only=True) if operation in _STREAMS else ResumableOptions()
-    name, function = operation_name(handler.name, operation), handler.function
+    name = operation_name(handler.name, operation)
+    function = handler.function
     return Message(handler.class_name, name, function, operation in _STREAMS, options, handler.is_exposed, True)

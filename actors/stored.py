@@ -114,7 +114,11 @@ class Stored(Generic[C]):
             raise TypeError(f"migrate={migrate!r:.100}: it takes a function of the old value and its schema")
         if isinstance(of, str) or isinstance(key, str):
             raise TypeError("a stored collection takes types, such as stored_list(Message); give its name with name=")
-        self.name, self.key, self.of, self.schema, self.migrate = name or "", key, of, schema, migrate
+        self.name = name or ""
+        self.key = key
+        self.of = of
+        self.schema = schema
+        self.migrate = migrate
 
     def __set_name__(self, owner: type, attribute: str) -> None:
         """Take the attribute's name, unless ``name=`` was given."""

@@ -109,7 +109,9 @@ class Topic(ABC, Generic[T]):
 
     def __init__(self, name: str, of: Any, keep: float | None) -> None:
         """Describe the topic; this sends nothing."""
-        self.name, self.type, self.keep = name, of, keep
+        self.name = name
+        self.type = of
+        self.keep = keep
         self._classes = classes_of(of)
 
     def _wrong_type(self, message: object) -> TypeError:
@@ -181,7 +183,8 @@ class Topic(ABC, Generic[T]):
 
 def classes_of(annotation: Any) -> tuple[type[Any], ...]:
     """Return the classes whose instances fit an annotation. The items of containers are not checked."""
-    origin, parts = get_origin(annotation), get_args(annotation)
+    origin = get_origin(annotation)
+    parts = get_args(annotation)
     if origin in (Union, UnionType, Annotated):
         return tuple(cls for part in (parts[:1] if origin is Annotated else parts) for cls in classes_of(part))
     if origin is Literal:

@@ -96,7 +96,8 @@ def using(
         ConfigError: If `timeout` is not a positive number, or the key is not a str of at most 1,024 characters.
     """
     actor = require_ref(ref, "using")
-    asked, last = (timeout, detached, idempotency_key), actor._using
+    asked = (timeout, detached, idempotency_key)
+    last = actor._using
     if last is not None and last[0] == asked:  # `using(ref, timeout=5).add(1)` in a loop keeps its route
         return cast(T, last[1])
     limit = checked_timeout(timeout)

@@ -47,7 +47,9 @@ def host_and_port(text: str) -> tuple[str, int | None]:
         place = place[scheme.end() :].removesuffix("/")
     host, colon, port = place.rpartition(":")
     if (place.startswith("[") and place.endswith("]")) or not colon or _is_ipv6(place):
-        host, colon, port = place, "", ""
+        host = place
+        colon = ""
+        port = ""
     elif ":" in host and not _is_ipv6(host.removeprefix("[").removesuffix("]")):
         host = ""
     host = host.removeprefix("[").removesuffix("]")

@@ -337,7 +337,8 @@ class Driver:
         """Advertise another address if the detected one has gone, or does not lead peers here."""
         if self._own_address is None or self._participant is None:
             return
-        host, view = split_address(self._me.address)[0], self._participant.view
+        host = split_address(self._me.address)[0]
+        view = self._participant.view
         members = {member.id for member in view.members} if view is not None else set[str]()
         try:
             better = self._own_address.better(present_host(self._bound, host), members, now)
@@ -387,7 +388,8 @@ class Driver:
         no actors. Once the certificate is renewed, the node rejoins as a new incarnation.
         """
         assert self._participant is not None
-        me, view = self._participant.me, self._participant.view
+        me = self._participant.me
+        view = self._participant.view
         if self._trust.has_ended and not me.leaving and view is not None and len(view.members) > 1:
             self._is_leaving_for_expiry = True
             self.change(lambda member: replace(member, leaving=True))
@@ -487,7 +489,8 @@ class Driver:
     def _is_authentic(self, link: MembershipLink, envelope: MembershipPacket) -> bool:
         """Return whether the link's peer is authenticated as the envelope's sender, with the sender's pinned key."""
         assert self._participant is not None
-        identity, sender = link.identity, envelope.sender
+        identity = link.identity
+        sender = envelope.sender
         is_another = link.speaker is not None and link.speaker[0] != sender.id
         if is_another or (identity is not None and not identity.speaks_for(sender.id)):
             self._strangers.impostor(sender.id, str(identity or link.speaker))
@@ -670,7 +673,8 @@ class Driver:
     @property
     def _announcement(self) -> Announcement:
         listens_on = None if is_wildcard(self._bound.host) else self._bound.host
-        me, is_detected = self._me, self._own_address is not None
+        me = self._me
+        is_detected = self._own_address is not None
         return Announcement(self._tags, me.id, me.address, is_loopback(self._bound.host), listens_on, is_detected)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -133,7 +133,8 @@ class Participant:
     @property
     def me(self) -> Member:
         """This node's latest member record, which the view may not contain yet."""
-        me, unmarked = self._agreement.me, self._unmarked_record
+        me = self._agreement.me
+        unmarked = self._unmarked_record
         return me if unmarked is None else replace(unmarked, incarnation=me.incarnation)
 
     @property
@@ -182,7 +183,8 @@ class Participant:
             by_tcp: Whether the message came over TCP. Messages that need an authenticated sender are dropped otherwise.
             dialled: The address that this node connected to, if the connection is outgoing.
         """
-        message, sender = envelope.message, envelope.sender
+        message = envelope.message
+        sender = envelope.sender
         if self._has_ended or (not by_tcp and not isinstance(message, DatagramMessage)):
             return []
         if dialled is not None and not self._is_own(sender):
@@ -220,7 +222,8 @@ class Participant:
         Returns:
             None if the message may be received, otherwise the effects of rejecting it.
         """
-        sender, message = envelope.sender, envelope.message
+        sender = envelope.sender
+        message = envelope.message
         if sender.id == self.me.id:
             return None  # `receive` does not trust the content, but must learn of the duplicate id
         shown = message.member.key if isinstance(message, Seeking | Apply) else key
@@ -240,7 +243,8 @@ class Participant:
         return [Warn(what, sender.id, sender.address), *answer]
 
     def _has_replaced(self, envelope: MembershipPacket, held: Member) -> bool:
-        sender, message = envelope.sender, envelope.message
+        sender = envelope.sender
+        message = envelope.message
         if isinstance(message, Seeking | Apply):
             # The connection to an address that has gone stays open, so a process that has moved shows its former run.
             is_sender = (message.member.identity, message.member.address) == (sender.identity, sender.address)
@@ -336,7 +340,8 @@ class Participant:
 
         Nothing changes while a member is of a release that would not know the new run as the successor of this one.
         """
-        me, view = self.me, self.view
+        me = self.me
+        view = self.view
         members = () if view is None else view.members
         if me.leaving or not all(FORMER in member.features for member in (me, *members)):
             return []
@@ -443,7 +448,8 @@ class Participant:
 
     def _check_entry(self, now: float) -> list[Effect]:
         """Advance the entry check, and apply with the record that its state allows."""
-        entry, before = self._entry, self._entry.state
+        entry = self._entry
+        before = self._entry.state
         if entry.view is not None and entry.view.lineage != self._agreement.generation:
             entry = self._entry = self._new_entry_check(self.me)  # it has given that one up
         checked = entry.view

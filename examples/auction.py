@@ -100,7 +100,8 @@ class Site:
     """The web pages of one lot."""
 
     def __init__(self, node: Node, key: str) -> None:
-        self.lot, self.topic = node.ref(Lot, key), node.topic(f"lot {key}", Standing)
+        self.lot = node.ref(Lot, key)
+        self.topic = node.topic(f"lot {key}", Standing)
         self.accepted: list[tuple[int, str]] = []
         self.app = FastAPI()
         self.app.get("/")(lambda: HTMLResponse(PAGE))
@@ -157,7 +158,8 @@ async def serve(cluster: str, seed: str, store: str) -> None:
 
 
 async def start(stack: contextlib.AsyncExitStack, *arguments: str) -> tuple[str, asyncio.subprocess.Process]:
-    command, pipe = [sys.executable, __file__, "--serve", *arguments], asyncio.subprocess.PIPE
+    command = [sys.executable, __file__, "--serve", *arguments]
+    pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
     assert process.stdin is not None
     assert process.stdout is not None

@@ -24,7 +24,11 @@ from dataclasses import dataclass, field
 
 from ringcast import CallError, DurableActor, Node, StoreError, handler, run, stored_list, using
 
-NODES, ACCOUNTS, EACH, AT_ONCE, LIMIT = 3, 20, 100_000, 10, 120.0
+NODES = 3
+ACCOUNTS = 20
+EACH = 100_000
+AT_ONCE = 10
+LIMIT = 120.0
 
 
 @dataclass
@@ -133,7 +137,8 @@ async def main(transfers: int, kills: int) -> int:
         try:
             async with asyncio.timeout(LIMIT), Node(cluster=arguments[1], hosts=[]) as node:
                 await node.wait_for_members(NODES + 1)
-                bank, numbers = Bank(node, plan, kills), list(range(transfers))
+                bank = Bank(node, plan, kills)
+                numbers = list(range(transfers))
                 async with asyncio.TaskGroup() as tasks:
                     tasks.create_task(bank.kill(processes, *arguments))
                     for _ in range(AT_ONCE):

@@ -34,7 +34,8 @@ def summarize(target: str, path: str) -> str:
     """The result's name depends only on the input, so a task that runs twice replaces its own object."""
     from pyarrow import parquet
 
-    files, result = bucket().fs, f"{target.removeprefix('s3://').rstrip('/')}/{path.partition('/')[2]}"
+    files = bucket().fs
+    result = f"{target.removeprefix('s3://').rstrip('/')}/{path.partition('/')[2]}"
     sales = parquet.read_table(path, columns=["shop", "cents"], filesystem=files)
     parquet.write_table(sales.group_by("shop").aggregate([("cents", "sum")]), result, filesystem=files)
     return f"s3://{result}"

@@ -167,7 +167,8 @@ class Census:
         self._pauses += [asyncio.create_task(pause_of(ref, now)) for ref in probed]
 
     async def _summarize(self, counts: Counter[str], tallies: list[Tally]) -> None:
-        report, pauses = self.report, await asyncio.gather(*self._pauses)
+        report = self.report
+        pauses = await asyncio.gather(*self._pauses)
         report.seconds = round(time.perf_counter() - self._start, 3)
         report.messages += len(pauses)
         report.messages_per_second = int(report.messages / report.seconds)
@@ -204,7 +205,8 @@ async def driver_node(cluster: str, console: Console) -> AsyncGenerator[Node]:
 
 async def watch(nodes: int, kill: int, limit: int | None, console: Console, log: IO[bytes], folder: str) -> None:
     """Count at an easy pace until interrupted, while nodes are killed and replaced."""
-    cluster, store = f"census-{os.getpid()}", f"sqlite:///{folder}/state.db"
+    cluster = f"census-{os.getpid()}"
+    store = f"sqlite:///{folder}/state.db"
 
     async def count(node: Node) -> None:
         for number, path in enumerate(itertools.cycle(standard_library(limit))):
@@ -236,7 +238,9 @@ async def watch(nodes: int, kill: int, limit: int | None, console: Console, log:
 
 
 async def census(nodes: int, kill: int, limit: int | None, console: Console, log: IO[bytes], folder: str) -> Report:
-    cluster, store, files = f"census-{os.getpid()}", f"sqlite:///{folder}/state.db", standard_library(limit)
+    cluster = f"census-{os.getpid()}"
+    store = f"sqlite:///{folder}/state.db"
+    files = standard_library(limit)
     alone = await start("--alone", *(["--limit", str(limit)] if limit else []), log=log)
     assert alone.stdout
     answer = asyncio.create_task(alone.stdout.read())

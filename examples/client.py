@@ -60,7 +60,8 @@ async def customer(address: str, credential: Path) -> None:
 def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
-        secret, credential = str(folder / "secret"), folder / "web.credential"
+        secret = str(folder / "secret")
+        credential = folder / "web.credential"
         subprocess.run([*COMMAND, "new", secret], check=True, stdout=subprocess.DEVNULL)
         issue = ["issue", "--role", "client", "--name", "web", "--allow", "Cart.add", "--allow", "Cart.empty"]
         issue += ["--cluster", "shop", "--secret", secret, "--out", str(credential)]

@@ -43,7 +43,8 @@ class Right(Actor):
 
 async def main() -> None:
     async with Node(cluster="cycle-example") as node:
-        left, right = node.ref(Left, "l"), node.ref(Right, "r")
+        left = node.ref(Left, "l")
+        right = node.ref(Right, "r")
         try:
             await left.play()
         except CallCycle as error:

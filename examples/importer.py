@@ -100,8 +100,10 @@ async def main(count: int) -> int:
         importers = [await start(stack, *arguments) for _ in range(2)]
         await node.wait_for_members(3)
         imported = await stack.enter_async_context(node.topic("imported", int).subscribe())
-        queue, products = node.queue("to import", int, tries=10), node.dict("products", Product)
-        began, missing = time.monotonic(), set(catalogue.products)
+        queue = node.queue("to import", int, tries=10)
+        products = node.dict("products", Product)
+        began = time.monotonic()
+        missing = set(catalogue.products)
         await asyncio.gather(*(queue.put(number, id=number) for number in missing))
         with Progress() as progress:
             bar = progress.add_task("importing", total=count)
@@ -114,7 +116,8 @@ async def main(count: int) -> int:
                 if len(missing) <= count / 2 and len(importers) == 2:
                     importers.pop().kill()
                     print(f"killed a node after {count - len(missing)} products")
-        seconds, requests = time.monotonic() - began, catalogue.requests.total()
+        seconds = time.monotonic() - began
+        requests = catalogue.requests.total()
         stored = await products.get_many(catalogue.products)
     print(f"{requests} requests in {seconds:.1f} s, with a limit of {PER_SECOND} a second")
     is_right = stored == catalogue.products and requests <= PER_SECOND * (seconds + 0.2)

@@ -16,11 +16,13 @@ import polars as pl
 
 import ringcast
 
-FILES, ROWS = 8, 1_050_000
+FILES = 8
+ROWS = 1_050_000
 
 
 def generate(folder: Path, number: int) -> Path:
-    sale, path = pl.int_range(number * ROWS, (number + 1) * ROWS), folder / f"{number}.sales.parquet"
+    sale = pl.int_range(number * ROWS, (number + 1) * ROWS)
+    path = folder / f"{number}.sales.parquet"
     sales = pl.select(sale=sale, customer=sale.hash(1) // 2, cents=sale * 7919 % 1_000_003 - 1000, shop=sale % 50)
     sales.write_parquet(path, compression="uncompressed")
     return path

@@ -102,7 +102,8 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
             warnings.warn(f"joblib's backend 'ringcast' ignores {', '.join(ignored)}", stacklevel=2)
         setup = options.get("initializer"), options.get("initargs", ()), options.get("maxtasksperchild")
         self._setup = checked_workers(None, *setup)
-        count, limit = self.effective_n_jobs(n_jobs), options.get("max_nbytes")
+        count = self.effective_n_jobs(n_jobs)
+        limit = options.get("max_nbytes")
         if count > 1 and options.get("mmap_mode") in ("r+", "w+"):
             raise ConfigError(
                 "workers on several nodes cannot write to one array: return results, or use mmap_mode='c'"
@@ -135,7 +136,8 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
 
     def stop_call(self) -> None:
         """Cancel what remains of the call, and release its arrays."""
-        call, self._call = self._call, None
+        call = self._call
+        self._call = None
         if call is not None:
             call.close()
 
@@ -148,11 +150,13 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         self.reset_batch_stats()
 
     def _task_options(self, executor: TaskExecutor) -> TaskOptions:
-        options, dispatcher = executor._options_for(run_batch), executor._dispatcher
+        options = executor._options_for(run_batch)
+        dispatcher = executor._dispatcher
         if self.inner_max_num_threads is not None:  # it is an upper limit, so tasks must not wait for a larger node
             options = options._replace(slots=max(1, min(self.inner_max_num_threads, dispatcher.most_slots)))
         if self._setup != Workers():
-            outer, inner = executor._workers, self._setup
+            outer = executor._workers
+            inner = self._setup
             both = Workers(outer.most, outer.calls + inner.calls, inner.tasks_each or outer.tasks_each)
             group = make_group(dispatcher.packing, both, is_reused=True)
             group.quota = group.quota if options.group is None else options.group.quota
@@ -192,7 +196,9 @@ class _Call:
         at_once: float,
         has_failed: Callable[[], bool],
     ) -> None:
-        self._executor, self._at_once, self._has_failed = executor, at_once, has_failed
+        self._executor = executor
+        self._at_once = at_once
+        self._has_failed = has_failed
         self._options = options
         self._sharing = ArraySharing(shared_bytes, executor.put)
         self._finished: SimpleQueue[Future[Any] | None] = SimpleQueue()

@@ -85,7 +85,8 @@ class Logger:
             output = getattr(bound, "_logger", None)
             if isinstance(output, (structlog.PrintLogger, structlog.WriteLogger, structlog.BytesLogger)):
                 bound._logger = _BestEffort(output)
-            self._bound, self._follows_application = bound, is_configured
+            self._bound = bound
+            self._follows_application = is_configured
         return partial(self._log, name) if name in _KEPT_LEVELS else getattr(self._bound, name)
 
     def _log(self, method: str, /, event: Any = None, *args: Any, **fields: Any) -> None:
@@ -132,7 +133,9 @@ def _kind(values: dict[str, Any]) -> str:
 def _keep(method: str, event: str, values: dict[str, Any]) -> None:
     """Keep the text of an event for reports."""
     actor = str(values["actor"])[:1000] if values.get("actor") else None
-    handler, why, kind = values.get("handler"), _cause(values), _kind(values)
+    handler = values.get("handler")
+    why = _cause(values)
+    kind = _kind(values)
     earlier = _warnings.pop(key := (values.get("node"), event, actor, kind), None)
     times = 1 if earlier is None else earlier.times + 1
     why = f"{handler}: {why}" if handler else why

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from .runtime.node.node import Node
     from .runtime.stores import Store
 
-_FOLDER, _GROUP = "RINGCAST_TEST_DATA", "RINGCAST_GROUP"
+_FOLDER = "RINGCAST_TEST_DATA"
+_GROUP = "RINGCAST_GROUP"
 _ASYNCIO_FIXTURES = "ringcast_asyncio_fixtures"
 _before = pytest.StashKey[dict[str, str | None]]()
 
@@ -140,7 +141,8 @@ def pytest_runtest_teardown() -> Generator[None, None, None]:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Parametrize each simulated test by seed."""
     if getattr(metafunc.function, "is_ringcast_simulated", False):
-        first, count = metafunc.config.option.ringcast_seed, metafunc.config.option.ringcast_seeds
+        first = metafunc.config.option.ringcast_seed
+        count = metafunc.config.option.ringcast_seeds
         seeds = range(first, first + count)
         metafunc.parametrize("ringcast_seed", seeds, ids=[f"seed {seed}" for seed in seeds])
 

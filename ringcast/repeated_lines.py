@@ -39,7 +39,8 @@ class RepeatedLines:
 
     def offer(self, node: object, kind: Hashable, write: Write, burst: int = BURST) -> None:
         """Write a line now, or hold it back. Without an event loop, held lines are counted by the next one."""
-        key, now = (node, kind), monotonic()
+        key = (node, kind)
+        now = monotonic()
         period = self._periods.get(key)
         if period is None or not 0 <= now - period.began < PERIOD:
             held = 0 if period is None else period.held
@@ -53,7 +54,8 @@ class RepeatedLines:
                 with contextlib.suppress(RuntimeError):
                     left = period.began + PERIOD - now
                     asyncio.get_running_loop().call_later(left, self._on_due, key, period.began, context=Context())
-            period.held, period.latest = period.held + 1, write
+            period.held = period.held + 1
+            period.latest = write
 
     def flush(self, node: object) -> None:
         """Write what is held back for a node that ends, and forget the node."""

@@ -386,7 +386,8 @@ class Cluster(IndexAccess):
             Unreachable: If no member hosts the actor's class.
             LookupError: If the view is outdated and the owner is no longer running.
         """
-        target, classes = require_ref(ref, "owner"), self._any().node._host.classes
+        target = require_ref(ref, "owner")
+        classes = self._any().node._host.classes
         if target._node is not None:  # a spawned actor may have moved from its original node
             for node in self.nodes:
                 if node.is_running and target._key in node.node._host.classes.named(target._type_name).cells:

@@ -88,7 +88,8 @@ class Authority:
         purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
         if self.role == NODE:
             purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
-        from_, until = datetime.fromtimestamp(now - _SKEW, UTC), datetime.fromtimestamp(now + ttl, UTC)
+        from_ = datetime.fromtimestamp(now - _SKEW, UTC)
+        until = datetime.fromtimestamp(now + ttl, UTC)
         from_ = min(from_, until - timedelta(seconds=1))
         uri = x509.UniformResourceIdentifier(identity_uri(cluster, self.role, name))
         shown = f"{self.role} {name}".encode()[:64].decode(errors="ignore")  # X.509 counts bytes

@@ -127,7 +127,8 @@ def identity_of(der: bytes) -> Identity:
         certificate = x509.load_der_x509_certificate(der)
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         ours = [uri for uri in names.get_values_for_type(x509.UniformResourceIdentifier) if uri.startswith("ringcast:")]
-        key, until = certificate.public_key(), certificate.not_valid_after_utc.timestamp()
+        key = certificate.public_key()
+        until = certificate.not_valid_after_utc.timestamp()
         allow = _allowed(certificate)
         signer = [str(part.value) for part in certificate.issuer.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
     except Exception as error:  # the parser raises many exception types for malformed input
@@ -148,7 +149,8 @@ def _parts(uri: str) -> tuple[Role, str, str]:
     if match is None:
         raise HandshakeRefused(f"the certificate names {uri[:200]!r}, not ringcast://CLUSTER/node/NAME")
     role: Role = NODE if match[2] == NODE else CLIENT
-    cluster, name = unquote(match[1]), unquote(match[3])
+    cluster = unquote(match[1])
+    name = unquote(match[3])
     if len(name) > NAME_MAX or not (cluster + name).isprintable():
         raise HandshakeRefused(f"the certificate names {uri[:200]!r}: the limit is {NAME_MAX} printable characters")
     if identity_uri(cluster, role, name) != uri:

@@ -208,7 +208,9 @@ class Certificates:
 
     def __init__(self, *, ca: str | os.PathLike[str], cert: str | os.PathLike[str], key: str | os.PathLike[str]):
         """Take the paths of three PEM files: the trusted CAs, the certificate (with its chain), and its private key."""
-        self.ca, self.cert, self.key = path_of(ca), path_of(cert), path_of(key)
+        self.ca = path_of(ca)
+        self.cert = path_of(cert)
+        self.key = path_of(key)
 
     def __repr__(self) -> str:
         """Show the paths, hiding any value that looks like a secret."""
@@ -226,7 +228,8 @@ class Certificates:
         if any(holds_secret(str(path)) for path in (self.ca, self.cert, self.key)):
             raise ConfigError(f"{self}: each takes the path of a PEM file, not its content")
         try:
-            authorities, chain = normalised(self.ca.read_bytes()), normalised(self.cert.read_bytes())
+            authorities = normalised(self.ca.read_bytes())
+            chain = normalised(self.cert.read_bytes())
         except OSError as error:
             raise ConfigError(f"{self}: {error.filename} cannot be read: {error.strerror}") from error
         private = read_private(self.key, "the private key")

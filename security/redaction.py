@@ -58,7 +58,9 @@ def shown_address(text: str) -> str:
     if scheme in ("sqlite", "file"):  # a path has no user, and may contain any character
         return text
     if not colon or "@" in scheme:
-        scheme, colon, rest = "", "", text
+        scheme = ""
+        colon = ""
+        rest = text
     place = rest.rpartition("@")[2]
     bare, mark, _ = place.partition("?")
     return f"{scheme}{colon}{bare.partition('#')[0]}{'?…' if mark else ''}"

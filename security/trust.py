@@ -118,7 +118,8 @@ class Trust:
         material = self._origin.material(self.cluster, self.node_id, self._own, now)
         if not isinstance(self._origin, FromCredential):
             return material
-        credential, dropped = Credential.read(self._origin.path), self._dropped
+        credential = Credential.read(self._origin.path)
+        dropped = self._dropped
         keys = [
             pair for pair in zip(material.gossip_keys, material.tags, strict=True) if pair[0][0].hex() not in dropped
         ]
@@ -268,7 +269,8 @@ class Trust:
         return self._context(channel, serves=False) if self.is_encrypted else None
 
     def _context(self, channel: bytes, *, serves: bool) -> ssl.SSLContext:
-        contexts, material = self._contexts, self._material
+        contexts = self._contexts
+        material = self._material
         context = contexts.get((channel, serves))
         if context is None:
             leaf = material.for_clients if channel == CLIENTS else material.leaf
@@ -307,7 +309,8 @@ class Trust:
     def follow(self, node: Identity) -> None:
         """Sign with `Secret.verbatim` from now on if this authenticated node does, because it may know no other key."""
         if isinstance(self._origin, FromSecret) and node.signed_by == self._material.verbatim is not None:
-            self._origin, self._seen = replace(self._origin, signs_verbatim=True), (None,)
+            self._origin = replace(self._origin, signs_verbatim=True)
+            self._seen = (None,)
             self._reread(self._clock())
 
     @property
@@ -335,7 +338,8 @@ class Trust:
         if seen == self._seen and self._read_at - SET_BACK <= now < self._material.renew_at:
             self._log_expiry(now)
             return False
-        self._seen, self._read_at = seen, now
+        self._seen = seen
+        self._read_at = now
         try:
             material = self._read(now)
         except ConfigError as error:
@@ -349,7 +353,9 @@ class Trust:
             )
             return False
         changed = material.accepted != self._material.accepted or material.signing != self._material.signing
-        self._material, self._identity, self._contexts = material, identity, {}
+        self._material = material
+        self._identity = identity
+        self._contexts = {}
         what = "the keys of the secret have changed" if changed else "certificate renewed"
         if changed:
             audit("keys changed", node=self.node_id, signs=self.signing, accepts=" ".join(self.accepted))

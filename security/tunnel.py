@@ -73,7 +73,8 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
             prologue: Bytes to send in plaintext before the handshake.
         """
         super().__init__()
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
         self._cipher = inner_tls_object(self._tls)
         """The C object to which `SSLObject.read` and `write` only delegate."""
@@ -233,7 +234,8 @@ class Tunnel(asyncio.Protocol, asyncio.Transport):
             self._raw.write(self._outgoing.read())
 
     def _end(self, error: Exception | None) -> None:
-        self._is_open, self._is_closing = False, True
+        self._is_open = False
+        self._is_closing = True
         if not self._has_ended:
             self._has_ended = True
             self._inside.connection_lost(error)

@@ -249,7 +249,8 @@ class Agreement:
             assert self._joiner is not None, "a node looks for a generation or has one"
             self._joiner.dissolve(now)
             return []
-        self._state.ending, self._state.may_rejoin = why, False
+        self._state.ending = why
+        self._state.may_rejoin = False
         return self._conclude([], now)
 
     def start_over(self, why: str, now: float, *, after: int = 0) -> list[Effect]:
@@ -348,7 +349,9 @@ class Agreement:
 
     def _release_held(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        held, self._held, state = self._held, {}, self._state
+        held = self._held
+        self._held = {}
+        state = self._state
         for key, (message, sender, until) in held.items():
             if state is None or state.ending is not None or message.generation != state.view.lineage or now > until:
                 continue
@@ -366,7 +369,8 @@ class Agreement:
         return []
 
     def _warn_of_copy(self, subject: str, sender: MemberClaim) -> list[Effect]:
-        is_new, self._warned_of = subject != self._warned_of, subject
+        is_new = subject != self._warned_of
+        self._warned_of = subject
         what = (
             "a node of this cluster's name and secret stays apart, because it does not see the same cluster's row: it "
             "runs on a copy of the store, or one side does not reach the store"

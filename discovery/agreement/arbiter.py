@@ -166,7 +166,8 @@ class Arbiter:
     ) -> list[Effect]:
         """Make the next request if it is due. `new_generation` makes up a name for a generation that is founded now."""
         if isinstance(standing, GenerationState):
-            self._has_started, self._member_at = True, now
+            self._has_started = True
+            self._member_at = now
         elif self._pace.factor > 1:
             self.own_entry.was_slow()
         if self._request is not None or (now < self._ask_at and self._is_routine(standing, now)):
@@ -220,19 +221,22 @@ class Arbiter:
         if request.new is not None and not request.is_knock:
             nonce = f"{self._mark}{self._rng.getrandbits(64):016x}"
             request = replace(request, new=replace(request.new, nonce=nonce, process=""))
-        self._request, self._sent_at = request, request.sent
+        self._request = request
+        self._sent_at = request.sent
         self._ask_at = request.sent + self._timeout / REQUESTS * self._rng.uniform(0.9, 1.0)
         return AskStore(request.new)
 
     def _may_carry_on(self, state: GenerationState) -> bool:
         """Return whether the row shows that no view after this member's has been decided."""
-        row, view = self.watch.row, state.view
+        row = self.watch.row
+        view = state.view
         is_last = row is not None and self._names(view) and row.number == view.number and bool(row.addresses)
         return is_last and state.is_member and is_guarded(view)
 
     def _knock(self, joiner: Joiner, now: float) -> ClusterRowContents | None:
         """Return the row with this node among its guests, if that is of use."""
-        row, is_free = self.watch.row, self._is_free(joiner, now)
+        row = self.watch.row
+        is_free = self._is_free(joiner, now)
         if not follows_row(joiner.me) or not self.watch.is_current(now):
             return None
         if is_free and joiner.generation is None and not joiner.needs_votes:
@@ -259,7 +263,8 @@ class Arbiter:
 
     def _is_free(self, standing: GenerationState | Joiner, now: float) -> bool:
         """Return whether no member of the row's generation can count on the row."""
-        watch, row = self.watch, self.watch.row
+        watch = self.watch
+        row = self.watch.row
         if not watch.is_current(now):
             return False
         has_ended = isinstance(standing, Joiner) and row is not None and self._has_ended(row)
@@ -279,7 +284,9 @@ class Arbiter:
 
     def _beat(self, state: GenerationState, now: float) -> ClusterRowContents | None:
         """Return the row that this node would write, as a member with a lease or as a voter that waits for the row."""
-        row, view, awaited = self.watch.row, state.view, self._awaited
+        row = self.watch.row
+        view = state.view
+        awaited = self._awaited
         if row is None or not self._names(view):
             return self._row_of(view) if state.has_lease(now) and self._is_free(state, now) else None
         if is_ahead(row, view):
@@ -302,14 +309,17 @@ class Arbiter:
         highest = max(self.watch.highest, view.number)
         new = ClusterRowContents(view.lineage, view.number, addresses, is_decided_by_store(view), timeout, "", highest)
         new = replace(new, alternatives=alternatives_of(view))
-        row, classes = self.watch.row, self._classes
+        row = self.watch.row
+        classes = self._classes
         if row is not None and self._names(view):
-            new, classes = replace(new, guests=kept_guests(row, view)), classes | row.classes
+            new = replace(new, guests=kept_guests(row, view))
+            classes = classes | row.classes
         return replace(new, checks_guests=checks_guests(view), classes=frozenset(sorted(classes)[:_CLASSES_MAX]))
 
     def _is_urgent(self, standing: GenerationState | Joiner, request: _Request, now: float) -> bool:
         """Return whether a swap is more than a beat, or the member's anchor is about to expire."""
-        row, new = self.watch.row, request.new
+        row = self.watch.row
+        new = request.new
         if isinstance(standing, Joiner) or row is None or new is None or _subject(row) != _subject(new):
             return True
         return self._is_anchor_short(standing, now)
@@ -340,7 +350,8 @@ class Arbiter:
         Returns:
             The generation that the swap has founded, or the view that it has decided.
         """
-        request, self._request = self._request, None
+        request = self._request
+        self._request = None
         assert request is not None, "each answer has a request"
         if not is_swapped or request.is_knock:
             self.watch.saw(request.new if is_swapped else row, request.sent, now)
@@ -382,7 +393,8 @@ class Arbiter:
             return self._follow_own(standing, row, now)
         if self._must_yield(standing, row, now):
             self._left = standing.view.lineage
-            standing.ending, standing.may_rejoin = "the store names another lineage of this cluster", False
+            standing.ending = "the store names another lineage of this cluster"
+            standing.may_rejoin = False
         return [*self._dials(row, standing.me, now), *self._warn(row, now)]
 
     def _follow_own(self, state: GenerationState, row: ClusterRowContents, now: float) -> list[Effect]:
@@ -451,7 +463,8 @@ class Arbiter:
 
     def has_proof(self, applicant: Member, view: View, now: float) -> bool:
         """Return whether the row has shown an applicant's entry, or is another cluster's, so that it can make none."""
-        row, name = self.watch.row, guest_of(applicant).name
+        row = self.watch.row
+        name = guest_of(applicant).name
         if row is not None and row.is_foreign:
             return self.watch.is_live(now)
         if row is None or not self._names(view):
@@ -492,11 +505,13 @@ class Arbiter:
         since = since if now < last + self._timeout / 2 else now
         self._serving[sender] = since, now
         if now >= since + _ALONE * self._timeout:
-            state.ending, state.may_rejoin = "the other members reach the store, and this one does not", False
+            state.ending = "the other members reach the store, and this one does not"
+            state.may_rejoin = False
 
     def permits(self, proposed: View, state: GenerationState) -> bool:
         """Return whether a voter may accept the next view. If not, its next swap prepares the row for it."""
-        view, row = state.view, self.watch.row
+        view = state.view
+        row = self.watch.row
         if proposed.number != view.number + 1 or not is_decided_by_store(view):
             return True
         is_open = is_decided_by_store(proposed)
@@ -528,7 +543,8 @@ class Arbiter:
 
     def reason(self, standing: GenerationState | Joiner, now: float) -> str:
         """Return what a node that does not serve waits for, if that is the row; otherwise an empty string."""
-        watch, row = self.watch, self.watch.row
+        watch = self.watch
+        row = self.watch.row
         if isinstance(standing, GenerationState):
             if not is_decided_by_store(standing.view):
                 return ""

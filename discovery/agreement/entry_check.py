@@ -125,7 +125,8 @@ class EntryCheck:
         """Update the state, and return the requests that are due. `me` is the node's whole record."""
         if self.view is None:
             return []
-        undialled, not_dialled_by = self._undialled(me), self._not_dialled_by(me)
+        undialled = self._undialled(me)
+        not_dialled_by = self._not_dialled_by(me)
         if not checks_paths(self.view) or not (undialled or not_dialled_by):
             self._pass()
             return []

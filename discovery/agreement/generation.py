@@ -212,14 +212,16 @@ class GenerationState:
 
     def anchor(self, until: float) -> list[Effect]:
         """Let this run act until the given time, as far as the cluster's row is concerned."""
-        before, self.anchored_until = self._until, max(self.anchored_until, until)
+        before = self._until
+        self.anchored_until = max(self.anchored_until, until)
         return [LeaseUntil(self._until)] if self._until > before else []
 
     def spare(self, sent: float) -> list[Effect]:
         """Let this run act for a lease from `sent`, at which time the row had announced no next view."""
         if not self.is_member or self.is_released or self.has_departed:
             return []
-        before, self._spared_until = self._until, sent + self._profile.lease
+        before = self._until
+        self._spared_until = sent + self._profile.lease
         return [LeaseUntil(self._until)] if self._until > before else []
 
     def announced(self, now: float) -> None:

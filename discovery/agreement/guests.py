@@ -44,7 +44,8 @@ COPY = (
 
 def needs_proof(applicant: Member, state: GenerationState) -> bool:
     """Return whether an applicant must show up among the row's guests. Another store's id is refused without that."""
-    view, held = state.view, state.view.member(applicant.id)
+    view = state.view
+    held = state.view.member(applicant.id)
     if not follows_row(applicant) or not any(map(follows_row, voters_of(view))):
         return False
     if not fits_store(applicant, view.members) or (held is not None and held.has_record):

@@ -120,7 +120,8 @@ class Joiner:
         self._voted_at = float("-inf")
         self._target: _Target | None = None
         self._retry_at = now
-        self._early_since, self._early_rounds = now, 0
+        self._early_since = now
+        self._early_rounds = 0
         self._peers: tuple[str, ...] = ()
         self._next_bystander = 0
         self._unanswered_rounds = 0
@@ -187,7 +188,8 @@ class Joiner:
             target = None
         if target is None:
             target = self.set_target(meet.generation, meet.voters, now)
-        target.heard_at, target.voters = now, meet.voters
+        target.heard_at = now
+        target.voters = meet.voters
         self._unanswered_rounds = 0
         target.announcers.add(sender.id)
         target.left -= self._addresses_of(sender.id, sender.address)
@@ -209,7 +211,8 @@ class Joiner:
 
     def abandon(self, now: float) -> None:
         """Give up the target generation, and search again."""
-        self._target, self._since = None, now
+        self._target = None
+        self._since = now
         self._retry_early(now)
 
     def hurry(self, now: float) -> None:
@@ -218,7 +221,8 @@ class Joiner:
 
     def _retry_early(self, now: float) -> None:
         if now >= self._early_since + self._profile.retry:
-            self._early_since, self._early_rounds = now, 0
+            self._early_since = now
+            self._early_rounds = 0
         self._early_rounds += 1
         if self._early_rounds <= _EARLY_ROUNDS:
             self._retry_at = now
@@ -227,7 +231,8 @@ class Joiner:
         """Abandon a silent target, and resend `Seeking` or `Apply` when due."""
         target = self._target
         if target is not None and now >= target.heard_at + _SILENCE_LEASES * self._profile.lease * self._pace.factor:
-            self._target, self._since = None, now
+            self._target = None
+            self._since = now
         if now < self._retry_at:
             return []
         self._retry_at = now + self._profile.retry * self._stretch() * self._rng.uniform(0.75, 1.5)
@@ -265,7 +270,8 @@ class Joiner:
 
     def is_due(self, now: float) -> bool:
         """Return whether this node must found a generation now."""
-        founding, window = self._founding, self._profile.discovery_window
+        founding = self._founding
+        window = self._profile.discovery_window
         if self._target is not None or not self.is_candidate:
             return False
         if not founding.has_discovery:
@@ -279,7 +285,8 @@ class Joiner:
 
     def waiting_reason(self, now: float) -> WaitingReason:
         """Return the reason why this node is not in a view yet."""
-        target, founding = self._target, self._founding
+        target = self._target
+        founding = self._founding
         if target is not None:
             at = ", ".join(target.voters) or "the addresses that discovery shows"
             what = (

@@ -127,7 +127,8 @@ class NextViewPlanner:
         incarnation, address = self._addresses.get(member.id, (0, ""))
         claim = self._claims.get(member.id)
         if claim is not None and claim.incarnation > incarnation:
-            incarnation, address = claim.incarnation, claim.address
+            incarnation = claim.incarnation
+            address = claim.address
         return address if incarnation >= member.incarnation else member.address
 
     def located(self, member: Member) -> Member:

@@ -44,11 +44,13 @@ VOTERS_MAX = 7
 @once_per_view
 def voters_of(view: View) -> tuple[Member, ...]:
     """Return the members that vote on the next view, most senior first."""
-    staying, callers = [member for member in view.members if not member.leaving], callers_of(view)
+    staying = [member for member in view.members if not member.leaving]
+    callers = callers_of(view)
     hosts = [member for member in staying if member.id not in callers]
     spare = [member for member in staying if member.id in callers]
     if not hosts:
-        hosts, spare = spare, []
+        hosts = spare
+        spare = []
     if _knows_machines(view):
         chosen = spread_voters(hosts, spare, VOTERS_MAX)
     else:

@@ -57,7 +57,10 @@ class RowWatch:
             self.written_after = self._sent
         if has_changed or not self.is_current(now):
             self._same_since = now
-        self.row, self.trouble, self._sent, self._answered = row, "", sent, now
+        self.row = row
+        self.trouble = ""
+        self._sent = sent
+        self._answered = now
         if row is not None:
             self._has_had_row = True
             self.highest = max(self.highest, row.highest)

@@ -53,7 +53,8 @@ def domains_of(member: Member) -> Domains:
 
 def far_apart(nodes: Sequence[str], domains: Mapping[str, Domains], count: int) -> list[str]:
     """Return the first of some nodes, and after it each time the first that shares least with those before."""
-    chosen, rest = list(nodes[:1]), list(nodes[1:])
+    chosen = list(nodes[:1])
+    rest = list(nodes[1:])
 
     def shared(node: str) -> list[int]:
         own = domains[node]
@@ -77,7 +78,9 @@ def spread_voters(hosts: Sequence[Member], callers: Sequence[Member], most: int)
     rest: list[Member] = list(hosts)
     lined_up: list[Member] = []
     choices: list[tuple[Member, ...]] = []
-    zones, machines, containers = Counter[str](), Counter[str](), Counter[str]()
+    zones = Counter[str]()
+    machines = Counter[str]()
+    containers = Counter[str]()
 
     def crowding(member: Member) -> tuple[int, int, int]:
         zone, machine, container = domains[member.id]

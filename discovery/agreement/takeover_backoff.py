@@ -39,7 +39,8 @@ class TakeoverBackoff:
 
     def saw(self, row: ClusterRowContents, now: float) -> None:
         """Record the row that the store has answered with."""
-        before, self._row = self._row, row
+        before = self._row
+        self._row = row
         if len(row.addresses) > 1:
             self._losses = 0
         elif before is not None and before.generation != row.generation and _is_awaited_founder(before):

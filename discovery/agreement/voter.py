@@ -73,7 +73,8 @@ class Voter:
         Without this, a voter with a full disk would be sealed by a vote that it cannot send, and would renew no leases.
         """
         known = written if written is not None and written.view == self.view else Record(0)
-        self.promised, self.vote = known.promised, known.vote
+        self.promised = known.promised
+        self.vote = known.vote
         asked = [self.vote.view] if self.vote is not None else []
         asked += [self._held.message.view] if self._held is not None else []
         self.frozen = frozenset(who for view in asked for who in self._left_out(view))

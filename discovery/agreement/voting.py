@@ -63,7 +63,8 @@ class Voting:
 
     def install(self, view: View, now: float) -> None:
         """Vote on the successor of `view` from now on."""
-        self.decided, self.is_view_wanted = None, False
+        self.decided = None
+        self.is_view_wanted = False
         self.voter.install(view, now)
         self.proposer.reset()
         self._death_checks.clear()

@@ -60,7 +60,8 @@ class LogThrottle:
         """Return the reason to log now, or "" if none is due."""
         what = waiting_reason.waits_for
         if not what:
-            self._since, self._logged = None, ""
+            self._since = None
+            self._logged = ""
             return ""
         if self._since is None or waiting_reason.view.lineage != self._generation:
             self._since, self._generation = now, waiting_reason.view.lineage
@@ -69,5 +70,7 @@ class LogThrottle:
             pause = 0.0  # it takes about as long to find as the first line to appear, and says what to do
         if now < self._since + self._seconds or now < self._logged_at + pause:
             return ""
-        self._logged, self._logged_at, self._has_logged_path = what, now, waiting_reason.is_for_path
+        self._logged = what
+        self._logged_at = now
+        self._has_logged_path = waiting_reason.is_for_path
         return what

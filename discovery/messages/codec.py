@@ -59,7 +59,8 @@ class MembershipCodec:
 
     def encode(self, envelope: MembershipPacket) -> bytes:
         """Return the envelope as bytes, unsealed."""
-        sender, message = envelope.sender, envelope.message
+        sender = envelope.sender
+        message = envelope.message
         fields: list[object] = [
             PROTOCOL,
             self._tag,

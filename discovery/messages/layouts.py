@@ -112,7 +112,9 @@ VOTE: Field[Vote] = _record(Vote, BALLOT, VIEW)
 _CHARTER: Field[Charter] = _record(Charter, _TEXT, _NUMBER)
 _BITS: Field[int] = Field(_write_bits, _read_bits)
 _DENIAL: Field[Denial] = Field(int, lambda value: Denial(number_of(value)))
-_ADDRESSES, _VIEWS, _IDENTITIES = _tuple_of(_ADDRESS), _tuple_of(VIEW), _tuple_of(_IDENTITY)
+_ADDRESSES = _tuple_of(_ADDRESS)
+_VIEWS = _tuple_of(VIEW)
+_IDENTITIES = _tuple_of(_IDENTITY)
 
 _PARTS: dict[type[Message], tuple[Field[Any], ...]] = {
     membership.Ping: (_NUMBER, _NODE_ID),

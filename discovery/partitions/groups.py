@@ -118,7 +118,8 @@ class Groups:
 
         A member that another has not reached is among them only if no reached member hosts the class.
         """
-        hosts, unreached = self.possible_hosts(view), unreached_ids(view)
+        hosts = self.possible_hosts(view)
+        unreached = unreached_ids(view)
         if not unreached:
             return hosts
         return {name: tuple(one for one in ids if one not in unreached) or ids for name, ids in hosts.items()}
@@ -139,7 +140,8 @@ class Groups:
 
     def shares_of(self, view: View, node_id: str) -> dict[str, int]:
         """Return a bitmask of the node's partitions for each class and group in which it owns any."""
-        fittest, hosts = Versions(view).fittest, self.hosts(view)
+        fittest = Versions(view).fittest
+        hosts = self.hosts(view)
         shares = {name: share_of(fittest(name, ids), node_id) for name, ids in hosts.items() if node_id in ids}
         return {name: bits for name, bits in shares.items() if bits}
 

@@ -162,7 +162,8 @@ class Handoff:
             # Keep reports that reached a joining node before its first view, to avoid waiting for their retry.
             reports = {who: report for who, report in self._reports.items() if report.generation == view.lineage}
             self.fence()
-            self._me, self._reports = me, reports
+            self._me = me
+            self._reports = reports
         self._view = view
         named = {member.identity for member in view.members}
         self._reports = {who: report for who, report in self._reports.items() if who in named}
@@ -274,7 +275,8 @@ class Handoff:
         return (m for m in members if (who := m.identity) != self._me and who not in self._excused)
 
     def _sort_reports(self) -> None:
-        self._unreported, self._holding = set(), set()
+        self._unreported = set()
+        self._holding = set()
         for member in self._others():
             self._sort_report(member.identity)
 

@@ -75,7 +75,8 @@ class Pins:
 
     def install(self, me: Identity, members: Iterable[Identity]) -> list[Key]:
         """Follow a view. `members` are those that honour pins."""
-        self.me, before = me, self._peers
+        self.me = me
+        before = self._peers
         self._peers = {who: before.pop(who) if who in before else self._greet(who) for who in members if who != me}
         changed: list[Key] = []
         for who, peer in before.items():
@@ -92,7 +93,9 @@ class Pins:
         """Forget everything, because this run has ended."""
         self.me = None
         self.holders.clear()
-        self._peers, self._mine, self._awaited = {}, {}, {True: {}, False: {}}
+        self._peers = {}
+        self._mine = {}
+        self._awaited = {True: {}, False: {}}
 
     # This member's pins
 

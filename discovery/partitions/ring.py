@@ -92,15 +92,20 @@ def _check_parts(key: object) -> None:
 def _encode(key: Key) -> bytes:
     """Encode `key` as tag, length and content. The length prefixes make the encoding injective."""
     if isinstance(key, str):  # class patterns of `match` would double the time
-        tag, content = b"s", key.encode("utf-8", "surrogatepass")
+        tag = b"s"
+        content = key.encode("utf-8", "surrogatepass")
     elif isinstance(key, int):
-        tag, content = b"i", key.to_bytes(key.bit_length() // 8 + 1, "big", signed=True)
+        tag = b"i"
+        content = key.to_bytes(key.bit_length() // 8 + 1, "big", signed=True)
     elif isinstance(key, bytes):
-        tag, content = b"b", key
+        tag = b"b"
+        content = key
     elif isinstance(key, UUID):
-        tag, content = b"u", key.bytes
+        tag = b"u"
+        content = key.bytes
     else:
-        tag, content = b"t", b"".join(map(_encode, key))
+        tag = b"t"
+        content = b"".join(map(_encode, key))
     return _LENGTH.pack(tag[0], len(content)) + content
 
 
@@ -156,17 +161,20 @@ class _Table:
 
     def with_(self, node: str, reach: Sequence[int]) -> _Table:
         """Return a new table with `node` added."""
-        owners, distances = list(self.owners), list(self.distances)
+        owners = list(self.owners)
+        distances = list(self.distances)
         pairs = zip(reach, distances, strict=True)
         for partition in [at for at, (mine, theirs) in enumerate(pairs) if mine <= theirs]:
             # The lower node id wins a tie.
             if reach[partition] < distances[partition] or node < owners[partition]:
-                distances[partition], owners[partition] = reach[partition], node
+                distances[partition] = reach[partition]
+                owners[partition] = node
         return _Table(self.nodes | {node}, tuple(owners), distances)
 
     def without(self, node: str, reaches: Sequence[tuple[str, Sequence[int]]]) -> _Table:
         """Return a new table without `node`. `reaches` has the remaining nodes, in ascending order of id."""
-        owners, distances = list(self.owners), list(self.distances)
+        owners = list(self.owners)
+        distances = list(self.distances)
         for partition, owner in enumerate(self.owners):
             if owner == node:
                 distances[partition], owners[partition] = min((reach[partition], one) for one, reach in reaches)

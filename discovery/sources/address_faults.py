@@ -95,11 +95,13 @@ class AddressFaults:
         if sender.address == self._address and not is_own:
             return self._shared(sender, now)
         if self._awaits_first_peer and not is_own:
-            self._awaits_first_peer, self._bypass = False, None if dialled is None else (dialled, now)
+            self._awaits_first_peer = False
+            self._bypass = None if dialled is None else (dialled, now)
         discovered = self._discovered.get(dialled or "")
         if discovered is None or (discovered.is_own if is_own else discovered.is_other):
             return []
-        discovered.is_own, discovered.is_other = discovered.is_own or is_own, discovered.is_other or not is_own
+        discovered.is_own = discovered.is_own or is_own
+        discovered.is_other = discovered.is_other or not is_own
         what = (
             "this address leads to several nodes in turn, so they meet only by chance: let discovery "
             "(RINGCAST_DISCOVERY) show the address of each node, as a headless Service does"
@@ -146,7 +148,8 @@ class AddressFaults:
         return [AddressFault(what, self._address)]
 
     def _unreachable(self, members: Iterable[Member], now: float) -> list[Effect]:
-        before, self._unreached = self._unreached, {}
+        before = self._unreached
+        self._unreached = {}
         faults: list[Effect] = []
         for member in members:
             seen = self._unreached[member.identity] = before.get(member.identity) or _Unreached(now)

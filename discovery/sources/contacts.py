@@ -66,7 +66,9 @@ class Contacts:
         known = self._contacts.get(address)
         if known is not None:
             if known.is_withdrawn:
-                known.due, known.pause, known.is_withdrawn = now, self._profile.retry, False
+                known.due = now
+                known.pause = self._profile.retry
+                known.is_withdrawn = False
             known.until = float("inf")
         elif address != self._own and len(self._contacts) < _ADDRESSES_MAX:
             self._contacts[address] = _Contact(now, self._profile.retry, float("inf"))
@@ -76,7 +78,8 @@ class Contacts:
         self._next_due = None
         known = self._contacts.get(address)
         if known is not None and known.died_until is not None:
-            known.until, known.is_withdrawn = known.died_until, True
+            known.until = known.died_until
+            known.is_withdrawn = True
         else:
             self._contacts.pop(address, None)
 
@@ -111,7 +114,8 @@ class Contacts:
         self._next_due = None
         for contact in self._contacts.values():
             if contact.pause >= self._profile.redial:
-                contact.due, contact.pause = now, self._profile.retry
+                contact.due = now
+                contact.pause = self._profile.retry
 
     def tick(self, now: float) -> list[Effect]:
         """Return a `Dial` for each address that is due, and drop expired addresses."""

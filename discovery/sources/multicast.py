@@ -171,7 +171,9 @@ class Zeroconf:
         """Start announcing and browsing. If multicast is unavailable, log the alternatives and return."""
         if self._announcement is not None:
             raise ConfigError("a Zeroconf() serves one node; give each node its own")
-        self._announcement, self._found, self._gone = announcement, found, gone
+        self._announcement = announcement
+        self._found = found
+        self._gone = gone
         self._is_loopback = announcement.is_loopback
         self._start(self._report_addresses())
         if not announcement.is_loopback:
@@ -205,7 +207,8 @@ class Zeroconf:
 
     def _networks(self, announcement: Announcement) -> list[_Network]:
         """Return where to announce what. The network of the advertised address is first, and includes the loopback."""
-        where, host = self._where(announcement), split_address(announcement.address)[0]
+        where = self._where(announcement)
+        host = split_address(announcement.address)[0]
         owns: dict[int, IPv4Interface] = {}
         for index, own in sorted(self._machine, key=lambda found: str(found[1].ip) != host):
             if not (own.is_loopback or own.is_link_local) and (not where or str(own.ip) in where):
@@ -236,7 +239,8 @@ class Zeroconf:
         from zeroconf import DNSQuestionType
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo
 
-        multicast, there = responder.multicast, responder.network.own
+        multicast = responder.multicast
+        there = responder.network.own
         if responder.browser is not None:
             await responder.browser.async_cancel()
         if responder.own is not None:
@@ -395,7 +399,8 @@ class Zeroconf:
         self._has_waiting.set()
 
     async def _report_addresses(self) -> None:
-        loop, due = asyncio.get_running_loop(), float("-inf")
+        loop = asyncio.get_running_loop()
+        due = float("-inf")
         while True:
             while not self._waiting:
                 self._has_waiting.clear()

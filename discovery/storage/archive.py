@@ -90,7 +90,8 @@ class Archive:
         Raises:
             ConfigError: If the record is corrupt or cannot be written.
         """
-        older, found = self._read(_VOTER), self._read(_VOTES)
+        older = self._read(_VOTER)
+        found = self._read(_VOTES)
         if older is not None and (found is None or older.view is not None or older.incarnation > found.incarnation):
             found = older
         record = Record(now_ms) if found is None else replace(found, incarnation=max(now_ms, found.incarnation + 1))
@@ -124,12 +125,14 @@ class Archive:
             if record.incarnation != self._incarnation:
                 replace_file(self._disk, _VOTER, encode_record(Record(record.incarnation)))
         except OSError:
-            self._has_failed, self._incarnation = True, None
+            self._has_failed = True
+            self._incarnation = None
             for name in (_VOTES, _VOTER):
                 with contextlib.suppress(OSError):  # the next attempt must not sync pages of this one
                     self._disk.remove(f"{name}.new")
             raise
-        self._has_failed, self._incarnation = False, record.incarnation
+        self._has_failed = False
+        self._incarnation = record.incarnation
 
     def _verify_owner(self) -> None:
         """Check after a failed write that the directory still belongs to this node, and restore a missing id file.

@@ -62,12 +62,15 @@ class Recorder:
     async def _write(self) -> None:
         loop = asyncio.get_running_loop()
         while (record := self._record) is not None:
-            then, self._waiting, self._record = self._waiting, [], None
+            then = self._waiting
+            self._waiting = []
+            self._record = None
             try:
                 await loop.run_in_executor(None, self._archive.save, record)
             except OSError as error:
                 # Anything queued meanwhile depends on the record that was not written.
-                self._waiting, self._record = [], None
+                self._waiting = []
+                self._record = None
                 self._on_failed(self._written, error)
             else:
                 self._written = record

@@ -55,7 +55,8 @@ class RowRequests:
         self._request_timeout = _TIMEOUT_SHARE * timeout
         self._trust = trust
         self._spawn = spawn
-        self._on_answer, self._on_failure = on_answer, on_failure
+        self._on_answer = on_answer
+        self._on_failure = on_failure
         self._process = process_name()
         self._seen: bytes | None = None
         self._task: asyncio.Task[None] | None = None
@@ -104,7 +105,8 @@ async def count_on(register: Register) -> int:
     Raises:
         StoreError: If the store does not answer.
     """
-    is_swapped, found = False, None
+    is_swapped = False
+    found = None
     while True:
         highest, new = counted_on(found)
         is_swapped, found = await register.swap(found, new)

@@ -76,7 +76,8 @@ class Rates:
     def __init__(self, limits: Admission) -> None:
         """Start with all buckets full."""
         self._limits = limits
-        self._strangers, self._strangers_at = 0.0, float("-inf")
+        self._strangers = 0.0
+        self._strangers_at = float("-inf")
         self._used: dict[str, tuple[float, float]] = {}
         """For each origin, the tokens used and the time of the last update."""
 
@@ -107,7 +108,8 @@ class Rates:
         """Take a token from the bucket that all non-members share, and return whether one was available."""
         used = max(self._strangers - (now - self._strangers_at) * self._limits.strangers_rate, 0.0)
         is_taken = used + 1 <= STRANGERS_AT_ONCE
-        self._strangers, self._strangers_at = used + is_taken, now
+        self._strangers = used + is_taken
+        self._strangers_at = now
         return is_taken
 
     def _forget(self, now: float) -> None:

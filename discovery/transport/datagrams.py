@@ -46,7 +46,8 @@ class Datagrams:
         on_send_failed: Callable[[], None],
     ) -> None:
         """Start reading from `sock`, which the caller must close. `spawn` starts tasks and owns them."""
-        self._sock, self._is_ipv6 = sock, sock.family == socket.AF_INET6
+        self._sock = sock
+        self._is_ipv6 = sock.family == socket.AF_INET6
         self._spawn = spawn
         self._on_datagram = on_datagram
         self._on_send_failed = on_send_failed

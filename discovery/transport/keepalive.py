@@ -28,7 +28,9 @@ UNANSWERED = 2
 One is not enough, because the peer's kernel answers at most two probes per second.
 """
 
-_RETRANSMITS, _PROBES, _LAST_ACK = 2, 3, struct.Struct("=56xI")
+_RETRANSMITS = 2
+_PROBES = 3
+_LAST_ACK = struct.Struct("=56xI")
 
 
 class AckMonitor:

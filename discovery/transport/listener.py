@@ -89,7 +89,8 @@ class Port:
 
     def _take(self, connection: socket.socket, host: str) -> None:
         loop = asyncio.get_running_loop()
-        origin, is_near = origin_of(host), self._is_near(connection, host)
+        origin = origin_of(host)
+        is_near = self._is_near(connection, host)
         if not self._rates.takes(origin, is_near=is_near, now=loop.time()):
             self.turned_away += 1
             connection.close()

@@ -103,7 +103,8 @@ def bind(listen: str, *, may_add_ipv6: bool = False) -> Bound:
         found = socket.getaddrinfo(where.host, None, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
         raise ConfigError(f"listen={listen!r}: the host cannot be resolved ({error})") from error
-    family, host = found[0][0], str(found[0][4][0])
+    family = found[0][0]
+    host = str(found[0][4][0])
     is_dual = may_add_ipv6 and host == "0.0.0.0" and any(":" in one for one in private_hosts())
     if is_dual:
         family = socket.AF_INET6

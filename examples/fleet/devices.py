@@ -12,7 +12,8 @@ import aiomqtt
 from ringcast import Actor, After, DurableActor, index, provided, tell
 
 QUIET = float(os.environ.get("FLEET_QUIET", "60"))
-NAME_MAX, TEXT_MAX = 40, 200
+NAME_MAX = 40
+TEXT_MAX = 200
 TOPIC = re.compile(rf"fleet/([^/]{{1,{NAME_MAX}}})/([^/]{{1,{NAME_MAX}}})")
 
 
@@ -37,7 +38,8 @@ class Device(DurableActor[Twin], name="fleet.Device"):
 
 
 def open_client() -> aiomqtt.Client:
-    host, port = os.environ.get("MQTT_HOST", "127.0.0.1"), int(os.environ.get("MQTT_PORT", "1883"))
+    host = os.environ.get("MQTT_HOST", "127.0.0.1")
+    port = int(os.environ.get("MQTT_PORT", "1883"))
     return aiomqtt.Client(host, port, max_queued_incoming_messages=20_000)
 
 

@@ -5,7 +5,9 @@ from datetime import timedelta
 
 from ringcast import After, DurableActor, Timer
 
-TICK, SPEED, PLAYERS_MAX = 0.05, 0.02, 50
+TICK = 0.05
+SPEED = 0.02
+PLAYERS_MAX = 50
 
 
 @dataclass(frozen=True)

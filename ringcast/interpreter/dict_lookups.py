@@ -56,7 +56,8 @@ def findings_in(code: CodeType) -> Findings:
 def _has_constant_default(method: str, following: list[dis.Instruction]) -> bool:
     """Return whether the steps call a method at once with a constant default, or call `get` with none."""
     given = list(takewhile(lambda one: one.opname.startswith(_PLAIN_STEPS), following))
-    call, loads = following[len(given)], [one for one in given if one.opname != "PRECALL"]
+    call = following[len(given)]
+    loads = [one for one in given if one.opname != "PRECALL"]
     count = sum(max(one.opname.count("LOAD_FAST"), 1) for one in loads)  # one step may load two variables
     if call.opname != "CALL" or call.arg != count:  # that call only makes an argument
         return False

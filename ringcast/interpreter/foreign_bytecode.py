@@ -73,7 +73,8 @@ def _decode(code: bytes) -> dict[int, tuple[int, int, int]] | None:
     steps: dict[int, tuple[int, int, int]] = {}
     begin = at = high = 0
     while at < len(code):
-        number, arg = code[at], code[at + 1] | high
+        number = code[at]
+        arg = code[at + 1] | high
         name = opcode.opname[number]
         if opcode.opmap.get(name) != number or name == "CACHE":
             return None
@@ -84,7 +85,8 @@ def _decode(code: bytes) -> dict[int, tuple[int, int, int]] | None:
             high = arg << 8
         else:
             steps[begin] = number, arg, end
-            begin, high = end, 0
+            begin = end
+            high = 0
         at = end
     return steps
 

@@ -32,7 +32,8 @@ class Pacer:
     """An entry of `gc.callbacks` that raises the oldest generation's threshold for a while after a long collection."""
 
     def __init__(self, clock: Callable[[], float] = monotonic, cpu_clock: Callable[[], float] = thread_time) -> None:
-        self._clock, self._cpu_clock = clock, cpu_clock
+        self._clock = clock
+        self._cpu_clock = cpu_clock
         self._began = self._until = 0.0
         self._saved: tuple[int, int, int] | None = None
 
@@ -50,7 +51,8 @@ class Pacer:
 
     def restore(self) -> None:
         """End the postponement, keeping the thresholds that the application has set meanwhile."""
-        saved, self._saved = self._saved, None
+        saved = self._saved
+        self._saved = None
         young, middle, oldest = gc.get_threshold()
         if saved is not None and oldest == _NEVER:
             gc.set_threshold(young, middle, saved[_OLDEST])

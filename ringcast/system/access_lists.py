@@ -23,9 +23,13 @@ if sys.platform == "win32":
     """The kinds of entries that grant rights on a file: a plain one, and one with a condition."""
 
     _INHERIT_ONLY = 0x8
-    _TOKEN_QUERY, _TOKEN_USER = 0x8, 1
-    _FILE_OBJECT, _OWNER_AND_LIST = 1, 0x5
-    _READ_WRITE, _SHARE_READ, _CREATE_NEW = 0xC0000000, 0x1, 1
+    _TOKEN_QUERY = 0x8
+    _TOKEN_USER = 1
+    _FILE_OBJECT = 1
+    _OWNER_AND_LIST = 0x5
+    _READ_WRITE = 0xC0000000
+    _SHARE_READ = 0x1
+    _CREATE_NEW = 1
 
     _free = function("kernel32", "LocalFree", c_void_p, returns=c_void_p)
     _open_token = function("advapi32", "OpenProcessToken", HANDLE, DWORD, c_void_p)
@@ -55,14 +59,16 @@ if sys.platform == "win32":
             _free(text)
 
     def _name_of(account: int | None) -> str:
-        name, domain = ctypes.create_unicode_buffer(256), ctypes.create_unicode_buffer(256)
+        name = ctypes.create_unicode_buffer(256)
+        domain = ctypes.create_unicode_buffer(256)
         is_known = _look_up(None, account, name, byref(DWORD(256)), domain, byref(DWORD(256)), byref(DWORD()))
         return name.value if is_known else _text_of(account)
 
     @functools.cache
     def _user() -> str:
         """Return the id of the account that runs this process."""
-        token, found = HANDLE(), (c_void_p * 32)()
+        token = HANDLE()
+        found = (c_void_p * 32)()
         check(_open_token(-1, _TOKEN_QUERY, byref(token)))
         try:
             check(_read_token(token, _TOKEN_USER, found, ctypes.sizeof(found), byref(DWORD())))
@@ -83,16 +89,21 @@ if sys.platform == "win32":
 
     def strangers(descriptor: int) -> list[str]:
         """Return the names of the other accounts that own an open file, or may read or change it."""
-        owner, entries, security = c_void_p(), c_void_p(), c_void_p()
+        owner = c_void_p()
+        entries = c_void_p()
+        security = c_void_p()
         places = byref(owner), None, byref(entries), None, byref(security)
         if code := _read_security(msvcrt.get_osfhandle(descriptor), _FILE_OBJECT, _OWNER_AND_LIST, *places):
             raise ctypes.WinError(code)
         try:
             if not entries:  # as on a drive with FAT
                 return ["Everyone"]
-            accounts, at, index = [owner.value] if owner else [], c_void_p(), 0
+            accounts = [owner.value] if owner else []
+            at = c_void_p()
+            index = 0
             while _read_entry(entries, index, byref(at)) and at.value:
-                entry, index = _Entry.from_address(at.value), index + 1
+                entry = _Entry.from_address(at.value)
+                index = index + 1
                 if entry.kind in _ALLOWING and not entry.flags & _INHERIT_ONLY and entry.rights & _USE:
                     accounts.append(at.value + ctypes.sizeof(entry))
             return sorted({_name_of(one) for one in accounts if _text_of(one) not in {*_TRUSTED, _user()}})

@@ -91,7 +91,8 @@ class Child(ABC):
 
     def __init__(self, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> None:
         """Start the process, or raise `OSError`. `on_exit` is called on the running loop, unless `close` was."""
-        self._loop, self._on_exit = asyncio.get_running_loop(), on_exit
+        self._loop = asyncio.get_running_loop()
+        self._on_exit = on_exit
         self._theirs = theirs = contextlib.ExitStack()
         self.pipes: list[int] = []
         with contextlib.ExitStack() as on_error:

@@ -81,7 +81,9 @@ def write_at(descriptor: int, data: bytes, offset: int) -> None:
 def append(path: str, data: bytes) -> None:
     """Add to the end of a file, which is created if it is missing, in one write that no other process interrupts."""
     if sys.platform == "win32":  # its O_APPEND seeks first and then writes
-        append_only, share_all, open_always = 0x4, 0x7, 4
+        append_only = 0x4
+        share_all = 0x7
+        open_always = 4
         handle = create_file(path, append_only, share_all, open_always)
         try:
             winapi.WriteFile(handle, data)

@@ -66,7 +66,8 @@ class CpuQuota(NamedTuple):
 def hardware(root: Path = Path("/")) -> Hardware:
     """Return what the processor affinity and the cgroups (version 1 or 2) under `root` allow."""
     allowed = sorted(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 1))
-    cores, memory = len(allowed), _physical_memory()
+    cores = len(allowed)
+    memory = _physical_memory()
     machine = f"{_words(root / 'proc/sys/kernel/random/boot_id') or socket.gethostname()} {allowed}"
     for group in _groups(root):
         quota = _quota_of(group)

@@ -25,7 +25,8 @@ class Supervised:
 
     def __init__(self, process: asyncio.subprocess.Process, lifeline: socket.socket) -> None:
         """Use `supervised` instead."""
-        self.process, self.lifeline = process, lifeline
+        self.process = process
+        self.lifeline = lifeline
         self._was_asked = False
 
     def stop(self) -> None:

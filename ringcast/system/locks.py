@@ -27,7 +27,8 @@ if sys.platform == "win32":
         _fields_ = (("status", ctypes.c_void_p * 2), ("offset", ctypes.c_uint64), ("event", wintypes.HANDLE))
 
     _FAR = 1 << 62
-    _FAIL_IMMEDIATELY, _EXCLUSIVE = 1, 2
+    _FAIL_IMMEDIATELY = 1
+    _EXCLUSIVE = 2
     _LOCK_VIOLATION = 33
     _lock_file = win32.function("kernel32", "LockFileEx", wintypes.HANDLE, *[wintypes.DWORD] * 4, ctypes.c_void_p)
     _unlock_file = win32.function("kernel32", "UnlockFileEx", wintypes.HANDLE, *[wintypes.DWORD] * 3, ctypes.c_void_p)

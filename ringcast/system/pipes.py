@@ -32,7 +32,9 @@ class PipeReader:
 
     def __init__(self, descriptors: Iterable[int], on_data: Callable[[int, bytes], None]) -> None:
         """Call `on_data` on the running loop, with a descriptor and some bytes from it."""
-        self._loop, self._open, self._on_data = asyncio.get_running_loop(), list(descriptors), on_data
+        self._loop = asyncio.get_running_loop()
+        self._open = list(descriptors)
+        self._on_data = on_data
         if sys.platform == "win32":
             self._timer = self._loop.call_later(POLL_SECONDS, self._look)
         else:

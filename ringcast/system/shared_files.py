@@ -17,7 +17,9 @@ MEMORY_FOLDER = None if sys.platform == "win32" else "/dev/shm"
 """The folder whose files are in memory, which macOS lacks. On Windows the temporary folder takes its place."""
 
 if sys.platform == "win32":
-    _SHARE_ALL, _SHARE_DELETE, _BACKUP_SEMANTICS = 0x7, 0x4, 0x2000000
+    _SHARE_ALL = 0x7
+    _SHARE_DELETE = 0x4
+    _BACKUP_SEMANTICS = 0x2000000
 
     def _open_folder(path: str, sharing: int) -> int:
         handle = create_file(path, winapi.GENERIC_READ, sharing, winapi.OPEN_EXISTING, flags=_BACKUP_SEMANTICS)

@@ -32,7 +32,8 @@ if sys.platform == "win32":
         import _winapi as winapi
         import msvcrt
     else:
-        winapi, msvcrt = _Late("_winapi"), _Late("msvcrt")
+        winapi = _Late("_winapi")
+        msvcrt = _Late("msvcrt")
 
     def function(library: str, name: str, *arguments: Any, returns: Any = BOOL) -> Callable[..., Any]:
         """Return a function of a system library. `last_error` tells why it has failed."""
@@ -40,7 +41,8 @@ if sys.platform == "win32":
         @functools.cache
         def load() -> Any:
             found = ctypes.WinDLL(library, use_last_error=True)[name]
-            found.argtypes, found.restype = arguments, returns
+            found.argtypes = arguments
+            found.restype = returns
             return found
 
         return lambda *given: load()(*given)

@@ -27,8 +27,11 @@ if sys.platform == "win32":
     from .pipes import POLL_SECONDS
     from .win32 import check, close_handle, function, msvcrt, winapi
 
-    _ACCOUNTING, _EXTENDED_LIMITS = 1, 9
-    _DIE_ON_UNHANDLED_EXCEPTION, _BREAKAWAY_OK, _KILL_ON_JOB_CLOSE = 0x400, 0x800, 0x2000
+    _ACCOUNTING = 1
+    _EXTENDED_LIMITS = 9
+    _DIE_ON_UNHANDLED_EXCEPTION = 0x400
+    _BREAKAWAY_OK = 0x800
+    _KILL_ON_JOB_CLOSE = 0x2000
 
     _KILLED = 0x20000009
     """The exit code of a killed worker. Windows leaves the codes with this high bit to applications."""
@@ -106,7 +109,9 @@ if sys.platform == "win32":
 
     class _Job(Child):
         def __init__(self, jobs: Jobs, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> None:
-            self._jobs, self._job, self._own = jobs, 0, 0
+            self._jobs = jobs
+            self._job = 0
+            self._own = 0
             super().__init__(folder, shared_bytes, on_exit)
 
         def _start(self, ends: Ends) -> None:

@@ -115,7 +115,8 @@ class WorkerServer:
 
 class _Served(Child):
     def __init__(self, server: WorkerServer, folder: str, shared_bytes: int, on_exit: Callable[[Exit], None]) -> None:
-        self._server, self._pid = server, 0
+        self._server = server
+        self._pid = 0
         self._detached: set[int] = set()
         super().__init__(folder, shared_bytes, on_exit)
 

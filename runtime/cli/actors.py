@@ -75,7 +75,10 @@ def actors(
     if state or waiting or sort or count:
         request |= {"state": state, "waiting": waiting, "sort": sort, "count": True}
     replies = run(_ask(inquiry, only, request))
-    total, listed, classes, silent = 0, list[Answer](), Counter[str](), unanswered(replies)
+    total = 0
+    listed = list[Answer]()
+    classes = Counter[str]()
+    silent = unanswered(replies)
     for member, answer in answered(replies):
         total += answer["total"]
         classes.update(answer.get("classes"))

@@ -39,7 +39,8 @@ def application_node(up: Up, load: Callable[[], object]) -> Node:
     discovery = _discovery(up)
     with _set(_variables(up, discovery)):
         node = loaded_node(str(up.application), load())
-    options, log = node._options, get_logger("ringcast").bind(application=up.application)
+    options = node._options
+    log = get_logger("ringcast").bind(application=up.application)
     for option in _contradicted(up, options):
         raise ConfigError(f"{option} has no effect: the code of {up.application} sets it. Remove one of the two")
     for option in _ignored(up, options):
@@ -98,7 +99,8 @@ def _set(variables: Mapping[str, str | None]) -> Generator[None]:
 
 def _contradicted(up: Up, options: Options) -> list[str]:
     """Return the options for which the command refuses to run."""
-    given, labels = options.given, (label.partition("=") for label in up.labels)
+    given = options.given
+    labels = (label.partition("=") for label in up.labels)
     differs = {
         "--cluster": up.cluster not in (None, options.cluster),
         "--listen": up.listen not in (None, given["listen"].value, options.listen),

@@ -50,7 +50,8 @@ def doctor(options: QueryOptions, nodes: tuple[str, ...], seconds: float, only: 
     """
     trust = options.trust()
     in_use = only or addresses_in_use(variable("RINGCAST_LISTEN"), nodes, has_secret=trust.is_named)
-    on, environment = _select_interfaces(in_use), original_environment()
+    on = _select_interfaces(in_use)
+    environment = original_environment()
     found = asyncio.run(findings(trust, nodes, on, environment, seconds=seconds, limit=options.timeout))
     counts = {level: sum(finding.level is level for finding in found) for level in Level}
     if options.as_json:

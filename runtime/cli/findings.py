@@ -327,7 +327,8 @@ def _about_cpu_limit(about: str, stats: Mapping[str, float]) -> Iterator[Finding
 
 
 def _about_keys(trust: Trust, about: str, secret: Mapping[str, object]) -> Iterator[Finding]:
-    theirs, ours = list(_texts(secret["accepts"])), list(trust.accepted)
+    theirs = list(_texts(secret["accepts"]))
+    ours = list(trust.accepted)
     if set(theirs) != set(ours) or secret["signs"] != trust.signing:
         yield Finding(
             Level.WARNING,
@@ -347,7 +348,8 @@ def _about_versions(about: str, versions: Mapping[str, object]) -> Iterator[Find
             f"it speaks protocol {_numbers((low, high))}, and this side {_numbers(PROTOCOL)}",
             "install the same version of ringcast on both",
         )
-    theirs, python = str(versions["ringcast"]), str(versions["python"])
+    theirs = str(versions["ringcast"])
+    python = str(versions["python"])
     if theirs != ringcast.__version__:
         what = f"it runs ringcast {theirs}, and this side {ringcast.__version__}"
         yield Finding(Level.WARNING, about, what, "run the same version everywhere, once the upgrade is complete")
@@ -361,7 +363,8 @@ def _about_versions(about: str, versions: Mapping[str, object]) -> Iterator[Find
 
 
 def _about_address(about: str, address: str, status: Answer) -> Iterator[Finding]:
-    host, here = split_address(status["address"])[0], split_address(address)[0]
+    host = split_address(status["address"])[0]
+    here = split_address(address)[0]
     if is_loopback(here) or is_wildcard(here) or status["address"] == address:
         return
     if is_loopback(host):

@@ -28,7 +28,8 @@ PORT = 5353
 ECHO = 1.0
 """Seconds to wait for the test query to loop back."""
 _TRIES = 3
-_PTR, _IN = 12, 1
+_PTR = 12
+_IN = 1
 
 
 @dataclass(frozen=True, slots=True)

@@ -45,7 +45,9 @@ def restart(options: QueryOptions, words: tuple[str, ...], force: bool, wait: fl
 async def _restart(inquiry: Inquiry, name: str, is_forced: bool, end: float) -> tuple[Answer, str]:
     """Return the command's document, and the sentence that says the same."""
     found = await explain(inquiry, name)
-    actor, address, node = found["actor"], found["address"], found["node"]
+    actor = found["actor"]
+    address = found["address"]
+    node = found["node"]
     result: Answer = {"actor": actor, "node": node, "restarted": False, "state": found["state"], "failure": None}
     if address is None or found["state"] in ("unknown", "absent", "nowhere", "inactive"):
         return result, found["headline"]

@@ -40,7 +40,8 @@ def list_runs(options: QueryOptions, wanted: str | None, status: str | None, aft
     """List workflow runs, newest first, without activating their actors."""
 
     async def ask() -> list[Row]:
-        search, found = RunSearch(options.inquiry()), list[Row]()
+        search = RunSearch(options.inquiry())
+        found = list[Row]()
         hosts = await search.hosts(wanted)
         while len(found) <= limit:
             size = min(limit + 1 - len(found), PAGE)

@@ -174,7 +174,8 @@ def issue_(
     A credential lets its holder connect to the cluster without having the cluster secret.
     """
     with raised_as(click.ClickException, ConfigError, OSError):
-        source, target = _file(secret), Path(out).expanduser()
+        source = _file(secret)
+        target = Path(out).expanduser()
         data = read_private(source, "the cluster secret")
         if is_credential(data):
             raise ConfigError(f"{source} is a credential itself: issuing requires the cluster secret")
@@ -250,7 +251,8 @@ class _Rotation:
 
     def step(self) -> Step:
         """Apply the next step and print the result."""
-        step, old = next_step(self.secret), self.secret
+        step = next_step(self.secret)
+        old = self.secret
         with audited("rotate secret", "secret rotated", by=operator(), file=self.path, step=step.value) as fields:
             replace_secret(self.path, old, changed(old, time.time()))
             self.secret = Secret.read(self.path)

@@ -128,7 +128,8 @@ def find(options: QueryOptions, /, wanted: str, limit: int | None, **query: Any)
     """
 
     async def ask() -> None:
-        request, left = await _asking_host(options, "find states", wanted), limit or sys.maxsize
+        request = await _asking_host(options, "find states", wanted)
+        left = limit or sys.maxsize
         while left:
             answer = await request(query | {"limit": min(left, FOUND_AT_ONCE)})
             for line in [str(answer["count"])] if query["count"] else answer["lines"]:
@@ -152,7 +153,9 @@ def export(options: QueryOptions, wanted: str, pydantic: bool) -> None:
     """
 
     async def ask() -> int:
-        request, after, failed = await _asking_host(options, "export states", wanted), None, 0
+        request = await _asking_host(options, "export states", wanted)
+        after = None
+        failed = 0
         seen: set[int] = set()  # Redis may list a row twice
         while True:
             page = await request({"after": after, "pydantic": pydantic})

@@ -66,7 +66,8 @@ async def _watch(observer: ClusterObserver, every: float) -> None:
         await asyncio.sleep(KEPT)
         while True:
             try:
-                screen.overview, screen.trouble = await observer.overview(), None
+                screen.overview = await observer.overview()
+                screen.trouble = None
             except NoAnswerError as error:
                 screen.trouble = str(error)
             live.refresh()

@@ -125,7 +125,8 @@ class Screen:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterator[RenderableType]:
         """Draw the current page, dividing the terminal's height among its tables."""
-        head, shown = list(self._head(FINDINGS_SHOWN)), self._shown()
+        head = list(self._head(FINDINGS_SHOWN))
+        shown = self._shown()
         yield from head
         room = console.height - len(head) - 2 * len(shown) - 2
         for at, name in enumerate(shown):
@@ -143,7 +144,8 @@ class Screen:
         return cast("list[dict[str, Any]]", self.overview.get(name))
 
     def _head(self, findings: int) -> Iterator[Text]:
-        overview, totals = self.overview, self.overview["totals"]
+        overview = self.overview
+        totals = self.overview["totals"]
         yield _line(f"cluster {overview['cluster']}: {overview['summary']}", "bold")
         if self.trouble is not None:
             yield _line(f"out of date, trying again: {self.trouble}", "bold red")
@@ -155,10 +157,13 @@ class Screen:
             yield _line(f"! {one['what']}", "red" if one["grave"] else "yellow")
 
     def _table(self, name: str, width: int, height: int) -> Iterator[RenderableType]:
-        columns, rows = TABLES[name], self._rows(name)
-        headings, total = [column.heading for column in columns], len(rows) + self.overview["omitted"][name]
+        columns = TABLES[name]
+        rows = self._rows(name)
+        headings = [column.heading for column in columns]
+        total = len(rows) + self.overview["omitted"][name]
         if (at := self._sorted_by.get(name)) is not None:
-            field, is_text = columns[at].field, columns[at].cell in (str, state_cell)
+            field = columns[at].field
+            is_text = columns[at].cell in (str, state_cell)
             rows = sorted(rows, key=lambda row: row[field] if is_text else -(row[field] or 0))
             headings[at] += "↑" if is_text else "↓"
         rows = rows if total <= height else rows[: height - 1]

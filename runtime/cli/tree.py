@@ -32,7 +32,8 @@ def tree(options: QueryOptions) -> None:
     answers = run(ask())
     parts = {member["id"]: part for member, part in answers if not isinstance(part, NoAnswerError)}
     rows = build_tree({node: part["supervised"] for node, part in parts.items()})
-    total, silent = sum(part["total"] for part in parts.values()), unanswered(answers)
+    total = sum(part["total"] for part in parts.values())
+    silent = unanswered(answers)
     if options.as_json:
         print_json({"total": total, "tree": rows, "silent": silent})
     else:

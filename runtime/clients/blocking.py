@@ -185,7 +185,8 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
         return self._current().run(lambda client: client.read(ref))
 
     def _items(self, begin: Callable[[Client], AsyncIterator[R]], context: Context) -> Generator[R, None, None]:
-        session, reader = self._current(), _Reader(begin)
+        session = self._current()
+        reader = _Reader(begin)
         try:
             while item := session.run(reader.next, context.copy()):
                 yield item[0]
@@ -195,14 +196,17 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
     def close(self) -> None:
         """Disconnect, after the node has read all tells. Running and later calls raise `NodeStopped`."""
         with self._lock:
-            session, self._session, self._is_closed = self._session, None, True
+            session = self._session
+            self._session = None
+            self._is_closed = True
         if session is not None:
             session.close()
 
     def forked(self) -> None:
         """Leave the connection to the parent. Called automatically in a forked child."""
         self._lock = threading.Lock()  # a thread that does not exist here may hold the old one
-        session, self._session = self._session, None
+        session = self._session
+        self._session = None
         if session is not None:
             session.forked()
             _inherited.append(session)

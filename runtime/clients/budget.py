@@ -82,7 +82,8 @@ class Budget:
             self._give_up_timer = self._give_up_timer or loop.call_later(config.ask_timeout, give_up)
             return
         self._stop_timer()
-        stalled, self._stalled = self._stalled, []
+        stalled = self._stalled
+        self._stalled = []
         for resume in stalled:
             loop.call_soon(resume)
 

@@ -172,7 +172,8 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
         if self._state != "new":
             raise ConfigError(f"client {self.name} is {self._state}: a client starts once, make a new one")
         self._state = "running"
-        router, uplink = self._router, self._uplink
+        router = self._router
+        uplink = self._uplink
         router.bind(asyncio.get_running_loop())
         self._keeps_real_time.enter_context(real_time(router.loop))
         router.stopped = None
@@ -201,7 +202,8 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
             return
         if self._state == "running":
             self._router.require_loop("close")
-        was, self._state = self._state, "closed"
+        was = self._state
+        self._state = "closed"
         if was == "running":
             await self._uplink.flushed()
             if self._relay is not None:

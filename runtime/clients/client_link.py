@@ -208,7 +208,8 @@ class ClientLink(PeerLink):
     def dismiss(self, why: str, seconds: float = LINGER) -> None:
         """Ask the client to reconnect elsewhere, allowing `seconds` for pending replies."""
         self._end_after(seconds, self.close, why)
-        self._expiry, self._bye_reason = (math.inf, ""), why
+        self._expiry = (math.inf, "")
+        self._bye_reason = why
         self.send_frame([wire.BYE, why])
 
     def close(self, why: str) -> None:
@@ -281,7 +282,8 @@ class ClientLink(PeerLink):
 
     def grant_one(self, class_name: str, key: Any, node: str | None) -> None:
         """Return the credit for one message. Grants are batched, because each write costs as much as several calls."""
-        owed, actor = self._owed, (class_name, key, node)
+        owed = self._owed
+        actor = (class_name, key, node)
         if not owed:
             self.loop.call_later(GRANT_DELAY, self._grant_all)
         owed[actor] = count = owed.get(actor, 0) + 1
@@ -289,7 +291,8 @@ class ClientLink(PeerLink):
             self._grant_all()
 
     def _grant_all(self) -> None:
-        owed, self._owed = self._owed, {}
+        owed = self._owed
+        self._owed = {}
         for (class_name, key, node), count in owed.items():
             self.send_frame([wire.GRANT, class_name, key, node, count])
 
@@ -412,7 +415,8 @@ class ClientLink(PeerLink):
     def _weigh(self, frame: CallFrame) -> Generator[None, None, None]:
         """Estimate the decoded size of large arguments step by step, then make or refuse the call."""
         config = self.client_listener.config
-        weighing, values = weigh_slowly(frame.sealed, config.client_decoded_bytes), 0
+        weighing = weigh_slowly(frame.sealed, config.client_decoded_bytes)
+        values = 0
         try:
             while True:
                 try:
@@ -546,7 +550,9 @@ class ClientLink(PeerLink):
         return named_message(frame.class_name, frame.method)
 
     def _check_room(self, frame: CallFrame) -> None:
-        config, calls, size = self.client_listener.config, self.budget.calls, self.budget.bytes
+        config = self.client_listener.config
+        calls = self.budget.calls
+        size = self.budget.bytes
         if calls >= config.client_calls or size > 2 * config.client_in_flight_bytes:
             raise MailboxFull(
                 f"{frame}: client {self.client.name} has {calls} calls with {size} bytes under way, and "

@@ -72,7 +72,8 @@ class _Issued:
         self._credential: Credential | None = None
 
     def credential(self, now: float) -> Credential:
-        made, written = self._credential, self._written
+        made = self._credential
+        written = self._written
         if self._path is not None:
             with contextlib.suppress(OSError):  # the next `Secret.read` reports the error
                 written = os.stat(self._path).st_mtime_ns
@@ -151,7 +152,9 @@ class ClientCredentials:
         now = self._clock()
         found = self._origin.credential(now)
         if found is not self._read:  # a new credential's authorities replace the learned ones
-            self._read, self._nodes, self._context = found, None, None
+            self._read = found
+            self._nodes = None
+            self._context = None
         return found if self._nodes is None else found.learned(self._nodes)
 
     def switch(self) -> bool:
@@ -193,4 +196,5 @@ class ClientCredentials:
         """
         self.credential().learned(nodes)
         if nodes != self._nodes:
-            self._nodes, self._context = nodes, None
+            self._nodes = nodes
+            self._context = None

@@ -167,7 +167,8 @@ class ClientListener:
         connection.close()
 
     def _greeted(self, connection: Connection, hello: dict[str, Any]) -> None:
-        identity, transport = connection.identity, connection.transport
+        identity = connection.identity
+        transport = connection.transport
         assert transport is not None
         if identity is None or connection not in self._handshakes:  # already refused, but still sending
             connection.close()
@@ -181,7 +182,8 @@ class ClientListener:
             self._refuse_connection(connection, error)
             return
         self._handshakes.discard(connection)
-        theirs, ours = hello.get("max_message"), self.config.client_max_message_bytes
+        theirs = hello.get("max_message")
+        ours = self.config.client_max_message_bytes
         limit = min(theirs, ours) if isinstance(theirs, int) and theirs > 0 else ours
         link = ClientLink(self, identity, confirms=hello.get("receipts") is True)
         end = _expiry_of(transport.get_extra_info("ssl_object"))
@@ -241,7 +243,8 @@ class ClientListener:
     def trust_changed(self) -> None:
         """Apply a reloaded secret: dismiss clients that are no longer trusted, and send the rest new authorities."""
         authorities = self.trust.node_authorities
-        is_new, self._authorities = authorities != self._authorities, authorities
+        is_new = authorities != self._authorities
+        self._authorities = authorities
         for link in list(self.links):
             if not self.trust.accepts(link.client):
                 link.dismiss(_DROPPED)

@@ -23,7 +23,8 @@ class Notices:
 
     def __init__(self, dead: DeadLetters, ask: Callable[[], None]) -> None:
         """Start with none. `ask` sends a request for a receipt, behind all that was sent."""
-        self._dead, self._ask = dead, ask
+        self._dead = dead
+        self._ask = ask
         self._kept: deque[tuple[str, str, Any, str]] = deque()
         self._covered: int | None = None
         """How many of the oldest reports the awaited receipt confirms; None if none is awaited."""

@@ -132,7 +132,8 @@ class Pace:
 
     def _open(self) -> None:
         self._is_open = True
-        self._left, self._in_turns = SLICE, 0.0
+        self._left = SLICE
+        self._in_turns = 0.0
         asyncio.get_running_loop().call_soon(self._close)
 
     def _close(self) -> None:
@@ -156,7 +157,8 @@ class Pace:
                 now = self._step(self._waiting.popleft(), now, zero)
         finally:
             self._is_running = False
-        unheld, self._unheld = self._unheld, {}
+        unheld = self._unheld
+        self._unheld = {}
         for client in unheld:
             client.hold()
         return until + self._in_turns - now
@@ -170,7 +172,8 @@ class Pace:
             client.hold()
             asyncio.get_running_loop().call_later(wait, self.enter, client)
             return monotonic()
-        young, in_turns = collections_since_full(), self._in_turns
+        young = collections_since_full()
+        in_turns = self._in_turns
         if client.step():
             self._enqueue(client)
         end = monotonic()
@@ -237,7 +240,8 @@ class PacedTunnel(Tunnel):
 
     def set_quota(self, quota: TimeQuota) -> None:
         """Charge further steps to the credential's quota, now that the hello has been accepted."""
-        self.quota, self._awaits_hello = quota, False
+        self.quota = quota
+        self._awaits_hello = False
 
     def _compute(self) -> None:
         """Advance the handshake on the worker's thread. While `_is_queued`, the loop leaves the TLS state alone."""

@@ -32,7 +32,8 @@ class ClientSource:
 
     def __init__(self, router: Router, codec: Codec) -> None:
         """Call through `router`, and decode states with `codec`."""
-        self._router, self._codec = router, codec
+        self._router = router
+        self._codec = codec
         self._timeout = _WAITING * router.ask_timeout
         self._states: dict[ActorType, SavedStates] = {}
 

@@ -49,7 +49,11 @@ class Queries:
         self, host: Host, indexing: Indexing, calls: NodeCalls, guard: AuthorizationGuard, seals: SealedCodec
     ) -> None:
         """Serve the RPC methods by which other nodes pass queries on."""
-        self._host, self._indexing, self._calls, self._guard, self._seals = host, indexing, calls, guard, seals
+        self._host = host
+        self._indexing = indexing
+        self._calls = calls
+        self._guard = guard
+        self._seals = seals
         calls.serve(rpc.QUERY_FOR, self._on_query)
         calls.serve(rpc.QUERY, self._on_unnamed_query)
 
@@ -58,7 +62,10 @@ class Queries:
     def run_for_client(self, link: ClientLink, call: OutstandingCall, frame: CallFrame) -> None:
         """Answer a call that the guard has allowed, in its turn."""
         places = max(link.client_listener.config.client_in_flight_bytes // PAGE_WEIGHT, 2)
-        share, turn, arrived, has_begun = places // 2, link.budget.turn, monotonic(), False
+        share = places // 2
+        turn = link.budget.turn
+        arrived = monotonic()
+        has_begun = False
 
         async def run() -> None:
             nonlocal has_begun
@@ -81,7 +88,9 @@ class Queries:
 
     async def _pass_on(self, caller: Identity, frame: CallFrame, args: list[Any]) -> bytes:
         """Return the sealed answer of a host."""
-        class_name, method, key = frame.class_name, frame.method, frame.key[1]
+        class_name = frame.class_name
+        method = frame.method
+        key = frame.key[1]
         host = self._host_of(class_name)
         if host is None:
             return await self._answer(caller, class_name, method, key, args)
@@ -97,7 +106,8 @@ class Queries:
         Raises:
             Unreachable: If nobody hosts it. This node may know the class and the store, but not the hosts' hook.
         """
-        classes, me = self._host.classes, self._host.node_id
+        classes = self._host.classes
+        me = self._host.node_id
         hosts = [one for one in classes.members.values() if class_name in one.hosts]
         if not classes.is_known(class_name) or any(one.id == me for one in hosts):
             return None
@@ -112,7 +122,9 @@ class Queries:
 
     async def _on_query(self, packed: bytes, class_name: str, method: str, key: Any, sealed: bytes) -> bytes:
         """Judge and answer a query that another node passes on. It ends if its caller is refused meanwhile."""
-        guard, caller, asked = self._guard, self._seals.caller(packed), (class_name, (QUERY, key), method)
+        guard = self._guard
+        caller = self._seals.caller(packed)
+        asked = (class_name, (QUERY, key), method)
         try:
             guard.check(caller, *asked)
         except NotAllowed as error:
@@ -121,7 +133,8 @@ class Queries:
         answer = partial(self._answer, caller, class_name, method, key, self._arguments(method, sealed))
         if guard.review is None:
             return await answer()
-        task, refusals = asyncio.create_task(answer()), list[NotAllowed]()
+        task = asyncio.create_task(answer())
+        refusals = list[NotAllowed]()
 
         def check() -> None:
             if (error := reauthorize(guard, caller, *asked)) is not None:

@@ -25,7 +25,9 @@ class ClientQueue(QueueWriter[T]):
 
     def __init__(self, router: Router, name: str, of: Any) -> None:
         """Describe the queue; this sends nothing."""
-        self.name, self._router, self._classes = name, router, classes_of(of)
+        self.name = name
+        self._router = router
+        self._classes = classes_of(of)
         self._node: str | None = None
         self._finding = asyncio.Lock()
         self._loads = [0] * ENDPOINTS

@@ -32,7 +32,8 @@ class Receipt(asyncio.Future[None]):
     def set_result(self, result: None) -> None:
         """Return the credit, at most once."""
         if (call := self._call) is not None and not self.done():
-            self._call, route = None, call.route
+            self._call = None
+            route = call.route
             super().set_result(result)
             call.client.grant_one(route.actor_class.name, route.key, route.node)
 
@@ -88,7 +89,8 @@ class RelayedCall(OutstandingCall):
         self._refuse(self.client.seals.error(self._error_of_all_attempts(error)))
 
     def _refuse(self, error: list[Any]) -> None:
-        client, message = self.client, self.message
+        client = self.client
+        message = self.message
         if self._finish():
             if self.asked:
                 client.refuse(self.asked, error)

@@ -42,7 +42,8 @@ class ClientTopic(Topic[T]):
     ) -> None:
         """Describe the topic. `gateway` returns the id of the node to which the client is connected."""
         super().__init__(name, of, keep)
-        self.router, self.gateway = router, gateway
+        self.router = router
+        self.gateway = gateway
         self._endpoint: Any = None
         self._finding = asyncio.Lock()
 
@@ -86,7 +87,8 @@ class ClientInbox(BufferedInbox[T]):
 
     def __init__(self, topic: ClientTopic[T], buffer: int, when_full: WhenFull, cursor: str | None) -> None:
         super().__init__(topic, buffer, when_full)
-        self._topic, self._cursor = topic, cursor
+        self._topic = topic
+        self._cursor = cursor
         self._unpack = topic.router.host.codec.unpack
         self._task: asyncio.Task[None] | None = None
         self._is_subscribed = False
@@ -156,7 +158,8 @@ class ClientInbox(BufferedInbox[T]):
             await asyncio.sleep(RETRY)
 
     async def _read(self, endpoint: Any) -> None:
-        router, gateway = self._topic.router, self._topic.gateway()
+        router = self._topic.router
+        gateway = self._topic.gateway()
         long_lived = using(endpoint, timeout=max(router.ask_timeout, SILENCE))
         self._unconfirmed = None
         async with contextlib.aclosing(

@@ -120,7 +120,8 @@ class GatewayLink(PeerLink):
         once: str | None,
     ) -> tuple[bytes, list[memoryview] | None]:
         """Return a CALL frame, which has full names and sealed arguments; see `LinkWriter.pack_call`."""
-        codec, ttl = self.router.host.codec, None if limit is None else int(limit * 1000.0) or 1
+        codec = self.router.host.codec
+        ttl = None if limit is None else int(limit * 1000.0) or 1
         try:
             sealed = codec.pack([list(args), kwargs or {}])
         except CodecError:
@@ -294,7 +295,8 @@ class Uplink:
 
     async def _dial(self) -> None:
         """Try each address in turn, with exponential backoff between rounds."""
-        pauses, logged = delays(FIRST_RETRY, LAST_RETRY, self._rng), ""
+        pauses = delays(FIRST_RETRY, LAST_RETRY, self._rng)
+        logged = ""
         while not self._stopped:
             if self._searches:
                 await self._search()
@@ -371,9 +373,12 @@ class Uplink:
             return hello
 
         def attach(connection: Connection, hello: dict[str, Any]) -> None:
-            link, identity = self.gateway, connection.identity
+            link = self.gateway
+            identity = connection.identity
             self.node, limit, connection.room = _checked(hello, identity)
-            link.peer, link.address, link.shown = self.node, address, shown
+            link.peer = self.node
+            link.address = address
+            link.shown = shown
             link.renewal_token, link.takes_carried = str(hello.get("pledge", "")), hello.get("carry") is True
             link.up(connection, link.codec, min(limit, self._max_message), has_receipts=hello.get("receipts") is True)
             self.log.debug("connected", node=self.node, address=address)
@@ -385,7 +390,8 @@ class Uplink:
             if isinstance(connection.link, GatewayLink):
                 self._lost(connection.link, connection, why)
 
-        tls, make = self.credentials.dialling(), self._make_connection
+        tls = self.credentials.dialling()
+        make = self._make_connection
         try:
             async with asyncio.timeout(HANDSHAKE):
                 await dial(address, CLIENTS, tls, make, introduce=introduce, attach=attach, closed=closed)
@@ -483,7 +489,9 @@ def _checked(hello: dict[str, Any], identity: Identity | None) -> tuple[str, int
     """
     if "refused" in hello:
         raise HandshakeRefused(f"the node says: {hello['refused']}")
-    node, limit, room = hello.get("node"), hello.get("max_message"), hello.get("in_flight")
+    node = hello.get("node")
+    limit = hello.get("max_message")
+    room = hello.get("in_flight")
     if not isinstance(limit, int) or not isinstance(room, int):
         raise HandshakeRefused("the peer's hello has no limits: is it an older node?")
     if not isinstance(node, str) or identity is None or not identity.speaks_for(node):

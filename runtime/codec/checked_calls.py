@@ -148,9 +148,12 @@ def call_class(cls: type[Any], values: Values, positional: int = 0) -> Any:
     form = constructor_of(cls)
     if form.is_by_name and not positional and form.required <= values.keys() <= form.accepted:
         return cls(**values)
-    args, named, values = list[Any](), Values(), dict(values)
+    args = list[Any]()
+    named = Values()
+    values = dict(values)
     for parameter in form.parameters:
-        name, kind = parameter.name, parameter.kind
+        name = parameter.name
+        kind = parameter.kind
         if kind is inspect.Parameter.VAR_POSITIONAL:
             args += values.values() if not named and not args else ()
         elif kind is inspect.Parameter.VAR_KEYWORD:

@@ -65,7 +65,9 @@ from .unknown_fields import HiddenName, Undecoded, undecoded_in
 from .whole_values import WholeValueCheck
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
-_Packer, _ExtType, _packb = _msgpack.Packer, _msgpack.ExtType, _msgpack.packb
+_Packer = _msgpack.Packer
+_ExtType = _msgpack.ExtType
+_packb = _msgpack.packb
 _new_tuple = cast("Any", tuple).__new__  # creates an ExtType without its slow, validating constructor
 
 C = TypeVar("C", bound="Codec")
@@ -79,7 +81,9 @@ _PACKER_BUFFER_MAX = 1 << 20
 _REMAINING_DEPTH_MAX = 511
 """Maximum levels of any kind that a value may have below extension depth `_DEPTH_CHECK_AT`."""
 
-_BIN_8, _BIN_16, _BIN_32 = 0xC4, 0xC5, 0xC6
+_BIN_8 = 0xC4
+_BIN_16 = 0xC5
+_BIN_32 = 0xC6
 _NOT_PLAIN = frozenset({list, dict, bytearray, memoryview})
 _NUMBERS = frozenset({type(None), bool, int, float})
 _SCALARS = _NUMBERS | {str}
@@ -298,7 +302,9 @@ class Codec(Decoder):
 
     def pack_compact(self, frame: Any, values: Any = None) -> tuple[bytes, list[memoryview]]:
         """Like `pack_parts`, but pack each value with many records among `values` as one extension; see `columns`."""
-        compact, is_scalar, has_only_records = frame, True, True
+        compact = frame
+        is_scalar = True
+        has_only_records = True
         for value in frame if values is None else values:
             kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
             if kind not in _SCALARS:
@@ -440,7 +446,8 @@ class Codec(Decoder):
         try:
             return self._pack_slowly(frame)
         except CodecError:
-            self._out_of_band, self._stops_at_large = None, False
+            self._out_of_band = None
+            self._stops_at_large = False
             raise explain(frame, "frame", self._refusal, self._written_fields) from None
 
     def _written_fields(self, value: object) -> list[str]:
@@ -491,7 +498,8 @@ class Codec(Decoder):
 
     def _packer(self) -> Callable[[object], bytes]:
         """Return a packer for the payloads of extensions."""
-        pack, checked = _new_packer(self._encode), self._whole_values.checked
+        pack = _new_packer(self._encode)
+        checked = self._whole_values.checked
         return (lambda parts: checked(pack(parts))) if self._is_for_store else pack
 
     def _encode(self, value: object) -> object:
@@ -539,7 +547,8 @@ class Codec(Decoder):
                     extension: Any = self._encode(zone)
                     if len(extension[1]) > constants.PAYLOAD_MAX:
                         return self._extension(value)
-                    latest_zone, latest_extension = zone, extension
+                    latest_zone = zone
+                    latest_extension = extension
                 parts[-1] = latest_extension
             return _new_tuple(_ExtType, (code, pack(parts)))
 
@@ -547,7 +556,8 @@ class Codec(Decoder):
 
     def _extension(self, value: object) -> Any:
         """Encode a value as an extension, using the packer of the next nesting level."""
-        depth, markers = self._depth, self._markers
+        depth = self._depth
+        markers = self._markers
         if depth == len(self._packers):
             if depth == MAX_DEPTH:
                 raise CodecError(TOO_DEEP)
@@ -588,7 +598,8 @@ class Codec(Decoder):
                 else:
                     markers += found
         finally:
-            self._depth, self._markers = depth, markers
+            self._depth = depth
+            self._markers = markers
         if len(data) > LEVELS:
             self._check_payload(parts, data)
         return _new_tuple(_ExtType, (code, data))

@@ -110,7 +110,8 @@ class Flattener:
 
     def __init__(self, encoders: Mapping[type, TakeApart], name_of: Callable[[object], str | None]) -> None:
         """`name_of` gives the name under which a record is sent without more ado, and None for any other value."""
-        self._encoders, self._name_of = encoders, name_of
+        self._encoders = encoders
+        self._name_of = name_of
         self._classes: dict[type, _Class | None] = {}
         self.without_lists: set[type] = set()
 
@@ -207,7 +208,8 @@ def _read(parts: Any, leaves: _Leaves, records: _Records) -> object:
                 if len(items := read(inner, levels - 1)) == sum(column[1]):
                     return [items[start:end] for start, end in pairwise(accumulate(column[1], initial=0))]
             case [int(tag), int(code), str(name), list(), list(), given, str(padding)] if tag == RECORDS:
-                names, columns = column[3], [read(one, levels - 1) for one in column[4]]
+                names = column[3]
+                columns = [read(one, levels - 1) for one in column[4]]
                 is_whole = len(set(names)) == len(names) == len(columns) and len(set(map(len, columns))) == 1
                 if is_whole and code in _RECORD_CODES and {str}.issuperset(map(type, names)):
                     count = len(columns[0])

@@ -67,7 +67,9 @@ def trust_clients(*names: str, ignore: Iterable[str] | None = None) -> Callable[
             the names, or if an ignored field is a parameter of its constructor.
     """
     ignored = (ignore,) if isinstance(ignore, str) else tuple(ignore or ())
-    is_whole, trusted, names = not names and ignore is None, names, (*names, *ignored)
+    is_whole = not names and ignore is None
+    trusted = names
+    names = (*names, *ignored)
     if not all(isinstance(name, str) for name in names):
         raise TypeError('trust_clients takes names of fields: write @trust_clients("id"), or @trust_clients() for all')
 
@@ -113,7 +115,8 @@ def _as_sent(made: Any, kind: RecordKind, content: Any, attributes: Values) -> o
     """Set what a new record's class trusts clients with, and check the rest that its constructor was not given."""
     cls = type(cast("object", made))
     kind = kind_of(cls) or kind  # a constructor may return an instance of a subclass
-    sent, declared = kind.sent(content, attributes), kind.arguments()
+    sent = kind.sent(content, attributes)
+    declared = kind.arguments()
     check_names(sent)
     for name in trusted_in(cls) & sent.keys():
         kind.assign(made, name, sent[name])

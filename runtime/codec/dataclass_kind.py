@@ -104,7 +104,8 @@ class DataclassKind(RecordKind):
 
     def flat_getter(self) -> Callable[[Any], Any] | None:
         """See `RecordKind`."""
-        has_dict, names = self.cls.__dictoffset__ != 0, self.names
+        has_dict = self.cls.__dictoffset__ != 0
+        names = self.names
         if set(slot_names(self.cls)) != set(() if has_dict else names):
             return None
         return operator.itemgetter(*names) if has_dict else operator.attrgetter(*names)
@@ -142,7 +143,8 @@ class DataclassKind(RecordKind):
         """See `RecordKind`."""
         cls = self.cls
         layout = layout_of(cls)
-        names, new = frozenset(layout.fields), object.__new__
+        names = frozenset(layout.fields)
+        new = object.__new__
 
         def into_dict(content: dict[str, object]) -> object:
             if type(content) is not dict or content.keys() != names:
@@ -164,7 +166,8 @@ class DataclassKind(RecordKind):
 
     def from_columns(self, columns: list[list[Any]], given: list[list[str]]) -> list[Any]:
         """See `RecordKind`. It sets one field of all records at a time."""
-        cls, layout = self.cls, layout_of(self.cls)
+        cls = self.cls
+        layout = layout_of(self.cls)
         records: list[object] = list(map(object.__new__, repeat(cls, len(columns[0]))))
         dicts: list[Any] = list(map(vars, records)) if cls.__dictoffset__ else []
         for name, column in zip(layout.fields, columns, strict=True):
@@ -181,7 +184,8 @@ class DataclassKind(RecordKind):
 
     def construct(self, content: Any) -> object:
         """See `RecordKind`."""
-        cls, fields = self.cls, layout_of(self.cls).fields
+        cls = self.cls
+        fields = layout_of(self.cls).fields
         check_names(content)
         form = constructor_of(cls)
         renamed = form.renamed

@@ -46,7 +46,8 @@ _FIXED_EXTENSIONS: Final = {0xD4: 1, 0xD5: 2, 0xD6: 4, 0xD7: 8, 0xD8: 16}
 
 def _steps_and_costs() -> tuple[list[int], list[int]]:
     """Return the packed size and the memory cost for each first byte. The size is 0 if a header must be read."""
-    steps, costs = [1] * 256, [_POINTER] * 256
+    steps = [1] * 256
+    costs = [_POINTER] * 256
     for entries in range(16):
         costs[0x80 + entries] += _DICT + entries * _ENTRY if entries else _LIST
         costs[0x90 + entries] += _LIST
@@ -94,7 +95,11 @@ def weigh(data: bytes, limit: int) -> int:
 
 def weigh_slowly(data: bytes, limit: int) -> Generator[None, None, int]:
     """Like `weigh`, but yield after every `PART` values so that the caller can let other work run."""
-    position, end, ends, cost, left = 0, len(data), list[int](), 0, PART
+    position = 0
+    end = len(data)
+    ends = list[int]()
+    cost = 0
+    left = PART
     while cost <= limit:
         left -= 1
         if left <= 0:

@@ -52,7 +52,8 @@ from .unknown_fields import Doubt, Undecoded, keeps_them_in_dict, reveal, undeco
 from .unpacker import FrameUnpacker, may_declare_long_list
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
-_Unpacker, _unpackb = _msgpack.Unpacker, _msgpack.unpackb
+_Unpacker = _msgpack.Unpacker
+_unpackb = _msgpack.unpackb
 
 _STACK_LEVELS = 8
 """Levels decoded by `unpackb`, which is fast but uses the C stack. Deeper levels use an Unpacker on the heap."""
@@ -218,7 +219,9 @@ class Decoder:
         sets: dict[int, Callable[[Any], object]] = {
             code: partial(whole_set, self._put_together[code]) for code in (Code.SET, Code.FROZENSET)
         }
-        self._pairs_hook, self._unchecked_bytes, self._put_together = whole_dict, -1, {**self._put_together, **sets}
+        self._pairs_hook = whole_dict
+        self._unchecked_bytes = -1
+        self._put_together = {**self._put_together, **sets}
         try:
             return read()
         finally:
@@ -238,7 +241,8 @@ class Decoder:
             if for_migration:
                 raise
         finally:
-            self._is_stored, self._doubts = False, []
+            self._is_stored = False
+            self._doubts = []
         with self._reading_stored() as doubts, self._sparing() as found:
             value = self.unpack(data)
         if spare is not None:
@@ -261,11 +265,13 @@ class Decoder:
         try:
             yield self._doubts
         finally:
-            self._is_stored, self._doubts = False, []
+            self._is_stored = False
+            self._doubts = []
 
     def unpack_validated(self, data: bytes) -> Any:
         """Decode a client's values that a member has already built by their constructors, so that none runs twice."""
-        constructs, self._constructs = self._constructs, False
+        constructs = self._constructs
+        self._constructs = False
         try:
             return self.unpack(data)
         finally:
@@ -333,7 +339,8 @@ class Decoder:
 
     def take_failure(self) -> CodecError | None:
         """Return and clear the decoding error of the last frame, if any."""
-        failure, self.failure = self.failure, None
+        failure = self.failure
+        self.failure = None
         return failure
 
     def _class_from(self, parts: str | bytes) -> object:
@@ -359,7 +366,9 @@ class Decoder:
         """Decode an extension. On error, return None and record the error in `failure`."""
         if self.failure is not None:
             return None
-        depth, size, remembered = self._decode_depth, len(data), self._decoded.get(code)
+        depth = self._decode_depth
+        size = len(data)
+        remembered = self._decoded.get(code)
         if remembered is not None:
             if size <= constants.PAYLOAD_MAX and (make := remembered.get(data)):
                 return make()
@@ -371,7 +380,8 @@ class Decoder:
             except Exception:  # its time zone is new, or it is malformed: both are handled below
                 pass
         allowed = self._nested_left if depth else size * NESTED_FACTOR + NESTED_BYTES
-        self._decode_depth, self._nested_left = depth + 1, allowed - size
+        self._decode_depth = depth + 1
+        self._nested_left = allowed - size
         parts: Any = None
         try:
             if size <= self._unchecked_bytes and depth < _STACK_LEVELS:  # fast path: within every limit
@@ -395,7 +405,8 @@ class Decoder:
             value = self._failed(code, parts, error)
             return self._decode_again(code, data) if code == Code.COLUMNS and parts and not depth else value
         finally:
-            self._decode_depth, self._nested_left = depth, allowed
+            self._decode_depth = depth
+            self._nested_left = allowed
 
     def _remembered(self, code: int, data: bytes) -> object:
         return self._decoded[code][data]()
@@ -410,7 +421,8 @@ class Decoder:
             return None
         if code == Code.COLUMNS:
             return self._decode_expanded(data) if self._is_for_members else None
-        self.failure, self._decode_depth = None, 0
+        self.failure = None
+        self._decode_depth = 0
         with self._sparing():
             value = self._hook(code, data)
         if type(value) is not Undecoded:
@@ -420,7 +432,8 @@ class Decoder:
 
     def _decode_expanded(self, data: bytes) -> object:
         """Decode columns record by record, which has the rules for classes that differ."""
-        self.failure, self._decode_depth = None, 0
+        self.failure = None
+        self._decode_depth = 0
         try:
             return self._unpack_at(0, expanded(data))
         except Exception as error:
@@ -431,7 +444,8 @@ class Decoder:
         found: list[Undecoded] = []
 
         def decode(code: int, data: bytes) -> object:
-            start, doubts = len(found), len(self._doubts)
+            start = len(found)
+            doubts = len(self._doubts)
             value = self._decode(code, data)
             reason = None if self.failure is None else str(self.take_failure())
             reason = next((inner.reason for inner in found[start:] if not inner.is_spared), reason)
@@ -443,11 +457,13 @@ class Decoder:
                 found.append(value := Undecoded(code, data, str(self._doubts[-1].error()), loaded=value))
             return value
 
-        self._hook, self._undecoded = decode, found
+        self._hook = decode
+        self._undecoded = found
         try:
             yield found
         finally:
-            self._hook, self._undecoded = self._decode, None
+            self._hook = self._decode
+            self._undecoded = None
 
     def _failed(self, code: int, parts: Any, error: Exception) -> object:
         """Return a substitute for an extension that cannot be rebuilt, or else record the failure."""

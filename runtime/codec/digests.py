@@ -22,7 +22,8 @@ from ...actors.naming import find_class
 from .extensions import PUT_TOGETHER, Code
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
-_ExtType, _packb = _msgpack.ExtType, _msgpack.packb
+_ExtType = _msgpack.ExtType
+_packb = _msgpack.packb
 
 _CANONICAL = frozenset({type(None), bool, int, str, bytes})
 _OPAQUE = frozenset({Code.UUID, Code.DATE, Code.TIMEDELTA, Code.BYTEARRAY, Code.MEMORYVIEW, Code.NDARRAY, Code.SCALAR})

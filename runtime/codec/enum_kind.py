@@ -117,10 +117,12 @@ def _is_one_bit(value: object) -> bool:
 
 def _renumbered(cls: type[enum.Flag], value: int, bits: dict[str, int]) -> int:
     """Return a stored flag's value in today's numbers. An `IntFlag` keeps an unknown member's bit, if that is free."""
-    members, named = cls.__members__, 0
+    members = cls.__members__
+    named = 0
     for name, bit in bits.items():
         if name in members:
-            value, named = value & ~bit, named | members[name]._value_
+            value = value & ~bit
+            named = named | members[name]._value_
         elif other := _bits_of(cls).get(bit):
             raise CodecError(
                 f"{wire_name(cls)} has no member {name!r:.100} here, and its number {bit} means {other!r}: if the "

@@ -132,7 +132,8 @@ def error_from_wire(wire: list[Any], codec: Serializer) -> BaseException:
     if len(wire) != 4:
         return RemoteError("unknown", f"the failure itself is malformed: {reprlib.repr(wire):.200}", "")
     error = _unpacked(wire, codec)
-    waiting, causes_left = [error], CAUSES_MAX
+    waiting = [error]
+    causes_left = CAUSES_MAX
     while waiting:
         effect = waiting.pop()
         waiting += _members(effect)

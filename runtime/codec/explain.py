@@ -52,7 +52,9 @@ def explain(
                 return CodecError(f"{path}{step} cannot travel: the value contains itself", f"{path}{step}")
             refused = None if step in skipped else refusal(part)
             if refused is not None:
-                path, value, reason = path + step, part, refused
+                path = path + step
+                value = part
+                reason = refused
                 break
         else:
             # Pickle may skip any attribute, so one is at fault only if it fails for the same reason as its owner.
@@ -60,7 +62,8 @@ def explain(
             found = next(((step, part) for step, part in hidden if refusal(part) == reason), None)
             if found is None:
                 break
-            path, value = path + found[0], found[1]
+            path = path + found[0]
+            value = found[1]
     if reason == TOO_DEEP:  # no single part is at fault, so name the root
         path = root
     return CodecError(f"{path} cannot travel: {reason}", path)

@@ -105,7 +105,9 @@ _DECIMALS = decimal.Context(traps=[decimal.InvalidOperation], capitals=1)
 _ZONE_KEY = re.compile(r"[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*")
 
 _SAFETY = uuid.SafeUUID.unknown
-_new, _set_int, _set_safety = object.__new__, vars(uuid.UUID)["int"].__set__, vars(uuid.UUID)["is_safe"].__set__
+_new = object.__new__
+_set_int = vars(uuid.UUID)["int"].__set__
+_set_safety = vars(uuid.UUID)["is_safe"].__set__
 
 _PATHS = {
     "Path": pathlib.Path,
@@ -259,7 +261,10 @@ PUT_TOGETHER: MappingProxyType[int, Callable[[Any], object]] = MappingProxyType(
 )
 """Decoders by code. They may raise any exception on malformed parts."""
 
-_LIST, _BYTES, _STR, _INT = frozenset({list}), frozenset({bytes}), frozenset({str}), frozenset({int})
+_LIST = frozenset({list})
+_BYTES = frozenset({bytes})
+_STR = frozenset({str})
+_INT = frozenset({int})
 
 PARTS: MappingProxyType[int, frozenset[type]] = MappingProxyType(
     {

@@ -21,7 +21,8 @@ def adopt_former_names(kind: RecordKind, content: Any) -> None:
     """Move each value that a content has under an alias of a missing field to that field."""
     if not kind.is_content(content) or "pydantic" not in sys.modules:
         return
-    fields, names = kind.fields_in(content), kind.names
+    fields = kind.fields_in(content)
+    names = kind.names
     if fields.__class__ is not dict or all(name in names for name in fields):
         return
     if (aliases := _aliases.get(kind.cls)) is None:

@@ -54,7 +54,8 @@ def classes_in(hints: Iterable[object]) -> frozenset[type]:
         if id(hint) in seen:
             continue
         seen[id(hint)] = hint
-        origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+        origin = typing.get_origin(hint)
+        arguments = typing.get_args(hint)
         if origin is typing.Annotated:
             waiting.append(arguments[0])
         elif origin is not None:

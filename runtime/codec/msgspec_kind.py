@@ -65,7 +65,8 @@ class StructKind(RecordKind):
             values = known
             if struct is None:
                 # msgspec refuses `object.__new__`, and each of its own ways to a first instance runs `__post_init__`.
-                struct, values = allocator()(cls, 0), known | self._defaults(known)
+                struct = allocator()(cls, 0)
+                values = known | self._defaults(known)
             for name, value in values.items():
                 self.assign(struct, name, value)
         return struct if len(known) == len(content) else self._with_unknown(struct, content)

@@ -17,7 +17,8 @@ MAX_DEPTH = 100
 NESTED_FACTOR, NESTED_BYTES = 8, 1 << 20
 """Nested extension payloads may total `NESTED_FACTOR` times the outermost payload, plus `NESTED_BYTES`."""
 
-_EMPTY_DICT, _EMPTY_LIST = 0x80, 0x90
+_EMPTY_DICT = 0x80
+_EMPTY_LIST = 0x90
 
 
 def check_levels(data: bytes) -> None:

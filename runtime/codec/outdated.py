@@ -68,7 +68,8 @@ def short_name(name: str) -> str:
 def fields_of(fields: dict[str, Any], class_name: str | None) -> StoredFields:
     """Return the stand-in for a record with these fields."""
     found = StoredFields(fields)
-    found.class_name, found.reason = class_name, "these are the fields of a record"
+    found.class_name = class_name
+    found.reason = "these are the fields of a record"
     return found
 
 

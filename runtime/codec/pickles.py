@@ -60,7 +60,8 @@ def dumps(
     segments = _Segments()
     pickler = _pickler_class()(segments, ref_type, ref_to_wire, actor_type, defines)
     if isinstance(value, WithOwnLocks):
-        value, pickler.copies_locks = value.value, True
+        value = value.value
+        pickler.copies_locks = True
     try:
         pickler.dump(value)
     except CodecError:

@@ -89,7 +89,8 @@ class ModelKind(RecordKind):
         cls = self.cls
         if not is_plain_model(cls) or cls.__private_attributes__:
             return general
-        names, make = frozenset(cls.model_fields), model_maker(cls)
+        names = frozenset(cls.model_fields)
+        make = model_maker(cls)
 
         def build(content: Any) -> object:
             fields = content["__dict__"]
@@ -103,7 +104,8 @@ class ModelKind(RecordKind):
         """See `RecordKind`."""
         cls = self.cls
         check_names(content)
-        received, was_set = content["__dict__"], content["__pydantic_fields_set__"]
+        received = content["__dict__"]
+        was_set = content["__pydantic_fields_set__"]
         extra: Values = content.get("__pydantic_extra__") or {}
         check_names(received)
         check_names(extra)
@@ -145,10 +147,8 @@ class PydanticDataclassKind(DataclassKind):
         return hasattr(candidate, "__pydantic_fields__") and DataclassKind.describes(candidate)
 
     def _defaults(self, given: Fields) -> Fields:
-        cls, missing = (
-            self.cls,
-            {name: self.cls.__pydantic_fields__.get(name) for name in self.names if name not in given},
-        )
+        cls = self.cls
+        missing = {name: self.cls.__pydantic_fields__.get(name) for name in self.names if name not in given}
         ours = {name: field for name, field in missing.items() if field is not None and not field.is_required()}
         others = super()._defaults(given | ours)
         for name, default in others.items():
@@ -211,9 +211,11 @@ def field_schemas(cls: type[Any]) -> tuple[dict[str, Any], list[Any], Any]:
         cls.model_rebuild()  # does nothing, unless the class defers building its schema
     schema: Any = cls.__pydantic_core_schema__
     definitions: list[Any] = schema.get("definitions", [])
-    config, is_root = None, False
+    config = None
+    is_root = False
     while schema["type"] not in ("model-fields", "dataclass-args") and not is_root:
-        config, is_root = schema.get("config", config), schema.get("root_model", False)
+        config = schema.get("config", config)
+        is_root = schema.get("root_model", False)
         schema = schema.get("schema") or next(one for one in definitions if one["ref"] == schema["schema_ref"])
     fields: Any = {"root": {"schema": schema}} if is_root else schema["fields"]
     if fields.__class__ is list:  # of a dataclass

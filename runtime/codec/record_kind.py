@@ -93,7 +93,8 @@ class RecordKind(ABC):
 
     def missing_in(self, content: Any) -> list[str]:
         """Return the fields that a content lacks, and that each instance has."""
-        fields, optional = self.fields_in(content), self.unset()
+        fields = self.fields_in(content)
+        optional = self.unset()
         return [name for name in self.names if name not in fields and name not in optional]
 
     def drop(self, content: Any, name: Any) -> None:

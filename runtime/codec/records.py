@@ -83,7 +83,8 @@ def take_apart_record(cls: type[Any], name: str, *, is_for_store: bool = False) 
     kind = kind_of(cls)
     if kind is None:
         return None
-    code, content = kind.code, kind.content_getter()
+    code = kind.code
+    content = kind.content_getter()
     if extras := kind.stored_extras_getter() if is_for_store else kind.extras_getter():
         return code, lambda value: [name, content(value), more] if (more := extras(value)) else [name, content(value)]
     return code, lambda value: [name, content(value)]

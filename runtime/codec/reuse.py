@@ -80,7 +80,8 @@ class KeptRecords:
         self.records: dict[object, KeptRecord] = {}
         self.was_worth_adding_to = True
         """The last answer of `is_worth_adding_to`, for a user that must know it in advance."""
-        self._pause, self._next_pause = 0, 1
+        self._pause = 0
+        self._next_pause = 1
 
     def is_worth_adding_to(self, reused: int) -> bool:
         """Return whether to keep the new records of a packing, which has reused so many."""
@@ -124,7 +125,9 @@ class ReusingCodec(Codec):
             kept.records = self._reused
             return packed
         finally:
-            self._before, self._reused, self._new = {}, {}, []
+            self._before = {}
+            self._reused = {}
+            self._new = []
 
     def _has_these_bytes(self, record: object, noted: KeptRecord) -> bool:
         """Return whether a record's bytes fit the note that was taken after them, as they do unless a thread ran."""

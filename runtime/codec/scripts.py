@@ -80,7 +80,8 @@ def _pickled(cls: type) -> bytes:
                 used[name] = obj
             return super().reducer_override(obj)
 
-    target, registry = io.BytesIO(), cast("Any", cloudpickle)
+    target = io.BytesIO()
+    registry = cast("Any", cloudpickle)
     with contextlib.ExitStack() as stack:
         if cls.__module__ not in {*MAIN_MODULES, *registry.list_registry_pickle_by_value()}:  # it imported itself
             registry.register_pickle_by_value(sys.modules[cls.__module__])

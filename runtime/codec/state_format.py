@@ -58,8 +58,11 @@ class _RecordForm:
     """Converts the records of one class to and from their fields."""
 
     def __init__(self, kind: RecordKind) -> None:
-        self.kind, self.cls, self.name = kind, kind.cls, kind.cls.__qualname__
-        self._take_apart, self._extras = kind.content_getter(), kind.extras_getter()
+        self.kind = kind
+        self.cls = kind.cls
+        self.name = kind.cls.__qualname__
+        self._take_apart = kind.content_getter()
+        self._extras = kind.extras_getter()
         self._fields = kind.storable_names()
         self._defaults = {name: default for name, default in kind.unset().items() if default is not MISSING}
         """Fields that an instance has only from its class. They are stored too, so that their renaming is noticed."""
@@ -108,7 +111,8 @@ class _RecordForm:
         """Return the stored fields that the class lacks. Unlike a nested record, a state has no other attributes."""
         if not self.kind.is_content(content):
             return {}
-        names, fields = self.kind.names if self._fields is None else self._fields, self.kind.fields_in(content)
+        names = self.kind.names if self._fields is None else self._fields
+        fields = self.kind.fields_in(content)
         return {name: it for name, it in fields.items() if name not in names and not self._is_cached(name)}
 
     def loaded(self, content: Any) -> Any:

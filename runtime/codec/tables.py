@@ -29,7 +29,8 @@ def _reduce_frame(frame: Any) -> tuple[Any, ...] | None:
     """Return the reduction of a large Polars frame to Arrow, whose buffers need no copy, and otherwise None."""
     if (frame.__class__.__name__, frame.__class__.__module__) != ("DataFrame", "polars.dataframe.frame"):
         return None
-    polars, size = importlib.import_module("polars"), frame.estimated_size()
+    polars = importlib.import_module("polars")
+    size = frame.estimated_size()
     if size < OUT_OF_BAND or polars.Object in frame.dtypes or "" in frame.columns:  # `from_arrow` renames ""
         return None
     try:

@@ -98,7 +98,8 @@ class TupleKind(RecordKind):
 
     def _fitted(self, items: Any) -> list[object]:
         """Drop the items beyond the class's fields, and fill in missing defaults."""
-        cls, received = self.cls, cast("list[object]", items)
+        cls = self.cls
+        received = cast("list[object]", items)
         if type(received) is not list:
             raise CodecError(f"{cls!r} is not a named tuple with the received fields here")
         try:

@@ -132,7 +132,8 @@ def unknown_fields(record: object) -> Fields:
 def carry(record: object, fields: Fields) -> None:
     """Attach unknown fields to a record that nobody else has yet."""
     if keeps_them_in_dict(type(record)):
-        names, attributes = _received.setdefault(type(record), set()), vars(record)
+        names = _received.setdefault(type(record), set())
+        attributes = vars(record)
         for name, value in fields.items():
             key = HiddenName.of(name) if _is_method(type(record), name) else name
             if key is not name:

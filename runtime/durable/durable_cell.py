@@ -102,7 +102,8 @@ class DurableCell(TransactionalCell):
         return DurableContext(self)
 
     def load_state(self, actor: Actor) -> None:
-        claimed, self._claimed = self._claimed, None
+        claimed = self._claimed
+        self._claimed = None
         assert claimed is not None, "an actor is made after its row was claimed"
         self.reminders.adopt(self.state.load(cast("DurableActor[Any]", actor), claimed))
         for participant in self.participants:

@@ -37,7 +37,8 @@ class DurableContext(ActivationContext):
     @property
     def message_id(self) -> str | None:
         """The id of the sent message or the reminder's tick that the running turn handles."""
-        cell, turn = self._durable, current_turn.get()
+        cell = self._durable
+        turn = current_turn.get()
         if (tick := cell.reminders.running) and turn is not None and turn.cell is cell and turn.number == tick[0]:
             return tick[1].tick_id(cell.row.name)
         return super().message_id
@@ -94,10 +95,8 @@ class DurableContext(ActivationContext):
         cell.require_transaction("context.remind()")
         cell.reminders.set(name, when, method, args)
         if isinstance(when, At) and 0 < when.seconds < _DELAY_MAX < time.time() and not isinstance(when.when, datetime):
-            what, advice = (
-                "At takes a Unix time, so this reminder fires at once",
-                f"use After({when.when}) or At.after({when.when})",
-            )
+            what = "At takes a Unix time, so this reminder fires at once"
+            advice = f"use After({when.when}) or At.after({when.when})"
             cell.host.log.warning(what, actor=cell.name, reminder=name, advice=advice)
 
     async def forget(self, name: str) -> bool:

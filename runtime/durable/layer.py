@@ -35,7 +35,8 @@ class DurableLayer:
     def __init__(
         self, host: Host, store: NodeStore, node_calls: NodeRpc, locate: LocateActor, *, is_limited: bool
     ) -> None:
-        self._host, self.store = host, store
+        self._host = host
+        self.store = store
         intakes = Intakes(host)
         self.alarms = Alarms(host, store, intakes)
         self.relay = OutboxRelay(host, store, intakes)
@@ -60,7 +61,8 @@ class DurableLayer:
             store, self._features, self.alarms, self.relay, self.runs, Collections(store), intakes, ApplicationPools()
         )
         host.durable_cell = partial(DurableCell, services)
-        store.call, store.on_open = node_calls.call, self._begin
+        store.call = node_calls.call
+        store.on_open = self._begin
         self.relay.connect(node_calls, locate, is_limited=is_limited)
         node_calls.serve(rpc.SENDERS, self.unsent.senders)
         node_calls.serve(rpc.INDEXES, lambda name: self.indexing.indexes.standing(name))

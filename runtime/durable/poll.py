@@ -71,7 +71,11 @@ class Poll:
         on_poll: Callable[[], None],
     ) -> None:
         self._on_poll = on_poll
-        self._host, self._store, self._runs, self._retention, self._orphans = host, store, runs, retention, orphans
+        self._host = host
+        self._store = store
+        self._runs = runs
+        self._retention = retention
+        self._orphans = orphans
         self._suspect_until = 0.0
         """Until the next poll has ended: the due time up to which rows may have been planned by a wrong clock."""
         self._clock_mark = ClockMark(host.wall_clock, host.node_id)
@@ -132,7 +136,8 @@ class Poll:
 
     async def _look_for_due(self, store: Store) -> None:
         class_of = functools.cache(self._store.class_of)
-        last, is_first = None if self._runs.parents.must_poll() else AFTER_PARKED, True
+        last = None if self._runs.parents.must_poll() else AFTER_PARKED
+        is_first = True
         before = max(time.time() + LOOKAHEAD, self._suspect_until)
         async for page in self._due_pages(store, before, last):
             if is_first and (len(page) < PAGE or page[-1][0] != PARKED):

@@ -61,7 +61,8 @@ class Weight:
     def leave(self) -> None:
         """Return any credit that is due now that the message has left the mailbox."""
         if self.repay is not None:
-            repay, self.repay = self.repay, None
+            repay = self.repay
+            self.repay = None
             repay()
 
 

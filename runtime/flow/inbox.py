@@ -28,7 +28,9 @@ class BufferedInbox(Inbox[T]):
     """An inbox that is filled with `put`."""
 
     def __init__(self, topic: Topic[T], buffer: int, when_full: WhenFull) -> None:
-        self.topic, self.buffer, self.when_full = topic, buffer, when_full
+        self.topic = topic
+        self.buffer = buffer
+        self.when_full = when_full
         self.packed: deque[bytes] = deque()
         self.is_slow = False
         """Whether the reader has fallen behind, and has not caught up since."""
@@ -67,7 +69,8 @@ class BufferedInbox(Inbox[T]):
     def end(self, error: BaseException | None = None) -> None:
         """Unsubscribe. The reader gets the buffered messages, and then `error` or the end of the iteration."""
         if self.is_open:
-            self.is_open, self._error = False, error
+            self.is_open = False
+            self._error = error
             self._detach()
             self.arrived()
 
@@ -108,7 +111,8 @@ class BufferedInbox(Inbox[T]):
 
     async def __anext__(self) -> T:
         """Wait for the next message."""
-        packed, topic = self.packed, self.topic
+        packed = self.packed
+        topic = self.topic
         while True:
             while packed:
                 if self.on_room is not None:

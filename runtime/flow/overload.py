@@ -65,7 +65,9 @@ class TurnTime:
         total = self._others + self._longest
         is_in_batch = seconds * MEMORY * self.count < total  # halving now would part a batch from the time that it took
         if self.count >= MEMORY and total >= STEADY and not is_in_batch:
-            self.count, self._longest, self._others = self.count / 2, self._longest / 2, self._others / 2
+            self.count = self.count / 2
+            self._longest = self._longest / 2
+            self._others = self._others / 2
         self._others += min(seconds, self._longest)
         self._longest = max(seconds, self._longest)
         self.count += 1
@@ -133,7 +135,8 @@ class Line:
 
     def starts(self, handler: str, left: float, behind: int, newest: float, now: float) -> bool:
         """Return whether to start the call at the head. `behind` calls follow it, and the last has `newest` left."""
-        own, turn = self._usual(handler), self._turns.usual
+        own = self._usual(handler)
+        turn = self._turns.usual
         is_long = behind * turn > FULL * newest
         if not (self._late and behind and turn and (is_long or self.is_refusing)):
             return True
@@ -150,7 +153,8 @@ class Line:
         if self.wait(ahead) <= PART * left:
             return ahead
         if now >= self._expiring[1]:
-            turn, expiring = self.wait(1), 0
+            turn = self.wait(1)
+            expiring = 0
             begins = now + turn
             for deadline in deadlines:
                 if deadline < begins:

@@ -27,7 +27,9 @@ class Scheduler:
             fail: Handles a job's error. The other jobs go on.
             in_order: Whether a job waits for the end of earlier ones. A burst of short jobs then shares its slices too.
         """
-        self._start, self._fail, self._in_order = start, fail, in_order
+        self._start = start
+        self._fail = fail
+        self._in_order = in_order
         self._spent = 0
         self._jobs: deque[Job] = deque()
         self._task: asyncio.Task[None] | None = None

@@ -48,7 +48,9 @@ class DashboardAccess:
 
     def __init__(self, token: str | None, *, is_public: bool, node: Callable[[], str | None] = lambda: None) -> None:
         """`is_public` means that the port is open beyond the loopback. `node` names the node in the audit log."""
-        self._token, self._is_public, self._node = token, is_public, node
+        self._token = token
+        self._is_public = is_public
+        self._node = node
         # All ports of a host share cookies, so the name depends on the token. Workers derive the same cookie.
         self._cookie = f"ringcast-{self._derived('name')[:8]}"
         self._session = self._derived("session")

@@ -34,7 +34,8 @@ async def on_loop(vitals: Vitals, work: Callable[[], Coroutine[Any, Any, T]]) ->
     _require_moving(vitals)  # first, so that requests do not pile up behind a blocked loop
     if vitals.loop is None or not vitals.loop.is_running():
         raise NoAnswerError("; ".join(vitals.not_ready) or "the node's event loop is not running")
-    answer, end = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(), vitals.loop)), monotonic() + LIMIT
+    answer = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(), vitals.loop))
+    end = monotonic() + LIMIT
     try:
         while not answer.done() and monotonic() < end:
             _require_moving(vitals)

@@ -94,7 +94,8 @@ def render(
 
 class _Scraped(Collector):
     def __init__(self, nodes: Mapping[str, list[Series]], application: Mapping[str, list[Family]]) -> None:
-        self._nodes, self._application = nodes, application
+        self._nodes = nodes
+        self._application = application
 
     def collect(self) -> Iterable[Metric]:
         metrics = {name: Metric(name.removesuffix("_total"), text, _type(name)) for name, text in _HELP.items()}

@@ -37,7 +37,8 @@ class Scraper:
     def __init__(self, vitals: Callable[[], Vitals], port_identity: str | None = None) -> None:
         """With a `port_identity`, answer for all members that announce it, and let them ask this node."""
         self.reports = vitals().reports
-        self._vitals, self._port_identity = vitals, port_identity
+        self._vitals = vitals
+        self._port_identity = port_identity
         self._classes = ClassSeries()
         self._report: NodeReport | None = None
         self._latest: list[Series] = []
@@ -73,7 +74,8 @@ class Scraper:
     async def _own(self) -> list[Series]:
         report = await self.reports.report()
         if self._report is None or report["clock"] > self._report["clock"]:
-            load, self._report = Load(self._report or report, report), report
+            load = Load(self._report or report, report)
+            self._report = report
             self._latest = [*node_series(report), *usage_series(report), *finding_series(load), *process_series()]
             self._latest += self._classes.update(report["classes"])
         return self._latest + self._health()

@@ -11,8 +11,10 @@ from ..reports.attention import OWN_RULES, of_own_report
 from ..reports.rates import Load
 from ..reports.shapes import ClassReport, Histogram, NodeReport
 
-CLASSES_MAX, METHODS_MAX = 50, 200
-OTHER, BY_VALUE = "other", "by value"
+CLASSES_MAX = 50
+METHODS_MAX = 200
+OTHER = "other"
+BY_VALUE = "by value"
 
 CALL_ERRORS = ("CallTimeout", "Unreachable", "MailboxFull")
 STATUSES = (200, 500, 502, 503, 504)
@@ -125,7 +127,8 @@ class ClassSeries:
         methods = _busiest_methods(classes, labels)
         current: dict[Key, list[float]] = {}
         for one in classes:
-            name, label = one["name"], labels[one["name"]]
+            name = one["name"]
+            label = labels[one["name"]]
             for metric, values in _counters(one):
                 current[metric, label] = self._add((metric, name), (metric, label), values)
             for method, histogram in one["handlers"].items():

@@ -579,7 +579,8 @@ class PeerConnections:
 
     def _has_right_of_way(self, node_id: str) -> bool:
         """Return whether this node's dial wins if it and a peer dial each other at once."""
-        me, peer = self._members.get(self.node_id), self._members.get(node_id)
+        me = self._members.get(self.node_id)
+        peer = self._members.get(node_id)
         if me is not None and peer is not None and must_dial(me, peer) != must_dial(peer, me):
             return must_dial(me, peer)  # a dial in the other direction may never arrive
         return self.node_id < node_id

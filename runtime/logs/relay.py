@@ -27,7 +27,8 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
         event: The fixed text of the event.
         fields: Its values, perhaps with ``exc_info``.
     """
-    logger, level = logging.getLogger(name), logging.CRITICAL if method == "critical" else logging.ERROR
+    logger = logging.getLogger(name)
+    level = logging.CRITICAL if method == "critical" else logging.ERROR
     if not logger.isEnabledFor(level):
         return False
     values = dict(fields)

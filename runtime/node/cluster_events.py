@@ -53,11 +53,14 @@ class ClusterEvents:
         from ...discovery.membership import Membership  # imported late: a tenth of the package's import time
 
         self._parts = parts
-        self._on_view, self._on_event, self._on_failure = on_view, on_event, on_failure
+        self._on_view = on_view
+        self._on_event = on_event
+        self._on_failure = on_failure
         self._is_fencing = False
         self._deferred: deque[Callable[[], object]] = deque()
         """Callbacks from the membership thread that wait for the running fence to end."""
-        options, config = parts.options, parts.config
+        options = parts.options
+        config = parts.config
         self.membership = Membership(
             trust=options.trust,
             listen=options.listen,
@@ -116,7 +119,8 @@ class ClusterEvents:
 
     def _doubt(self, suspect: Member) -> None:
         """Keep new calls from the members on a machine that may have vanished, where calls wait out a takeover."""
-        parts, where = self._parts, split_address(suspect.address)[0]
+        parts = self._parts
+        where = split_address(suspect.address)[0]
         if parts.host.ended is None and (view := parts.host.classes.view) is not None and is_decided_by_store(view):
             for member in parts.host.classes.members.values():
                 if split_address(member.address)[0] == where and (link := parts.peers.links.get(member.id)):
@@ -135,7 +139,8 @@ class ClusterEvents:
     def _follow(self, view: View) -> None:
         """Give a view to every part. Order matters: routes before actors move, the registry before supervisors."""
         parts = self._parts
-        host, supervision = parts.host, parts.supervision
+        host = parts.host
+        supervision = parts.supervision
         me = view.member(parts.node_id)  # the membership's thread may have begun another run by now
         assert me is not None, "a node receives only views that contain it"
         parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
@@ -169,7 +174,8 @@ class ClusterEvents:
 
         With many activations this takes several slices. Meanwhile the gate stays shut, and later decisions wait.
         """
-        host, job = self._parts.host, self._fence_parts(me)
+        host = self._parts.host
+        job = self._fence_parts(me)
         try:
             if host.ended is None and not run_slice(job):
                 self._is_fencing = True

@@ -212,7 +212,8 @@ class Control:
             return framed({"error": why})
 
     async def _act(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
-        what, reports = request["what"], self._reports
+        what = request["what"]
+        reports = self._reports
 
         def recorded(**fields: object) -> contextlib.AbstractContextManager[dict[str, object]]:
             if (event := AUDITED[what]) is None:

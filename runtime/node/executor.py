@@ -73,7 +73,8 @@ class Executor(TaskExecutor):
         self.node = Node(**options)
         tasks = self.node.tasks(**for_tasks)
         self._process = os.getpid()
-        self._has_started, self._served_at = False, monotonic()
+        self._has_started = False
+        self._served_at = monotonic()
         started: concurrent.futures.Future[Dispatcher] = concurrent.futures.Future()
         self._must_leave: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._thread = threading.Thread(target=self._run, args=(started,), name="ringcast-executor", daemon=True)

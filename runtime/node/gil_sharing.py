@@ -29,17 +29,20 @@ class GilSharing:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._cpu_time, self._checked_at = thread_time(), monotonic()
+        self._cpu_time = thread_time()
+        self._checked_at = monotonic()
         self._timer: asyncio.TimerHandle | None = None
 
     def check(self) -> None:
         """Start or end the pauses, by the load since the last check."""
-        cpu_time, now = thread_time(), monotonic()
+        cpu_time = thread_time()
+        now = monotonic()
         if not is_saturated(cpu_time - self._cpu_time, now - self._checked_at):
             self.stop()
         elif self._timer is None:
             self._pause()
-        self._cpu_time, self._checked_at = cpu_time, now
+        self._cpu_time = cpu_time
+        self._checked_at = now
 
     def stop(self) -> None:
         """End the pauses."""

@@ -32,7 +32,8 @@ _FOR_STORE = "the node waits until its store lets it serve: `ringcast status` sa
 
 def vitals_of(run: NodeInstance) -> Vitals:
     """Read the state of a node's run. Thread-safe."""
-    state, is_alive = run.state, run.has_membership and not run.watchdog.has_given_up
+    state = run.state
+    is_alive = run.has_membership and not run.watchdog.has_given_up
     reasons = [] if is_alive else ["the node has given itself up"]
     if state != "running":
         reasons.append(_NOT_RUNNING[state])
@@ -99,6 +100,7 @@ class HttpPort:
     async def close(self) -> None:
         """Stop serving."""
         self._reservation.close()
-        server, self._server = self._server, None
+        server = self._server
+        self._server = None
         if server is not None:
             await server.stop()

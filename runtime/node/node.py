@@ -326,7 +326,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If this node is not running.
         """
         self._require_own("provided")
-        name, values = dependency_name(key), self._run.providers.values
+        name = dependency_name(key)
+        values = self._run.providers.values
         if name is not None and name in values:
             return cast(A, values[name])
         if name not in self._options.provide:

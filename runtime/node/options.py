@@ -187,7 +187,8 @@ def options(
         raise ConfigError(f"config={config!r}: it takes a NodeConfig(…)")
     if authorize is not None:
         _check_authorize(authorize)
-    carry, middleware = checked_variables("Node", carry), checked_middleware(middleware)
+    carry = checked_variables("Node", carry)
+    middleware = checked_middleware(middleware)
     providers = checked_providers({} if provide is None else provide)
     cluster = _or(choose("cluster", cluster), "default")
     if not isinstance(cluster, str) or not 0 < len(cluster) <= 100 or not cluster.isprintable():
@@ -211,7 +212,8 @@ def options(
     if advertise is not None and advertise.startswith("[") and listen.startswith("0.0.0.0:"):
         listen = "[::]" + listen.removeprefix("0.0.0.0")  # nothing would reach an IPv4 socket at an IPv6 address
     choose("config", config)
-    modules, labels = _modules(hosts, text("hosts", hosts)), _labels(labels, text("labels", labels))
+    modules = _modules(hosts, text("hosts", hosts))
+    labels = _labels(labels, text("labels", labels))
     describe = describe_user(cluster, sources, environment)
     is_local = is_loopback(ListenOn.parse(listen).host)
     if not is_local:

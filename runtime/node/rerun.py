@@ -32,7 +32,8 @@ def renewed(options: Options, *, is_inherited: bool) -> Options:
         ConfigError: If the run is inherited and the node was given a `Store` object, which belongs to the parent.
     """
     store = _reopened(options) if is_inherited else options.store
-    trust, archive = options.trust, options.archive
+    trust = options.trust
+    archive = options.archive
     another = Trust(
         trust._origin,
         trust.cluster,

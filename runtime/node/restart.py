@@ -32,7 +32,8 @@ class Restarts:
 
     def __init__(self, node: Reports) -> None:
         """Restart the actors of the node that `node` reports on."""
-        self._node, self._host = node, node.host
+        self._node = node
+        self._host = node.host
         self._latest: dict[str, asyncio.Task[None]] = {}
         self._failures: dict[str, str] = {}
 
@@ -65,7 +66,8 @@ class Restarts:
         was_kept = old.is_always_on
         cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
         if cell is not None:
-            not_before, on_start = cell.life.not_before, cell.actor_class.hooks["on_start"]
+            not_before = cell.life.not_before
+            on_start = cell.actor_class.hooks["on_start"]
             while cell.is_registered and cell.life.not_before == not_before:  # a failure sets the next start's time
                 if cell.actor is not None and (cell.current is None or cell.current.message is not on_start):
                     if was_kept and not cell.is_always_on:  # the stop has ended that
@@ -76,7 +78,9 @@ class Restarts:
         self._failures[name] = failure(cell)["why"] if cell and is_here else "it has ended or moved meanwhile"
 
     async def _keyed(self, cell: Cell) -> Cell | None:
-        host, actor_class, key = self._host, cell.actor_class, cell.key
+        host = self._host
+        actor_class = cell.actor_class
+        key = cell.key
         cell.retire("stopped")
         overdue = host.loop.call_later(self._node.supervision.stop_timeout, self._cancel_turns, cell, cell.epoch)
         while cell.is_registered:
@@ -92,7 +96,9 @@ class Restarts:
         return actor_class.cells.get(key)
 
     async def _spawned(self, cell: Cell) -> Cell | None:
-        children, name, key = self._node.supervision.child_side, cell.actor_class.name, cell.key
+        children = self._node.supervision.child_side
+        name = cell.actor_class.name
+        key = cell.key
         return cell if await children.halt(name, key) and children.revive(name, key, 0.0, None, 0, False) else None
 
     def _cancel_turns(self, cell: Cell, epoch: int) -> None:

@@ -39,7 +39,8 @@ def decider_feature(options: Options, profile: Profile) -> dict[str, str]:
     Raises:
         ConfigError: If T is too short, or the node asks and would do work without a store.
     """
-    config, has_store = options.config, options.has_store
+    config = options.config
+    has_store = options.has_store
     timeout = _timeout(config, profile)
     if options.split_brain == "continue":
         return {CONTINUES: repr(timeout)}

@@ -103,14 +103,19 @@ class NodeInstance:
             shared: Outlives the run, because the handles of shared objects are bound to it.
             dead_letters: Outlives the run, because the application may read it afterwards.
         """
-        self.options, self.id, self.process = options, options.trust.node_id, os.getpid()
+        self.options = options
+        self.id = options.trust.node_id
+        self.process = os.getpid()
         self.state: State = "new"
         self.changed = asyncio.Event()
         self.has_ended = False
         self.has_membership = True
         self.on_lost: Callable[[], None] | None = None
         self.log = get_logger("ringcast").bind(node=self.id)
-        self._node, self._router, self._config, self._dead_letters = node, router, options.config, dead_letters
+        self._node = node
+        self._router = router
+        self._config = options.config
+        self._dead_letters = dead_letters
         self._left: asyncio.Task[None] | None = None
         self._first_view: asyncio.Future[None] | None = None
         self._has_begun = asyncio.Event()
@@ -196,7 +201,8 @@ class NodeInstance:
         self.state = "running"
         self.parts.durable.view_changed()  # fire reminders that came due before actors could run here
         self._has_begun.set()
-        kinds, where = self._host.classes, {"cluster": self.options.cluster, "address": self.membership.address}
+        kinds = self._host.classes
+        where = {"cluster": self.options.cluster, "address": self.membership.address}
         if kinds.stands_by:
             self.log.info("node stands by", **where)
         else:
@@ -261,7 +267,8 @@ class NodeInstance:
         """Stop the node when all tasks are cancelled: `asyncio.run` does that at its end, and at a second Ctrl-C."""
         with contextlib.suppress(asyncio.CancelledError):
             await self.loop.create_future()
-        leaving, task = self._left, asyncio.current_task()
+        leaving = self._left
+        task = asyncio.current_task()
         assert task is not None
         task.uncancel()  # or `asyncio.timeout` would raise `CancelledError`
         if self.state == "stopped":
@@ -300,7 +307,8 @@ class NodeInstance:
 
     async def _outwait_gap(self, seconds: float) -> None:
         """Where calls wait out a gap in the lease, stay while messages wait here. No other node could take them now."""
-        watch, end = self.parts.lease_watch, monotonic() + seconds
+        watch = self.parts.lease_watch
+        end = monotonic() + seconds
 
         def is_needed() -> bool:
             is_gap = watch.first.is_set() and watch.waits_out_gaps() and not watch.gate.is_open
@@ -313,7 +321,8 @@ class NodeInstance:
 
     async def _hand_over(self, max_wait: float) -> None:
         """Drain turns and hand actors over, allowing `max_wait` seconds per step. Then leave the view."""
-        parts, services = self.parts, self.parts.services[::-1]
+        parts = self.parts
+        services = self.parts.services[::-1]
         if max_wait:
             await release_idle(self._host)
         for service in services:
@@ -462,7 +471,8 @@ class NodeInstance:
             return
         self.state = "inherited"
         self.forget_definitions()
-        router, gate = self._router, self.parts.gate
+        router = self._router
+        gate = self.parts.gate
         router.stopped = self.fork_explanation
         router.routes.invalidate()  # makes every ref check `router.stopped`
         gate.until = NEVER

@@ -152,7 +152,8 @@ class Watchdog:
         self.lag_max = max(self.lag_max, lag)
         self._lags.append((now, lag))
         publish_delays(self._loop, self._lags)  # each time, as another node on this loop may have stopped
-        self._beat, self._suspended_at_beat = now, self._suspended
+        self._beat = now
+        self._suspended_at_beat = self._suspended
         self._handle = self._loop.call_later(BEAT, self._on_beat)
         self._gil.check()
         for listener in self._listeners:
@@ -202,7 +203,8 @@ class Watchdog:
         is_idle = not self._loop.is_running() and not self._loop.is_closed()
         is_excused = is_idle or (overdue - paused > 0 and self._is_at_breakpoint())
         if is_excused:
-            self._beat, self._suspended_at_beat = now, self._suspended
+            self._beat = now
+            self._suspended_at_beat = self._suspended
         late = self._late(now)
         if late >= self._stuck_after and not hasattr(builtins, "__IPYTHON__"):
             with self._survival:

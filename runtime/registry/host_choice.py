@@ -54,7 +54,8 @@ class HostChoice:
 
     def on_ring(self, row: RegistryRow) -> Identity | None:
         """Return the host of a row in the common case: the ring decides, and no other node has to be asked."""
-        classes, (name, path) = self._host.classes, row.id
+        classes = self._host.classes
+        (name, path) = row.id
         owners = classes.owners(classes.named(name))
         try:
             if not owners or self._placement(row) is not None:
@@ -157,7 +158,8 @@ class HostChoice:
         Raises:
             CallError: If the member has not presented its certificate yet and does not reply.
         """
-        peers, member = self._node_calls.peers, self._host.classes.members.get(node)
+        peers = self._node_calls.peers
+        member = self._host.classes.members.get(node)
         if peers.has_expired_certificate(node):
             return False
         if member is None or member.has_secret or node == self._host.node_id:

@@ -137,9 +137,12 @@ class Leader:
 
     def install(self, view: View, now: float) -> list[Effect]:
         """Apply a new view. Pending requests get `Moved`, so their callers retry."""
-        old, old_runs, served = self.replicas.view, self._runs, set(self._serving)
+        old = self.replicas.view
+        old_runs = self._runs
+        served = set(self._serving)
         effects = self.clear() if old is not None and old.lineage != view.lineage else self._drop_requests()
-        queued, self._queued = self._queued, {}
+        queued = self._queued
+        self._queued = {}
         self._runs = frozenset(member.identity for member in view.members)
         is_next = self.replicas.view is not None and view.number == self.replicas.view.number + 1
         before = {partition for partition in self.replicas.partitions if self.replicas.is_acquired(partition)}
@@ -195,7 +198,9 @@ class Leader:
     def _review(self, partition: int, now: float) -> Steps:
         """Check each row of a partition that has just been acquired, parents first. Then handle the queued requests."""
         was_led = partition in self._led
-        rows, runs, phases = self.replicas.partitions[partition].rows, self._runs, self._phases
+        rows = self.replicas.partitions[partition].rows
+        runs = self._runs
+        phases = self._phases
         by_depth: dict[int, deque[RowId]] = {}
         is_at_rest = partition in self._intact and phases.keys().isdisjoint(rows.keys())
         for count, seen in enumerate(() if is_at_rest else _snapshot(rows)):
@@ -552,7 +557,8 @@ class Leader:
         effects = self._run_jobs()
         effects += self.replicas.flush()
         for host in sorted(self._to_start.keys() - self._starting.keys()):
-            waiting, rows = self._to_start[host], list[RegistryRow]()
+            waiting = self._to_start[host]
+            rows = list[RegistryRow]()
             while waiting and not rows:
                 batch = list(islice(waiting, BATCH))
                 for row_id in batch:

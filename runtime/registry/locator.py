@@ -131,7 +131,8 @@ class Locator:
 
     async def _on_drain(self, name: str, key: Any) -> None:
         """Return once the messages that have come here for an actor have reached its node."""
-        host, actor_class = self._host, self._host.classes.named(name)
+        host = self._host
+        actor_class = self._host.classes.named(name)
         while (name, key) in self._held:
             await host.wait_for_view(RETRY_DELAY)
         node = self._registry.locations.node_of(name, key, "")
@@ -208,7 +209,8 @@ class Locator:
         if host is not None:
             routes.location_changed(actor_class.name, key)
             return
-        what, members = display(actor_class.name, key), self._host.classes.members
+        what = display(actor_class.name, key)
+        members = self._host.classes.members
         for route in routes.unresolved(actor_class.name, key):
             gone = ActorStopped(f"{what} has ended; spawn it again", certainty=NOT_SENT, actor=what)
             lost = Unreachable(

@@ -273,7 +273,8 @@ class Registry:
 
     def _send_some(self, node: str) -> None:
         """Send a member its next messages, with about one batch of rows in all."""
-        queue, as_table = self._outbox[node], rpc.reads_batches(self._host.classes.members.get(node))
+        queue = self._outbox[node]
+        as_table = rpc.reads_batches(self._host.classes.members.get(node))
         messages: list[Any] = []
         size = 0
         while queue and size <= BATCH:
@@ -403,7 +404,9 @@ class Registry:
             CallError: If the leader of its row cannot be queried.
         """
         classes = self._host.classes
-        name, key, hint = ref._type_name, ref._key, ref._node
+        name = ref._type_name
+        key = ref._key
+        hint = ref._node
         if hint is None:
             await self._host.wait_until_hosted(classes.named(name))
             return classes.owner(classes.named(name), key, None)
@@ -432,7 +435,8 @@ class Registry:
 
     async def noted(self, row: RegistryRow, host: Identity, *, is_redeclared: bool) -> None:
         """Store the notes of a local actor's row, and perhaps its spec and policy, unless `host` may no longer."""
-        row_id, notes = [*row.id], row.notes.to_wire()
+        row_id = [*row.id]
+        notes = row.notes.to_wire()
         if is_redeclared:
             await self._update(row.id, rpc.ROW_REDECLARED(row_id, [*host], notes, row.spec, row.restart.value))
         else:

@@ -185,7 +185,8 @@ class _BeforeLoss:
 
     def without_holders(self, view: View, latest: set[str]) -> list[int]:
         """Return the partitions that have lost the last of their holders of then with the `latest` departures."""
-        gone, ring = _gone(self.view, view), self.ring
+        gone = _gone(self.view, view)
+        ring = self.ring
         if len(gone.intersection(ring.nodes)) < min(REPLICAS, len(ring.nodes)):
             return []
         leaderless = (partition for partition in range(PARTITIONS) if ring.owners[partition] in gone)
@@ -329,7 +330,8 @@ class Replicas:
         for partition in sorted(self.partitions):
             if self.leads(partition):
                 self._lead(partition)
-        early, self._early = self._early, {}
+        early = self._early
+        self._early = {}
         answers = [self.receive(message, node, now) for node in sorted(early) for message in early[node]]
         return [*effects, *self._acquire_all(), *(effect for some in answers for effect in some)]
 
@@ -410,7 +412,8 @@ class Replicas:
         """Mark complete partitions as acquired, and send their digests to the followers."""
         digests: dict[str, dict[int, int]] = {}
         for partition in partitions:
-            lead, replica = self._leads[partition], self.partitions.setdefault(partition, Replica())
+            lead = self._leads[partition]
+            replica = self.partitions.setdefault(partition, Replica())
             lead.is_acquired = True
             replica.complete_in = self._number
             lead.out_of_sync = set(self._followers(partition))

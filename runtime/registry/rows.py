@@ -172,7 +172,8 @@ def rows_from_wire(parts: Any) -> list[RegistryRow]:
     """Decode either form of `rows_to_wire`."""
     if "shared" not in parts:
         return [row_from_wire(row) for row in parts]
-    shared, cells = [row_from_wire(row) for row in parts["shared"]], iter(parts["cells"])
+    shared = [row_from_wire(row) for row in parts["shared"]]
+    cells = iter(parts["cells"])
     rows: list[RegistryRow] = []
     for spec, number, path, claim, view, count in zip(parts["specs"], cells, cells, cells, cells, cells, strict=True):
         like = shared[int(number)]

@@ -128,7 +128,8 @@ class Starts:
         brief = (replace(child, spec=b"", claim="") for child in children)
         if not as_table:
             return rows_to_wire(list(brief), as_table)
-        packed, offsets = bytearray(), [0]
+        packed = bytearray()
+        offsets = [0]
         while batch := list(islice(brief, BATCH)):
             packed += self._host.codec.pack(rows_to_wire(batch, as_table))
             offsets.append(len(packed))

@@ -15,7 +15,8 @@ from .throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
 from .wording import clipped, counted, duration, messages_wait, percent
 
 SHOWN = 5
-LONG_QUEUE, LONG_WAIT = 50, 2.0
+LONG_QUEUE = 50
+LONG_WAIT = 2.0
 LONG_STALL = 1.0
 STILL_OVERLOADED = 3.0
 """Seconds for which a report of overload counts as current."""
@@ -79,7 +80,8 @@ def of_cluster(
 
 def of_own_report(load: Load) -> list[Attention]:
     """Apply the rules that need only one node's report. A node that is leaving counts as not ready."""
-    report, node = load.report, load.report["id"]
+    report = load.report
+    node = load.report["id"]
     of_actors = (found for row in report["actors"] for found in of_actor(row, node, load))
     return [*of_node(node, report["address"], report, is_leaving=False), *of_actors]
 
@@ -205,7 +207,9 @@ def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:
 
 def of_actor(row: ActorRow, node: str, load: Load) -> Iterator[Attention]:
     """Apply the rules about an actor. At most one finding results."""
-    name, waiting, turn_seconds = row["actor"], row["mailbox"], load.turn_seconds(row["class"])
+    name = row["actor"]
+    waiting = row["mailbox"]
+    turn_seconds = load.turn_seconds(row["class"])
     if "failing" in row:
         pause = row["failing"]["starts_in"]
         detail = f"It has failed {counted(row['failures'], 'time')}"

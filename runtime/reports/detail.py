@@ -58,7 +58,9 @@ def unknown(actor: str) -> ActorDetail:
 async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
     """Describe the actor of this name. The state is ``unknown`` if another node has to be asked."""
     wanted, (key, *_) = parse_actor(name)
-    actor_class, classes, me = node.actor_class(wanted), node.host.classes, node.host.node_id
+    actor_class = node.actor_class(wanted)
+    classes = node.host.classes
+    me = node.host.node_id
     if (cell := actor_class.cells.get(key)) is not None and cell.queue:
         meter.keep_on()
         if meter.mean_seconds(actor_class.name) is None:
@@ -76,7 +78,8 @@ async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
     else:
         for row, why in node.supervision.registry.waiting():
             if row.id == (actor_class.name, key[1]):
-                found["state"], found["why_there"] = "nowhere", why
+                found["state"] = "nowhere"
+                found["why_there"] = why
     if actor_class.is_here and any(message.options.resumable for message in actor_class.actor.messages.values()):
         its = cell.runs if isinstance(cell, DurableCell) else None
         found["runs"] = [] if its is None else [runs.run_row(run) for run in its.describe(runs.LISTED)]
@@ -117,7 +120,8 @@ def _place_keyed(found: ActorDetail, classes: HostedClasses, actor_class: Hosted
 
 
 def _place_spawned(cell: Cell) -> tuple[str, str]:
-    row, host = require_spawn_state(cell).row, cell.host
+    row = require_spawn_state(cell).row
+    host = cell.host
     if row is None or row.is_local:
         return "spawned", "it was spawned on this node with a local placement, and ends with the node"
     match placement_from_wire(host.codec.unpack(row.spec)[1]):

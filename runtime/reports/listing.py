@@ -48,10 +48,15 @@ def _has_state(cell: Cell, supervision: Supervision, state: str) -> bool:
 
 async def list_actors(classes: HostedClasses, supervision: Supervision, request: Mapping[str, Any]) -> dict[str, Any]:
     """Answer an ``actors`` request with the number of matching actors, and up to ``limit`` rows."""
-    wanted, state, sort = request.get("class"), request.get("state"), request.get("sort")
-    least, limit = int(request.get("waiting", 0)), min(int(request.get("limit", MAX_LISTED)), MAX_LISTED)
+    wanted = request.get("class")
+    state = request.get("state")
+    sort = request.get("sort")
+    least = int(request.get("waiting", 0))
+    limit = min(int(request.get("limit", MAX_LISTED)), MAX_LISTED)
     score = None if sort is None else SORTS[sort][0]
-    slices, best, first = Slices(), Largest["Cell"](limit), list["Cell"]()
+    slices = Slices()
+    best = Largest["Cell"](limit)
+    first = list["Cell"]()
     counts: dict[str, int] = {}
     for actor_class in list(classes.by_name.values()):
         if wanted is not None and not is_named(actor_class.name, wanted):

@@ -32,7 +32,8 @@ WINDOW_SAMPLES = 200
 """A window closes early after this many samples, which bounds its cost."""
 TURNS_BUDGET, CALLS_BUDGET = 20, 100
 """How many turns of each method, and how many asks and saves, are measured each second outside the window."""
-SAMPLED_ACTORS_MAX, BUSIEST = 1000, 20
+SAMPLED_ACTORS_MAX = 1000
+BUSIEST = 20
 
 SAVE = "save"
 """The only series of `Meter.saves`."""
@@ -45,7 +46,8 @@ class Meter:
         """Create a meter that measures nothing until `keep_on` is called."""
         self.handlers: defaultdict[str, Estimate] = defaultdict(Estimate)
         """By class, with a series for each method."""
-        self.calls, self.saves = Estimate(), Estimate()
+        self.calls = Estimate()
+        self.saves = Estimate()
         self._host = host
         self._clock = LoopClock()
         self._asks = self.calls.probes["ask"] = Probe(CALLS_BUDGET)
@@ -88,7 +90,8 @@ class Meter:
 
     def take_busiest(self) -> list[BusyActor]:
         """Return the actors whose exclusive turns took longest among the samples since the last call."""
-        sampled, self._sampled = self._sampled, {}
+        sampled = self._sampled
+        self._sampled = {}
         return [
             {"actor": clipped(cell.name), "turns": cell.number, "turn_seconds": seconds / turns}
             for (actor_class, key), (seconds, turns) in heapq.nlargest(

@@ -136,7 +136,8 @@ def build_overview(
     nodes.sort(key=lambda node: (node["state"] == "ready", node["address"]))
     agreed = all(report["view"] == reports[0]["view"] for report in reports)
     findings = attention.of_cluster(answers, agreed, gone)
-    rate, waiting = round(sum(node["rate"] for node in nodes), 1), sum(node["waiting"] for node in nodes)
+    rate = round(sum(node["rate"] for node in nodes), 1)
+    waiting = sum(node["waiting"] for node in nodes)
     overview: Overview = {
         "cluster": clipped(reports[0]["cluster"]) if reports else "",
         "at": now,
@@ -260,7 +261,8 @@ def _actors(loads: Mapping[str, Load], nodes: list[NodeRow]) -> list[list[Any]]:
     found: dict[str, list[Any]] = {}
     for node, load in loads.items():
         for row in (*load.report["actors"], *(row for part in load.report["supervised"] for row in part["listed"])):
-            key, place = row["actor"].removeprefix(row["class"]), None if "waits_for" in row else index[node]
+            key = row["actor"].removeprefix(row["class"])
+            place = None if "waits_for" in row else index[node]
             activity = row["mailbox"], "" if row["state"] == "active" else row["state"], row["running"]
             found[row["actor"]] = [row["class"], key, place, None, *activity, row["supervisor"], row["restarts"]]
     return sorted(found.values(), key=lambda entry: (not entry[5], -entry[4]))

@@ -34,7 +34,8 @@ def caveats_of(plan: Plan, reports: Mapping[str, NodeReport]) -> Iterator[str]:
 
 
 def _about_remote_calls(plan: Plan) -> Iterator[str]:
-    remote, remote_after = plan["remote"], plan["remote_after"]
+    remote = plan["remote"]
+    remote_after = plan["remote_after"]
     if remote is None or remote_after is None:
         if plan["turns"]:
             yield (

@@ -117,10 +117,8 @@ def make_plan(
     loads = {member["id"]: Load(reports[0], reports[-1]) for member, reports in observed}
     members = [member for member, _ in observed]
     trials = [[f"new {number}/{trial}" for number in range(add)] for trial in range(TRIALS if add else 1)]
-    now, outcomes = (
-        predict(members, loads, [], []),
-        [predict(members, loads, [*ids, *add_ids], remove) for ids in trials],
-    )
+    now = predict(members, loads, [], [])
+    outcomes = [predict(members, loads, [*ids, *add_ids], remove) for ids in trials]
     nodes: list[PlannedNode] = [
         {
             "id": node,
@@ -144,7 +142,8 @@ def make_plan(
         "unhosted": sorted(outcomes[0].unhosted),
     }
     turns = sum(one.turns for load in loads.values() for one in load.classes.values())
-    seen_rate, loops = sum(load.rate for load in loads.values()), sum(load.busy for load in loads.values() if load.rate)
+    seen_rate = sum(load.rate for load in loads.values())
+    loops = sum(load.busy for load in loads.values() if load.rate)
     remote = _remote_fraction(loads.values())
     remote_after = None if remote is None else _remote_fraction_after(remote, now, outcomes)
     if remote is not None and remote_after is not None:
@@ -226,7 +225,8 @@ def _planned_tasks(loads: dict[str, Load], added: int, remove: Collection[str]) 
 
 def _new_node(name: str, trials: list[tuple[Prediction, str]]) -> PlannedNode:
     """Average the outcomes of a new node. Each comes with the id that the node has in it."""
-    share, busy = fmean(one.share[node] for one, node in trials), fmean(one.busy[node] for one, node in trials)
+    share = fmean(one.share[node] for one, node in trials)
+    busy = fmean(one.busy[node] for one, node in trials)
     return {
         "id": name,
         "rate": None,
@@ -256,7 +256,8 @@ def predict(
         for found in load.report["classes"]:
             if not found["actors"]:
                 continue
-            name, keyed = found["name"], found["actors"] - found["spawned"]
+            name = found["name"]
+            keyed = found["actors"] - found["spawned"]
             hosts = tuple(member["id"] for member in staying if name in member["hosts"]) or everyone
             rings[hosts] += max(keyed, 0)
             if not changed(hosts):
@@ -270,7 +271,8 @@ def predict(
                 outcome.busy[node] -= moving * each
     rings = +rings or Counter([everyone])
     for hosts, actors in rings.items():
-        weight, after = actors / rings.total() / PARTITIONS, owners_of(changed(hosts))
+        weight = actors / rings.total() / PARTITIONS
+        after = owners_of(changed(hosts))
         outcome.keys += weight * sum(old != new for old, new in zip(owners_of(hosts), after, strict=False))
         for node, partitions in Counter(after).items():
             outcome.share[node] += weight * partitions

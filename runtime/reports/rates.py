@@ -38,7 +38,8 @@ class Load:
         self.report = after
         self.classes: dict[str, ClassLoad] = {}
         for one in after["classes"]:
-            now, then = _counters(one), earlier.get(one["name"], (0, 0, 0, 0))
+            now = _counters(one)
+            then = earlier.get(one["name"], (0, 0, 0, 0))
             turns, loop, measured, seconds = (max(new - old, 0) for new, old in zip(now, then, strict=True))
             if measured < 0.5:
                 measured, seconds = now[2:]
@@ -72,7 +73,8 @@ def _remote_rate(
 
 def _counters(one: ClassReport) -> tuple[float, float, float, float]:
     handlers = one["handlers"].values()
-    measured, seconds = sum(sum(each["counts"]) for each in handlers), sum(each["seconds"] for each in handlers)
+    measured = sum(sum(each["counts"]) for each in handlers)
+    seconds = sum(each["seconds"] for each in handlers)
     return one["turns"], one["loop_seconds"], measured, seconds
 
 

@@ -40,7 +40,8 @@ if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
 
 TREE_ROWS = 200
-LETTERS_READ, LETTERS_LISTED = 1000, 20
+LETTERS_READ = 1000
+LETTERS_LISTED = 20
 STORE_FAILURE_SHOWN = 60.0
 """Seconds for which a failure of the store is reported if the store is not used again."""
 
@@ -52,7 +53,8 @@ class Reporter:
         """Report on the node that `parts` belongs to."""
         self.meter = Meter(parts.host)
         self.report = SharedResult(self._report)
-        self._parts, self._host = parts, parts.host
+        self._parts = parts
+        self._host = parts.host
         self._turns: dict[str, int] = {}
 
     async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -79,18 +81,23 @@ class Reporter:
         return [actor_class for actor_class in self._host.classes.by_name.values() if actor_class.name != SYSTEM]
 
     async def _report(self) -> NodeReport:
-        parts, node = self._parts, self._parts.node
+        parts = self._parts
+        node = self._parts.node
         self.meter.keep_on()
-        stats, clock, cpu_seconds = node.stats(), monotonic(), time.thread_time()
+        stats = node.stats()
+        clock = monotonic()
+        cpu_seconds = time.thread_time()
         self.meter.calls.extrapolate(int(stats["calls"]))
         store = self._store(int(stats["state_saves"]))
         census = Census(parts.supervision, TREE_ROWS)
-        classes, actors = await self._classes(census), await census.notable()
+        classes = await self._classes(census)
+        actors = await census.notable()
         view, waits_for = parts.standing()
         errors: Counter[str] = Counter()
         for actor_class in self._classes():
             errors.update(actor_class.call_errors)
-        leaving, suspect = sum(one.leaving for one in view.members), int(stats.get("membership_members_suspect", 0))
+        leaving = sum(one.leaving for one in view.members)
+        suspect = int(stats.get("membership_members_suspect", 0))
         return {
             "id": node.id,
             "address": node.address,
@@ -167,7 +174,8 @@ class Reporter:
         return classes
 
     def _share(self, view: View) -> float:
-        classes, me = self._host.classes, self._host.classes.members.get(self._host.node_id)
+        classes = self._host.classes
+        me = self._host.classes.members.get(self._host.node_id)
         if me is None:
             return 0.0
         shares = classes.groups.shares_of(view, me.id)
@@ -197,7 +205,8 @@ class Reporter:
         }
 
     def _outbox(self, stats: Mapping[str, float]) -> OutboxReport:
-        waiting, put_aside = int(stats.get("messages_unsent", 0)), int(stats.get("messages_put_aside", 0))
+        waiting = int(stats.get("messages_unsent", 0))
+        put_aside = int(stats.get("messages_put_aside", 0))
         rows = self._parts.durable.unsent.troubles(LETTERS_LISTED) if waiting or put_aside else []
         enqueued, enqueued_seconds = self._parts.durable.enqueuing.waiting()
         return {

@@ -129,13 +129,21 @@ class Reports:
         longest_stall: Callable[[], float],
     ) -> None:
         """Register the RPC method. Nothing is measured until a report is requested."""
-        self.node, self.host, self.supervision, self.store = node, parts.host, parts.supervision, parts.store
-        self.longest_stall, self.may_found = longest_stall, parts.options.may_found
+        self.node = node
+        self.host = parts.host
+        self.supervision = parts.supervision
+        self.store = parts.store
+        self.longest_stall = longest_stall
+        self.may_found = parts.options.may_found
         self.checkpoints = parts.checkpoints
         self._shows_values = parts.config.dashboard_values
         self.lacks_listen = parts.options.lacks_listen
-        self.tasks, self.shared, self.durable = parts.tasks, parts.shared, parts.durable
-        self._node_calls, self._trust, self._membership = parts.node_calls, parts.trust, membership
+        self.tasks = parts.tasks
+        self.shared = parts.shared
+        self.durable = parts.durable
+        self._node_calls = parts.node_calls
+        self._trust = parts.trust
+        self._membership = membership
         self._marks: list[tuple[int, float]] = [(0, 0.0)]
         """The number of actors started so far, and the Unix time; see `mark`."""
         self.responses = Counter[int]()
@@ -179,7 +187,8 @@ class Reports:
 
     def standing(self) -> tuple[View, str]:
         """Return the installed view (or the last known one), and what the node waits for if it is not ready."""
-        installed, reason = self.host.classes.view, self._membership.waiting_reason
+        installed = self.host.classes.view
+        reason = self._membership.waiting_reason
         return installed if installed is not None else reason.view, "" if self.node.ready else reason.waits_for
 
     def member_rows(self) -> list[MemberRow]:
@@ -236,7 +245,8 @@ class Reports:
 
     def mark(self) -> None:
         """Note how many actors have started by now. An activation's epoch then tells its start to a second."""
-        marks, started = self._marks, self.host.epochs
+        marks = self._marks
+        started = self.host.epochs
         if started != marks[-1][0]:
             now = time.time()
             marks.append((started, marks.pop()[1] if 0 <= now - marks[-1][1] < 0.75 else now))

@@ -69,7 +69,8 @@ def is_near_limit(turn: RunningTurn) -> bool:
 
 def keeps_failing(cell: Cell) -> bool:
     """Return whether an actor has failed several times, and has not stayed up for long since."""
-    life, within = cell.life, cell.actor_class.actor.options.supervision.within
+    life = cell.life
+    within = cell.actor_class.actor.options.supervision.within
     return life.failures >= KEEPS_FAILING and monotonic() - life.not_before < within
 
 
@@ -117,7 +118,8 @@ def failing_reminders(cell: Cell) -> list[FailingReminder]:
 
 def failure(cell: Cell) -> Failing:
     """Describe the last failure of an actor."""
-    spawn_state, name = spawn_state_of(cell), cell.name
+    spawn_state = spawn_state_of(cell)
+    name = cell.name
     if spawn_state is not None:
         why = spawn_state.why
     else:

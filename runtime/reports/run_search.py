@@ -59,7 +59,8 @@ class RunSearch:
             after = ""
             while after is not None:
                 answer = await self._cluster.request(member, "runs", {"class": name, "id": id, "after": after})
-                found, after = found + answer["runs"], answer["after"]
+                found = found + answer["runs"]
+                after = answer["after"]
                 if unique := [row for row in found if row["unique_id"] == id]:
                     return unique[:1]
         return found

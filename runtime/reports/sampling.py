@@ -98,4 +98,5 @@ class Estimate:
                 for series, tally in taken.items():
                     self.totals[series].merge(tally, 1)
                 taken.clear()
-            probe.begun, probe.has_missed = 0, not probe.left or (is_deferred and probe.has_missed)
+            probe.begun = 0
+            probe.has_missed = not probe.left or (is_deferred and probe.has_missed)

@@ -45,7 +45,8 @@ class StallServer:
 
     def __init__(self, trust: Trust, stall: Callable[[], tuple[float, str, str] | None]) -> None:
         """Report what `stall` returns; see `Watchdog.stall`."""
-        self._trust, self._stall = trust, stall
+        self._trust = trust
+        self._stall = stall
         self._tasks: set[asyncio.Task[None]] = set()
 
     def accept(self, sock: socket.socket) -> None:
@@ -58,7 +59,9 @@ class StallServer:
         task.add_done_callback(self._tasks.discard)
 
     async def _send(self, sock: socket.socket, report: StallReport) -> None:
-        trust, address, who = self._trust, "", None
+        trust = self._trust
+        address = ""
+        who = None
         with contextlib.suppress(OSError):
             address = sock.getpeername()[0]
         try:

@@ -29,7 +29,8 @@ class TimedTurn:
         """Wrap a coroutine that has not started. Without `done`, its steps are only kept off the calling turn."""
         self.cr_await = running
         """The handler's coroutine, under the name by which chains of coroutines are followed."""
-        self._clock, self._done = clock, done
+        self._clock = clock
+        self._done = done
         self._began = monotonic()
         self._on_loop = 0.0
 
@@ -41,8 +42,11 @@ class TimedTurn:
 
     def send(self, value: Any = None, thrown: BaseException | None = None) -> Any:
         """Run the handler until it suspends or ends."""
-        clock, running, is_over = self._clock, self.cr_await, True
-        outer, clock.nested = clock.nested, 0.0
+        clock = self._clock
+        running = self.cr_await
+        is_over = True
+        outer = clock.nested
+        clock.nested = 0.0
         clock.depth += 1
         start = monotonic()
         try:

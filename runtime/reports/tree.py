@@ -55,7 +55,8 @@ def _lines(class_name: str, family: list[tuple[str, SiblingGroup]]) -> list[Tree
     count = sum(part["count"] for _, part in family)
     listed = sorted(((row, node) for node, part in family for row in part["listed"]), key=lambda one: one[0]["actor"])
     if count > min(SIBLINGS_MAX, len(listed)):
-        inactive, restarts = sum(part["inactive"] for _, part in family), sum(part["restarts"] for _, part in family)
+        inactive = sum(part["inactive"] for _, part in family)
+        restarts = sum(part["restarts"] for _, part in family)
         return [{**_line(None, class_name, f"{inactive:,} down" if inactive else "active", restarts), "count": count}]
     return [
         _line(row["actor"], class_name, "waiting")

@@ -20,7 +20,8 @@ def validator(shape: Any) -> Callable[[Any], bool]:
             _is(value, dict)
             and all(fits(value[name]) if name in value else name in optional for name, fits in fields.items())
         )
-    origin, parts = get_origin(shape), [validator(part) for part in get_args(shape)]
+    origin = get_origin(shape)
+    parts = [validator(part) for part in get_args(shape)]
     if origin is list:
         return lambda value: _is(value, list) and all(map(parts[0], value))
     if origin is dict:

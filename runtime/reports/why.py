@@ -98,7 +98,8 @@ class _Search:
 
 
 def _headline(found: ActorDetail) -> str:
-    name, place = found["actor"], f"node {found['node']} ({found['address']})"
+    name = found["actor"]
+    place = f"node {found['node']} ({found['address']})"
     match found["state"]:
         case "absent":
             return f"{name} does not exist"

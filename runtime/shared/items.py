@@ -58,7 +58,8 @@ class Items(ABC):
 
     async def page(self, prefix: str, after: str = "") -> tuple[list[tuple[str, bytes]], str | None]:
         """Return some items whose keys extend `prefix`, in order, and the `after` of the next page or None."""
-        after, size = after or prefix, self.page_size
+        after = after or prefix
+        size = self.page_size
         stored = [item for item in await self._page(after, size) if item[0].startswith(prefix)]
         last = stored[-1][0] if len(stored) == size else None
         merged: dict[str, bytes | None] = dict(stored)
@@ -81,7 +82,8 @@ class Items(ABC):
     async def commit(self) -> None:
         """Write the changes and the head atomically. The changes are forgotten even if that fails."""
         if self.changes:
-            changes, self.changes = self.changes, {}
+            changes = self.changes
+            self.changes = {}
             await self._write(tuple(changes.items()))
 
     @abstractmethod
@@ -101,7 +103,8 @@ class StoredItems(Items):
         """Bind to a running actor. Raise `ConfigError` if the store keeps no items."""
         super().__init__()
         store = shared_of(actor).store
-        self._actor, self._cell = actor, cast("DurableCell", cell_of(actor))
+        self._actor = actor
+        self._cell = cast("DurableCell", cell_of(actor))
         self._store = store.item_store()
         self._row = store.row_of(self._cell.actor_class.actor, self._cell.key)
 

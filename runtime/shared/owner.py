@@ -180,11 +180,14 @@ class OwnerLink(Generic[S]):
         A task that awaits the ask resumes right after the reply has been applied, one loop iteration earlier than
         through a signal. It must ignore the outcome, which the link handles. A cancelled ask is repeated.
         """
-        state, service = self.state, self._service
+        state = self.state
+        service = self._service
         host = service.host
         if self._is_asking or self.retry or host.ended or not (state.channel.unacknowledged or self._must_ask):
             return None
-        self._is_asking, self._must_ask, self._run = True, False, service.peers.incarnation
+        self._is_asking = True
+        self._must_ask = False
+        self._run = service.peers.incarnation
         args = host.node_id, self._run, host.view_number, state.channel.packet(state.epoch)
         context = contextvars.Context()  # empty, because the ask does not belong to the caller's turn
         try:
@@ -216,7 +219,8 @@ class OwnerLink(Generic[S]):
         self.contact()
 
     def _ended(self, reply: list[Any] | None, error: BaseException | None) -> None:
-        state, service = self.state, self._service
+        state = self.state
+        service = self._service
         host = service.host
         is_taken = reply is not None and self._run == service.peers.incarnation and state.receive(reply, monotonic())
         self._is_asking = False

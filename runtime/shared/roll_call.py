@@ -153,7 +153,8 @@ class MemberState(ABC):
         if epoch < self.epoch:
             return None
         if epoch > self.epoch:
-            self.epoch, self.channel.received = epoch, 0
+            self.epoch = epoch
+            self.channel.received = 0
             self._owner_changed()
         return [self.channel.end, self._report(now)]
 

@@ -97,14 +97,17 @@ class Shared:
 
     def attach(self, host: Host, router: Router, node_calls: NodeCalls, durable: DurableLayer) -> None:
         """Use the parts of a new run of the node."""
-        self.host, self.router, self.node_calls = host, router, node_calls
+        self.host = host
+        self.router = router
+        self.node_calls = node_calls
         self.durable, self.store = durable, durable.store
         self._services = {}
         self._inventory: Inventory | None = None
         self._guarded: set[tuple[str, str]] = set()
         self._limited: set[str] = set()
         """Members that announce the feature, but whose certificates have turned out to be limited."""
-        host.shared, host.classes.built_in_class = self, built_in_class
+        host.shared = self
+        host.classes.built_in_class = built_in_class
         host.classes.pool_ref = partial(self.open, "pool_ref")
         node_calls.serve(rpc.SHARED, self._answer)
 

@@ -112,7 +112,8 @@ class VirtualDisk:
 
     def erase(self) -> None:
         """Delete all files, as if the disk had been replaced."""
-        self._files, self._synced = {}, {}
+        self._files = {}
+        self._synced = {}
         self._changes.clear()
 
     def _left_of(self, file: _File) -> bytes:

@@ -14,7 +14,8 @@ class LateImports:
 
     def __init__(self, prefix: str, importing: Callable[[ModuleType], AbstractContextManager[None]]) -> None:
         """Run the code of each module whose name begins with `prefix` inside `importing`."""
-        self._prefix, self._importing = prefix, importing
+        self._prefix = prefix
+        self._importing = importing
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Find a module as Python does, and have its loader report it."""

@@ -100,7 +100,8 @@ class VirtualLoop(RefusingLoop):
 
     def rest(self) -> None:
         """Pause the loop for as long as its last callback has blocked."""
-        seconds, self.lead = self.lead, 0.0
+        seconds = self.lead
+        self.lead = 0.0
         if not self.is_paused:
             self.pause()
             self.world.later(seconds, self._rested)

@@ -132,7 +132,8 @@ class Machine:
 
     def _end_process(self, *, closes_sockets: bool) -> None:
         if self.process is not None:
-            process, self.process = self.process, None
+            process = self.process
+            self.process = None
             self.former.append(process)
             process.end(closes_sockets=closes_sockets)
 
@@ -283,7 +284,8 @@ class Process:
 
     def _wake(self) -> None:
         if self._asleep_since is not None:
-            seconds, self._asleep_since = self.world.now - self._asleep_since, None
+            seconds = self.world.now - self._asleep_since
+            self._asleep_since = None
             self.machine.clock.slept += seconds
             self.world.restart_timers(self._stopped_timers, seconds)
             self._stopped_timers = []
@@ -316,7 +318,8 @@ class Process:
             else:
                 sock.is_closed = True
         self._sockets.clear()
-        asked, self._asked = self._asked, {}
+        asked = self._asked
+        self._asked = {}
         for answer in asked:
             if not answer.done():
                 answer.set_exception(ProcessGone(f"the process on {self.machine.name} is gone"))

@@ -105,5 +105,6 @@ class MulticastSource:
     async def stop(self) -> None:
         """Withdraw this node's announcement."""
         if self._listener is not None:
-            listener, self._listener = self._listener, None
+            listener = self._listener
+            self._listener = None
             self._group.remove(listener)

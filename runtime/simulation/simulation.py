@@ -123,8 +123,11 @@ class SimulatedNode(Node):
         self.sim = sim
         self.process = process
         super().__init__(**options)
-        host, machine, run = self._host, process.machine.name, process.run
-        started, removed = host.started, host.remove
+        host = self._host
+        machine = process.machine.name
+        run = process.run
+        started = host.started
+        removed = host.remove
 
         def on_started(cell: Cell) -> None:
             for observer in sim.observers:
@@ -396,7 +399,8 @@ class Simulation:
 
     async def stop(self, name: str) -> None:
         """Make a node leave and end its process. Leaked sockets and tasks fail the simulation."""
-        node, process = self.node(name), self.process(name)
+        node = self.node(name)
+        process = self.process(name)
         await process.spawn(node.leave())
         await asyncio.sleep(LEAVE_GRACE)
         if process.has_ended:
@@ -448,7 +452,8 @@ class Simulation:
         Raises:
             ProcessGone: If the process ends first.
         """
-        node, process = self.node(name), self.process(name)
+        node = self.node(name)
+        process = self.process(name)
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         process.ask(lambda: work(node), answer)
         return await answer
@@ -651,7 +656,8 @@ def _silence() -> Iterator[None]:
 
     def ignore(unraisable: object) -> None: ...
 
-    hook, sys.unraisablehook = sys.unraisablehook, ignore
+    hook = sys.unraisablehook
+    sys.unraisablehook = ignore
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")

@@ -58,7 +58,8 @@ class Skip:
         return [node for node in self._sim._nodes.values() if not node.process.is_paused]
 
     def _wall_time(self, node: SimulatedNode) -> float:
-        clock, world = node.process.machine.clock, self._sim.world
+        clock = node.process.machine.clock
+        world = self._sim.world
         return clock.wall + world.now * clock.rate + world.skipped
 
     async def _next_stop(self) -> float:

@@ -76,7 +76,8 @@ class VirtualSocket:
             OSError: If the address is in use or belongs to another machine.
         """
         self._check_open()
-        host, port = str(address[0]), int(address[1])
+        host = str(address[0])
+        port = int(address[1])
         if host not in (self.machine.ip, "0.0.0.0", "127.0.0.1"):
             raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
         self.local = (self.machine.ip if host != "0.0.0.0" else host, self.machine.take_port(self, port))
@@ -107,7 +108,8 @@ class VirtualSocket:
 
     def unwatch(self) -> bool:
         """Remove the read callback; return whether there was one."""
-        watched, self._watcher = self._watcher is not None, None
+        watched = self._watcher is not None
+        self._watcher = None
         return watched
 
     def notify(self) -> None:
@@ -203,7 +205,8 @@ class StreamSocket(VirtualSocket):
         elif (seconds := tcp.option_value("TCP_KEEPIDLE", level, option, value)) is not None:
             self._idle = float(seconds)
         if self.end is not None:
-            self.end.user_timeout, self.end.idle = self._user_timeout, self._idle
+            self.end.user_timeout = self._user_timeout
+            self.end.idle = self._idle
         if (level, option) == (socket.SOL_SOCKET, socket.SO_KEEPALIVE):
             if value and not self._keeps_alive and self.end is not None:
                 self.end.keep_alive()
@@ -246,7 +249,8 @@ class StreamSocket(VirtualSocket):
         """Attach the socket to one end of a connection."""
         self.end = end
         end.on_change = self.notify
-        end.user_timeout, end.idle = self._user_timeout, self._idle
+        end.user_timeout = self._user_timeout
+        end.idle = self._idle
         if self._keeps_alive:
             end.keep_alive()
         self.notify()
@@ -260,7 +264,9 @@ class StreamSocket(VirtualSocket):
 
     def _send_syn(self, address: Address, connected: Future[None], tries: int) -> None:
         """Send a SYN, and retransmit it if no reply arrives."""
-        network, here, there = self.machine.network, self.machine.ip, address[0]
+        network = self.machine.network
+        here = self.machine.ip
+        there = address[0]
 
         def is_wanted() -> bool:
             return not self.is_closed and self.end is None and not connected.done()

@@ -17,7 +17,8 @@ class StoryFinder:
 
     def __init__(self, forwarder: ForwardingCaller, party: Node | Client) -> None:
         """Forward to `party`."""
-        self._forwarder, self._party = forwarder, party
+        self._forwarder = forwarder
+        self._party = party
 
     def find(self, *args: Any) -> AsyncIterator[Any]:
         """See `Finder`."""

@@ -69,7 +69,8 @@ class ForwardingCaller:
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """See `Caller`."""
-        here, own = asyncio.get_running_loop(), self.own(ref)
+        here = asyncio.get_running_loop()
+        own = self.own(ref)
 
         async def watch() -> Callable[[], None]:
             return await own._caller.watch(own, lambda reason: _later(here, notice, reason))

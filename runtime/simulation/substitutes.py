@@ -137,7 +137,8 @@ class Substitutes:
         self._application_table = self._table | {id(pair[0]): pair for pair in pairs}
 
     def _made(self, log: Callable[..., None], profile: Profile) -> dict[int, tuple[Any, Any]]:
-        world, entropy = self._world, self._entropy
+        world = self._world
+        entropy = self._entropy
 
         def loop() -> VirtualLoop:
             assert world.current is not None, "no simulated loop is running"
@@ -264,14 +265,16 @@ class Substitutes:
             yield
         finally:
             self._swap()
-            arrived, self._arriving = self._arriving, []
+            arrived = self._arriving
+            self._arriving = []
             for one in arrived:
                 self._patch(one.__name__, one)
 
     def _swap(self) -> None:
         """Exchange each patched global with the value that is kept for it."""
         for index, (names, key, value) in enumerate(self._replaced):
-            self._replaced[index], names[key] = (names, key, names[key]), value
+            self._replaced[index] = (names, key, names[key])
+            names[key] = value
 
     def _patch(self, name: str, module: types.ModuleType) -> None:
         if id(module) in self._seen or name.startswith(UNPATCHED_PREFIXES):

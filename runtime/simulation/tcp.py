@@ -186,7 +186,9 @@ class End:
     def _probe(self) -> None:
         if not self.is_alive or self.is_closed:
             return
-        network, here, there = self.machine.network, self.local[0], self.remote[0]
+        network = self.machine.network
+        here = self.local[0]
+        there = self.remote[0]
         if not (network.is_open(here, there) and network.is_open(there, here)):
             self._stay_unanswered(network.world)
         elif not self.out.target.is_alive:
@@ -250,7 +252,8 @@ class Flow:
             self._network.world.later(seconds or 0.0, lambda: source.on_room())
 
     def _send(self, data: bytes | None, lead: float) -> None:
-        network, world = self._network, self._network.world
+        network = self._network
+        world = self._network.world
         network.segments += 1
         seconds = network.time_of(self.source.local[0], self.target.local[0], is_resent=True)
         when = world.now + lead + (seconds or 0.0)
@@ -268,8 +271,10 @@ class Flow:
 
     def _deliver(self) -> None:
         """Deliver the segments that are due; retransmit later if the path is cut in either direction."""
-        network, world = self._network, self._network.world
-        here, there = self.source.local[0], self.target.local[0]
+        network = self._network
+        world = self._network.world
+        here = self.source.local[0]
+        there = self.target.local[0]
         if not self._in_flight or not self.source.is_alive:
             self._unacked_since = None
             return
@@ -287,7 +292,8 @@ class Flow:
                 world.trace.arrived(world.now, self._where, data if len(data) < 2048 else data[:2048])
             self.target.arrived(data)
         if network.is_open(there, here):
-            self._unacked_since, self._pause = None, RESEND
+            self._unacked_since = None
+            self._pause = RESEND
         else:
             self._wait()
 
@@ -303,10 +309,13 @@ class Flow:
     def _try_again(self) -> None:
         if self._unacked_since is None:
             return
-        network, here, there = self._network, self.source.local[0], self.target.local[0]
+        network = self._network
+        here = self.source.local[0]
+        there = self.target.local[0]
         if not self._in_flight:  # delivered but not acknowledged
             if network.is_open(here, there) and network.is_open(there, here):
-                self._unacked_since, self._pause = None, RESEND
+                self._unacked_since = None
+                self._pause = RESEND
             elif self.source.is_alive:
                 self._wait()
             return

@@ -35,7 +35,8 @@ class Transport(asyncio.Transport):
         self._has_ended = False
         self._is_reading_paused = False
         self._is_writing_paused = False
-        self._high, self._low = HIGH_WATER, HIGH_WATER // 4
+        self._high = HIGH_WATER
+        self._low = HIGH_WATER // 4
         self._names = {"peername": sock.end.remote, "sockname": sock.local, "socket": sock}
         self._end.on_room = self._on_room
 
@@ -167,7 +168,8 @@ class Transport(asyncio.Transport):
         """Set the high and low water marks of the write buffer."""
         if high is None:
             high = HIGH_WATER if low is None else 4 * low
-        self._high, self._low = high, high // 4 if low is None else low
+        self._high = high
+        self._low = high // 4 if low is None else low
 
     # ---- closing -----------------------------------------------------------------------------------
 

@@ -81,7 +81,8 @@ class VirtualWorker:
         """Belong to the running loop."""
         assert world.current is not None
         self.position = -1
-        self._loop, self._packer = world.current, packer
+        self._loop = world.current
+        self._packer = packer
         self._events: asyncio.Queue[Event] = asyncio.Queue()
         self._results: list[tuple[Payload, int]] = []
         self._running: asyncio.TimerHandle | None = None
@@ -112,30 +113,37 @@ class VirtualWorker:
             self._events.put_nowait(Death("was killed by signal 9 (SIGKILL)"))
 
     def _stop(self) -> bool:
-        running, self._running = self._running, None
+        running = self._running
+        self._running = None
         if running is not None:
             running.cancel()
         return running is not None
 
     def _begin_next(self) -> None:
         self.position += 1
-        order, packer, lead = self._order, self._packer, self._loop.lead
+        order = self._order
+        packer = self._packer
+        lead = self._loop.lead
         try:
             call = load_call(packer, order, load_function(packer, order), order.payloads[self.position])
             if order.timeout is not None:
                 self._events.put_nowait(BEGUN)
-            result, is_error = call[0](*call[1], **call[2]), False
+            result = call[0](*call[1], **call[2])
+            is_error = False
         except Refused as refused:
             self._report(1)
             self._events.put_nowait(refused.args[0])
             return
         except (Exception, SystemExit) as error:
-            result, is_error = packer.dump_error(error), True
-        seconds, self._loop.lead = self._loop.lead - lead, lead
+            result = packer.dump_error(error)
+            is_error = True
+        seconds = self._loop.lead - lead
+        self._loop.lead = lead
         self._running = self._loop.call_later(seconds + CALL_SECONDS, self._returned, result, is_error)
 
     def _returned(self, result: object, is_error: bool) -> None:
-        self._running, size = None, ERROR_BYTES
+        self._running = None
+        size = ERROR_BYTES
         if not is_error:
             try:
                 result, size, _, file = dump_result(self._packer, self._order, result)
@@ -154,7 +162,8 @@ class VirtualWorker:
 
     def _report(self, remaining: int) -> None:
         results, self._results, now = self._results, [], self._loop.time()
-        payloads, size = [payload for payload, _ in results], sum(size for _, size in results)
+        payloads = [payload for payload, _ in results]
+        size = sum(size for _, size in results)
         self._events.put_nowait(Report(payloads, size, now - self._since, remaining))
         self._since = now
 

@@ -132,8 +132,12 @@ class World:
         Raises:
             Stalled: If the deadline passes or nothing is left to run.
         """
-        self._is_stopped, self.limit = False, limit
-        due, ready, draw, called = self._due, self._ready, self._draw, self.trace.called
+        self._is_stopped = False
+        self.limit = limit
+        due = self._due
+        ready = self._ready
+        draw = self._draw
+        called = self.trace.called
         hooks = sys.get_asyncgen_hooks()
         try:
             while not self._is_stopped:

@@ -27,8 +27,10 @@ from .transfer import Batch, Table, not_empty, pack, refusal
 
 __all__ = ["BackupSource", "BackupTarget"]
 
-_MAGIC, _FORMAT = b"ringcast backup\n", b"1\n"
-_FIELDS, _CRC = struct.Struct(">II"), struct.Struct(">I")
+_MAGIC = b"ringcast backup\n"
+_FORMAT = b"1\n"
+_FIELDS = struct.Struct(">II")
+_CRC = struct.Struct(">I")
 _HEADER = _FIELDS.size + _CRC.size
 
 _unpack = cast("Callable[..., Any]", msgpack.unpackb)  # pyright: ignore[reportUnknownMemberType]

@@ -13,7 +13,8 @@ from .interfaces import Outcome, Store, Write, Written
 
 __all__ = ["commit"]
 
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
+_FIRST_PAUSE = 0.02
+_LONGEST_PAUSE = 0.5
 
 
 async def commit(store: Store, write: Write, patience: float, first: Awaitable[Written] | None = None) -> None:

@@ -116,7 +116,8 @@ class ConnectionPool:
     def expire(self) -> None:
         """Prevent the reuse of all existing connections."""
         self._generation += 1
-        idle, self._idle = self._idle, []
+        idle = self._idle
+        self._idle = []
         for connection, _ in idle:
             self._forget(connection)
 
@@ -195,7 +196,8 @@ class ConnectionPool:
 
     def _refuse(self, error: Exception) -> None:
         """Fail all waiters with an error."""
-        waiting, self._waiting = self._waiting, deque()
+        waiting = self._waiting
+        self._waiting = deque()
         for waiter in waiting:
             if not waiter.done():
                 waiter.set_exception(error)

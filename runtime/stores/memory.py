@@ -125,7 +125,10 @@ class MemoryStore:
         payload = write.payload
         if type(payload) is PatchedPayload:  # applied as a server would, so that tests notice a wrong patch
             payload = payload.prefix + (row.payload or b"")[payload.replaced :]
-        row.op_id, row.schema, row.payload, row.due = write.op_id, write.schema, payload, write.due
+        row.op_id = write.op_id
+        row.schema = write.schema
+        row.payload = payload
+        row.due = write.due
         if write.items:
             self._items.setdefault(write.id, SortedItems()).change(write.items)
         if write.entries:

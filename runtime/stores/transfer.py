@@ -167,7 +167,8 @@ async def transfer(source: TransferSource, target: Target, progress: Progress) -
     Raises:
         StoreError: If either is unfit or fails. The target is then as it was, or marked as unfinished.
     """
-    copied, found = RecordTally(), RecordTally()
+    copied = RecordTally()
+    found = RecordTally()
     async with aclosing(source), aclosing(target):
         with heeding_cancellation() as check_cancelled:
             await source.open()
@@ -205,14 +206,16 @@ async def _without_registers(end: TransferSource | Target) -> AsyncGenerator[Bat
 
 def in_batches(table: Table, records: Iterable[Record]) -> Iterator[Batch]:
     """Group records into batches."""
-    content, size = table.columns.index(table.content), 0
+    content = table.columns.index(table.content)
+    size = 0
     batch: list[Record] = []
     for record in records:
         batch.append(record)
         size += len(record[content] or b"")
         if len(batch) == BATCH or size >= BATCH_BYTES:
             yield Batch(table, batch)
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield Batch(table, batch)
 

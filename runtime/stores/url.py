@@ -80,7 +80,8 @@ class Url:
 def keywords_as_url(address: str) -> str | None:
     """Return the URL for libpq's other form, ``host=db dbname=shop``, or None for any other text."""
     params: dict[str, str] = {}
-    address, at = address.strip(), 0
+    address = address.strip()
+    at = 0
     while found := _KEYWORD.match(address, at):
         params[found[1]], at = re.sub(r"\\(.)", r"\1", found[2] or found[3] or ""), found.end()
     if at < len(address) or not params.keys() >= {"host", "dbname"}:

@@ -96,7 +96,8 @@ class TaskMethods:
             total = await node.submit(simulate, 42)
             ```
         """
-        options, dispatcher = self._options_for(fn), self._on_loop()
+        options = self._options_for(fn)
+        dispatcher = self._on_loop()
         if dispatcher.waiting >= WAITING_MAX:
             what = f"{WAITING_MAX} submitted tasks are waiting already: use map(fn, items), which reads items as needed"
             raise MailboxFull(what, certainty=NOT_SENT)
@@ -168,7 +169,8 @@ class TaskMethods:
                 ...
             ```
         """
-        options, dispatcher = self._options_for(fn), self._on_loop()
+        options = self._options_for(fn)
+        dispatcher = self._on_loop()
         return Results(dispatcher, dispatcher.packing.job(fn, options), items, ordered, return_exceptions, progress)
 
     async def put(self, value: T) -> Kept[T]:
@@ -246,7 +248,8 @@ class Tasks(TaskMethods):
     def __init__(self, dispatcher: Callable[[], Dispatcher], keywords: dict[str, Any]) -> None:
         """Validate the options. Applications call `Node.tasks` instead."""
         self._dispatcher = dispatcher
-        self._task_keywords, self._task_options = keywords, checked_options(keywords)
+        self._task_keywords = keywords
+        self._task_options = checked_options(keywords)
 
     def _task_dispatcher(self) -> Dispatcher:
         return self._dispatcher()

@@ -20,7 +20,8 @@ class ArraySharing:
 
     def __init__(self, shared_bytes: float, put: Callable[[Any], Kept[Any]] | None = None) -> None:
         """Pass each array of at least `shared_bytes` to `put` once. Arrays are recognized by identity."""
-        self._shared_bytes, self._put = shared_bytes, put
+        self._shared_bytes = shared_bytes
+        self._put = put
         self._kept: dict[int, tuple[weakref.ref[Any], Kept[Any]]] = {}
         self._parts: dict[int, tuple[Any, Any, Any]] = {}
         """Masked arrays with their data and masks, which are new objects each time that they are asked for."""
@@ -45,7 +46,8 @@ class ArraySharing:
         if type(value) is getattr(sys.modules.get("numpy.ma"), "MaskedArray", None):
             masked = partial(value.__class__, fill_value=value.fill_value, hard_mask=value.hardmask, copy=False)
             return masked, tuple(self._parts.setdefault(id(value), (value, value.data, value.mask))[1:])
-        kept, key = self._kept, id(value)
+        kept = self._kept
+        key = id(value)
         if key not in kept:
             kept[key] = weakref.ref(value, lambda _: kept.pop(key, None)), self._put(_plain(value))
         return (
@@ -59,7 +61,8 @@ class ArraySharing:
         is_plain = array.__class__ is sys.modules["numpy"].ndarray and not array.dtype.hasobject
         if self._put is None or not is_plain or not FILE_BYTES <= array.nbytes < SNAPSHOT_BYTES:
             return None
-        snapshots, content = self._snapshots, (array.dtype, array.shape, array.strides, array.tobytes("A"))
+        snapshots = self._snapshots
+        content = (array.dtype, array.shape, array.strides, array.tobytes("A"))
         before, stored = snapshots.pop(id(array), (None, None))
         stored = (stored or self._put(array)) if content == before else None
         if len(snapshots) >= SNAPSHOTS_MAX:
@@ -80,7 +83,8 @@ class ArraySharing:
 
 def _is_view(array: Any) -> bool:
     """Return whether an array is of a subclass whose pickle would be only its class and a private copy of its data."""
-    base, cls = sys.modules["numpy"].ndarray, array.__class__
+    base = sys.modules["numpy"].ndarray
+    cls = array.__class__
     hooks = ("__reduce__", "__reduce_ex__", "__setstate__")
     return cls is not base and all(getattr(cls, name) is getattr(base, name) for name in hooks)
 

@@ -75,7 +75,8 @@ class Chunk:
     def trim(self, count: int) -> list[Span]:
         """Keep the first `count` tasks, and return the others."""
         kept = self._front(count)
-        rest, self.spans = list(self.spans), deque(kept)
+        rest = list(self.spans)
+        self.spans = deque(kept)
         return rest
 
     def end(self) -> None:
@@ -130,7 +131,8 @@ class Backlog:
 
     def able(self, demand: Demand) -> list[str]:
         """Return the members that are to run tasks with this demand."""
-        suitable, lane = self.suitable(demand), self._by_demand.get(demand)
+        suitable = self.suitable(demand)
+        lane = self._by_demand.get(demand)
         if lane is not None and lane.is_stalled:
             return suitable
         return [node for node in suitable if node not in self.other_apps] or suitable
@@ -162,7 +164,8 @@ class Backlog:
         """Record and yield the offers that are due to these nodes."""
         for lane in self.lanes.values():
             if lane.count and not lane.demand.is_held and (new := [node for node in nodes if node not in lane.offered]):
-                able, prefers = self.able(lane.demand), lane.demand.prefers
+                able = self.able(lane.demand)
+                prefers = lane.demand.prefers
                 is_reserved = prefers in able and now < lane.since + PREFER_SECONDS
                 for node in new:
                     if node == prefers if is_reserved else node in able:
@@ -175,7 +178,9 @@ class Backlog:
         if lane is None:
             return None
         taken: deque[Span] = deque()
-        spans, room, space = lane.spans, 0, CHUNK_BYTES
+        spans = lane.spans
+        room = 0
+        space = CHUNK_BYTES
         is_able = node in self.able(lane.demand) and not lane.demand.is_held
         share = lane.count // (2 * self.width(lane.demand))
         while is_able and spans and (not taken or (room and space > 0 and spans[0].job is taken[0].job)):
@@ -190,7 +195,8 @@ class Backlog:
                 room = 1 if is_suspect else head.job.chunk_size(share)
             span = _pop(spans, min(room, max(1, space // head.task_bytes)))
             count = len(span.payloads)
-            room, space = room - count, space - count * span.task_bytes
+            room = room - count
+            space = space - count * span.task_bytes
             self._count(lane, span, -count)
             span.was_sent = True
             taken.append(span)
@@ -206,7 +212,8 @@ class Backlog:
 
     def remove(self, lane: Lane, *, only_cancelled: bool = False) -> list[Span]:
         """Remove and return a lane's tasks."""
-        spans, lane.spans = lane.spans, deque()
+        spans = lane.spans
+        lane.spans = deque()
         removed: list[Span] = []
         for span in spans:
             (removed if span.sink.is_cancelled or not only_cancelled else lane.spans).append(span)

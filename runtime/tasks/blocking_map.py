@@ -45,9 +45,11 @@ class BlockingMap:
         self._is_read_on_loop = buffersize is None and all(type(one) in _SEQUENCES for one in iterables)
         copies = [tuple(one) if one.__class__ is list else one for one in iterables]
         self._items = zip(*copies, strict=False) if job.spreads else iter(copies[0])
-        self._buffersize, self._yielded = buffersize, 0
+        self._buffersize = buffersize
+        self._yielded = 0
         self._unfinished = unfinished
-        self._changed, self._reading = threading.Condition(), threading.Lock()
+        self._changed = threading.Condition()
+        self._reading = threading.Lock()
         self._changes = 0
         self._is_begun = self._is_dropped = False
         self._cut: RuntimeError | None = None
@@ -64,7 +66,8 @@ class BlockingMap:
         return results
 
     def _results(self, deadline: float | None) -> Iterator[Any]:
-        run, self._is_begun = self._run, True
+        run = self._run
+        self._is_begun = True
         try:
             while True:
                 changes, is_finished = self._changes, run.is_finished

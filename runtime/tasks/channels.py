@@ -27,7 +27,8 @@ PIECE_BYTES = 1 << 20
 FIRST_PIECE_BYTES = 512
 """The largest piece, and the size that fits every ``max_message_bytes``, used until the peer's is known."""
 
-RETRY_SECONDS, RETRY_SECONDS_MAX = 0.01, 1.0
+RETRY_SECONDS = 0.01
+RETRY_SECONDS_MAX = 1.0
 _LENGTH = 8
 
 
@@ -36,7 +37,8 @@ class Channel:
 
     def __init__(self, session: str) -> None:
         self.session = session
-        self.outbox, self.inbox = bytearray(), bytearray()
+        self.outbox = bytearray()
+        self.inbox = bytearray()
         self.sent = self.received = 0
         self.piece_bytes = FIRST_PIECE_BYTES
         self.sender: asyncio.Task[None] | None = None
@@ -51,7 +53,10 @@ class Channels:
         self.handlers: dict[str, Callable[..., None]] = {}
         """By kind of message; each is called with the sender's id and the message's fields."""
         self.open: dict[str, Channel] = {}
-        self._host, self._calls, self._codec, self._on_refused = host, calls, codec, on_refused
+        self._host = host
+        self._calls = calls
+        self._codec = codec
+        self._on_refused = on_refused
         self._own: deque[tuple[str, tuple[Any, ...]]] = deque()
         self._is_due = False
         self._context = contextvars.Context()
@@ -100,7 +105,8 @@ class Channels:
         channel = self.open.get(node)
         if channel is None or channel.session != session or offset > channel.received:
             return False
-        inbox, new = channel.inbox, memoryview(piece)[channel.received - offset :]
+        inbox = channel.inbox
+        new = memoryview(piece)[channel.received - offset :]
         inbox += new
         channel.received += len(new)
         while len(inbox) >= (end := _LENGTH + int.from_bytes(inbox[:_LENGTH])):

@@ -60,7 +60,10 @@ class _Server:
     """A process that runs a Dask scheduler or worker for `owner`. Its main thread is free for calls."""
 
     def __init__(self, process: ProcessWorker, owner: str, kind: str, packer: Packer) -> None:
-        self.process, self.owner, self.kind, self._packer = process, owner, kind, packer
+        self.process = process
+        self.owner = owner
+        self.kind = kind
+        self._packer = packer
         self.is_started = False
         self._calls: deque[asyncio.Event] = deque()
 
@@ -89,7 +92,9 @@ class _ImportWatch:
     """An entry of `sys.meta_path` that finds nothing, and calls `on_import` on the loop after imports have begun."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_import: Callable[[], None]) -> None:
-        self._loop, self._on_import, self._is_due = loop, on_import, False
+        self._loop = loop
+        self._on_import = on_import
+        self._is_due = False
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         wanted.add(name)  # on another thread, the import may not have got further when the loop looks
@@ -116,9 +121,14 @@ class DaskHost:
         pool: WorkerPool,
         reserve: Callable[[int | None], AbstractAsyncContextManager[int]],
     ) -> None:
-        self._host, self._channels, self._roster = host, channels, roster
-        self._packer, self._pool, self._reserve = packer, pool, reserve
-        self._programs, programs.on_received = programs, self._follow
+        self._host = host
+        self._channels = channels
+        self._roster = roster
+        self._packer = packer
+        self._pool = pool
+        self._reserve = reserve
+        self._programs = programs
+        programs.on_received = self._follow
         self._servers: list[_Server] = []
         self._shared: object = None
         self._behind: dict[int, set[str]] = {}
@@ -329,7 +339,8 @@ class DaskHost:
         self, owner: str, kind: str, certificate: str, key: str, options: dict[str, Any]
     ) -> AsyncIterator[tuple[str, Callable[[], Awaitable[object]]]]:
         """Run a Dask server. The block is given its address, and a function that waits for its end."""
-        me, packer = self._roster.me, self._packer
+        me = self._roster.me
+        packer = self._packer
         worker = await self._pool.acquire(1, 1, is_for_dask=True, scope=self._scope(owner))
         if not isinstance(worker, ProcessWorker):
             raise ConfigError("Dask needs real processes, so it does not run in a simulated cluster")

@@ -45,7 +45,8 @@ class DiskShuffles:
         pickles = [task[1] for task in batch if type(task[1]) is bytes and _LIBRARY in task[1]]
         if not pickles:
             return options
-        able, nodes = self._able(options), self._nodes
+        able = self._able(options)
+        nodes = self._nodes
         preferred = able[0] if able else None
         folders = [folder for pickled in pickles for folder in _FOLDER.findall(pickled)]
         if not folders:  # the task that creates a folder, and removes it in the end

@@ -103,7 +103,8 @@ class Engine:
 
     def slot_counts(self) -> SlotCounts:
         """See `TaskService.slot_counts`."""
-        slots, lent = self.runner.slots, self.roster.hellos[self._me].reserved
+        slots = self.runner.slots
+        lent = self.roster.hellos[self._me].reserved
         return {"total": slots.total.slots + lent, "used": slots.used.slots, "lent": lent}
 
     async def leave(self, seconds: float, actors: Awaitable[object]) -> None:

@@ -114,7 +114,9 @@ class TaskExecutor(concurrent.futures.Executor):
 
     def __init__(self, dispatcher: Dispatcher, options_for: Callable[[object], TaskOptions], workers: Workers) -> None:
         """Use a running node. Applications call `Node.executor` or `ringcast.Executor` instead."""
-        self._dispatcher, self._given_options, self._workers = dispatcher, options_for, workers
+        self._dispatcher = dispatcher
+        self._given_options = options_for
+        self._workers = workers
         self._group = None if workers == Workers() else make_group(dispatcher.packing, workers)
         self._lock = threading.RLock()
         self._emptied = threading.Condition(self._lock)
@@ -232,7 +234,8 @@ class TaskExecutor(concurrent.futures.Executor):
         _open.pop(self, None)
         with self._lock:
             self._is_shut_down = True
-            futures, maps = list(self._futures), list(self._maps)
+            futures = list(self._futures)
+            maps = list(self._maps)
         if cancel_futures:
             if futures:
                 self._let_idle_workers_begin()
@@ -296,7 +299,8 @@ class TaskExecutor(concurrent.futures.Executor):
 
     def _queue_inbox(self) -> None:
         with self._lock:
-            spans, self._inbox = self._inbox, []
+            spans = self._inbox
+            self._inbox = []
         for span in spans:
             self._dispatcher.add(span)
 

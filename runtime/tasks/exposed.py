@@ -60,7 +60,9 @@ class ExposedTasks:
     ) -> None:
         """Register the RPC methods for limited nodes. `dispatcher` must refuse if this node is limited itself."""
         self._tasks = Tasks(dispatcher, {"keep": False})
-        self._guard, self._seals, self._config = guard, seals, config
+        self._guard = guard
+        self._seals = seals
+        self._config = config
         self._pending: dict[PeerLink, dict[int, asyncio.Task[Any]]] = {}
         self._bytes = 0
         calls.serve_limited(rpc.RUN_TASK, self._run)
@@ -97,7 +99,9 @@ class ExposedTasks:
         """Run a task for a limited node, whose link the guard has inserted. Return None if it is not exposed here."""
         if not (isinstance(link, PeerLink) and type(number) is int and type(name) is str and type(sealed) is bytes):
             raise CodecError("malformed request to run a task")
-        caller, connection, config = link.identity, link.connection, self._config
+        caller = link.identity
+        connection = link.connection
+        config = self._config
         if caller is None:
             return None
         if exposed(name) is None:

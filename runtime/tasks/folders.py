@@ -23,7 +23,8 @@ _SHUFFLE = ".partd"
 
 def make_folder(parent: str | None) -> tuple[str, int | None]:
     """Create a folder in `parent`, or in the temporary folder. Return its path and the descriptor that holds it."""
-    path, lock = os.path.abspath(tempfile.mkdtemp(prefix=_PREFIX, dir=parent)), None
+    path = os.path.abspath(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
+    lock = None
     with contextlib.suppress(OSError):  # some network file systems cannot lock a folder
         lock = hold_folder(path)
         os.rename(path, path + _SUFFIX)

@@ -49,8 +49,10 @@ class _Output:
     """The output of one task, which is delivered in whole lines."""
 
     def __init__(self, deliver: Callable[[str, str], None], allowance: OutputAllowance) -> None:
-        self._deliver, self._allowance = deliver, allowance
-        self._loop, self._thread = asyncio.get_running_loop(), threading.get_ident()
+        self._deliver = deliver
+        self._allowance = allowance
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
         self._written: deque[tuple[str, str]] = deque()
         self._unfinished: dict[str, str] = {}
 
@@ -96,7 +98,8 @@ class _Stream:
     """Stands in for `sys.stdout` or `sys.stderr`."""
 
     def __init__(self, stream: str, file: Any) -> None:
-        self._stream, self._file = stream, file
+        self._stream = stream
+        self._file = file
 
     def write(self, text: Any) -> int:
         if (output := _current()) is None or not isinstance(text, str):

@@ -65,5 +65,6 @@ class LoopWorker:
             self._events.put_nowait(refused.args[0])
             return
         except BaseException as error:  # whatever a task raises is its outcome, and must not stop the node
-            payload, size = packer.dump_error(error), ERROR_BYTES
+            payload = packer.dump_error(error)
+            size = ERROR_BYTES
         self._events.put_nowait(Report([payload], size, monotonic() - began, 0))

@@ -55,13 +55,15 @@ class MapRun:
     ) -> None:
         """Call `on_change` whenever there may be something new to take or to read. `length` is only for reports."""
         self._length = length
-        self.dispatcher, self.job = dispatcher, job
+        self.dispatcher = dispatcher
+        self.job = job
         self.count = self.done = 0
         self.is_cancelled = self.is_read = False
         self.has_reader = True
         self.input_error: BaseException | None = None
         self.limit: float = dispatcher.task_bytes
-        self._on_change, self._is_ordered = on_change, is_ordered
+        self._on_change = on_change
+        self._is_ordered = is_ordered
         self._ready: deque[tuple[int, list[Any], int]] = deque()
         self._early: dict[int, tuple[int, list[Any], int]] = {}
         self._next = self._delivered_bytes = self._taken_bytes = 0
@@ -199,7 +201,8 @@ class MapRun:
                 self.count += len(values)
                 return [Span(self.job, self, self.count - len(values), values)]
             unread += values
-        deadline, size = monotonic() + READ_SECONDS, 0
+        deadline = monotonic() + READ_SECONDS
+        size = 0
         try:
             for _ in range(most):
                 size += self._pack(unread.popleft() if unread else next(items), spans)
@@ -232,7 +235,10 @@ class MapRun:
         try:
             payload, size, holds, prefers = self.dispatcher.packing.argument(item, self._classes)
         except CodecError as error:
-            payload, size, holds, prefers = Failed(error), PAYLOAD_BYTES, (error,), None
+            payload = Failed(error)
+            size = PAYLOAD_BYTES
+            holds = (error,)
+            prefers = None
         if spans and not holds and not spans[-1].holds:
             spans[-1].payloads.append(payload)
             spans[-1].task_bytes = max(spans[-1].task_bytes, size)
@@ -260,7 +266,9 @@ class MapRun:
             self.add(spans)
             spans.clear()
 
-        wanted, size, deadline = 1, 0, 0.0
+        wanted = 1
+        size = 0
+        deadline = 0.0
         try:
             async for item in items:
                 if not spans:

@@ -29,7 +29,9 @@ class Orders:
 
     def __init__(self, packer: Packer, transfers: Transfers, shuffles: DiskShuffles) -> None:
         """Store large values with `packer`, and release them through `transfers`."""
-        self._packer, self._transfers, self._shuffles = packer, transfers, shuffles
+        self._packer = packer
+        self._transfers = transfers
+        self._shuffles = shuffles
         self._jobs: dict[tuple[object, ...], tuple[Job, object]] = {}
 
     def call(
@@ -38,7 +40,8 @@ class Orders:
         """Pack one `submit`. Calls of the same function share a job, and can therefore share a chunk."""
         fn, bound, keywords = unwrapped(fn)
         if bound or keywords:
-            args, kwargs = (*bound, *args), keywords | kwargs
+            args = (*bound, *args)
+            kwargs = keywords | kwargs
         if args and args[0].__class__ is list and name_of(fn) == BATCH:
             options = self._shuffles.options_for(args[0], options)
         parts = captured(fn)
@@ -79,7 +82,9 @@ class Orders:
 
     def order(self, chunk: Chunk) -> Order:
         """Return the order for a chunk."""
-        job, options, group = chunk.job, chunk.job.options, chunk.job.options.group
+        job = chunk.job
+        options = chunk.job.options
+        group = chunk.job.options.group
         payloads = list(itertools.chain.from_iterable(span.payloads for span in chunk.spans))
         flags = job.is_map, job.spreads, job.is_chunked, options.keep
         order = Order(job.name, job.function, job.digest, *flags, options.timeout, payloads)

@@ -84,12 +84,15 @@ class OutputAllowance:
 
     def __init__(self) -> None:
         """Start with `BURST_BYTES`."""
-        self._left, self._since, self._dropped = float(BURST_BYTES), monotonic(), 0
+        self._left = float(BURST_BYTES)
+        self._since = monotonic()
+        self._dropped = 0
 
     def admits(self, size: int, lines: int) -> bool:
         """Return whether so many bytes may be sent now, and count them as sent or as dropped."""
         now = monotonic()
-        self._left, self._since = min(BURST_BYTES, self._left + (now - self._since) * BYTES_PER_SECOND), now
+        self._left = min(BURST_BYTES, self._left + (now - self._since) * BYTES_PER_SECOND)
+        self._since = now
         if self._left <= 0:
             self._dropped += size
             return False
@@ -99,7 +102,8 @@ class OutputAllowance:
     def tell_dropped(self, deliver: Callable[[str, str], None]) -> None:
         """Deliver a line that says how much was dropped since the last such line, if anything."""
         if self._dropped:
-            dropped, self._dropped = self._dropped, 0
+            dropped = self._dropped
+            self._dropped = 0
             deliver(STDERR, f"ringcast: {dropped} bytes of a task's output were dropped, as it writes too fast\n")
 
 
@@ -158,7 +162,8 @@ class FallbackHandler(logging.Handler):
 
     def follow(self, levels: Mapping[str, int]) -> None:
         """Send the records that the submitter's levels let through."""
-        before, self._levels = self._levels, levels
+        before = self._levels
+        self._levels = levels
         if before is None:
             logging.root.addHandler(self)
             logging.basicConfig = self._stepping_aside(logging.basicConfig)

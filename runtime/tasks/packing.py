@@ -81,7 +81,9 @@ class Packer:
 
     def __init__(self, node: str, files: Files, make_ref: Callable[[str, Any, str | None], object]) -> None:
         """Write to the `files` of `node`, and bind loaded refs with `make_ref`."""
-        self.node, self.files, self._make_ref = node, files, make_ref
+        self.node = node
+        self.files = files
+        self._make_ref = make_ref
         self.scripts: ScriptState | None = None
         """In a worker process, what lasts of the scripts whose functions it loads."""
         self._load_class = functools.lru_cache(maxsize=64)(self._class_from)
@@ -115,7 +117,8 @@ class Packer:
             return Packed(body, PAYLOAD_BYTES + len(body))
         output = _Output()
         pickler = _Pickler(output, is_argument, output.take_buffer, None if is_result else Stamper(self.node))
-        pickler.classes, pickler.is_result = classes, is_result
+        pickler.classes = classes
+        pickler.is_result = is_result
         pickler.run(value)
         holds = tuple(pickler.holds)
         handles = [one._handle for one in holds if isinstance(one, Kept)]

@@ -25,7 +25,8 @@ class Plain:
 
     def __init__(self, packer: Packer, codec: Codec) -> None:
         """Use a `codec` without pickle."""
-        self._packer, self._codec = packer, codec
+        self._packer = packer
+        self._codec = codec
 
     def encode_order(self, order: Order) -> Order:
         """Convert an order for sending, up to the first task that needs pickle. Raise `Refused` if none is left."""
@@ -43,7 +44,8 @@ class Plain:
 
     def decode_order(self, order: Order, *, is_for_loop: bool) -> Order:
         """Convert a received order, or raise `Refused`."""
-        function, count = declared(order.name), len(order.payloads)
+        function = declared(order.name)
+        count = len(order.payloads)
         if function is None or is_async(function) != is_for_loop:
             why = "without pickle it runs only functions declared with @task in modules that it has imported"
             raise Refused(Refusal(count, why, is_forbidden=True))

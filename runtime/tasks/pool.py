@@ -49,7 +49,8 @@ class WorkerPool:
 
     def __init__(self, node: str, data_dir: str | None) -> None:
         """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
-        self._node, self._data_dir = node, data_dir
+        self._node = node
+        self._data_dir = data_dir
         self.generation = ""
         """The cluster's generation id, used as the workers' hash seed: it is random, and equal on all members."""
         self._folders: list[str] = []

@@ -45,7 +45,8 @@ class ProcessWorker:
 
     def __init__(self, starter: WorkerStarter, folder: str, slots: int, seed: int) -> None:
         """Start the process. `connect` must be awaited next."""
-        self.slots, self.seed = slots, seed
+        self.slots = slots
+        self.seed = seed
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self.owner: str | None = None
         self.group: str | None = None
@@ -77,7 +78,8 @@ class ProcessWorker:
     def suits(self, scope: Scope) -> bool:
         """Return whether the worker can serve a scope: it has no other version of any of its modules."""
         assert self._scope is not None
-        program, before = scope.program, self._scope.program
+        program = scope.program
+        before = self._scope.program
         if self.group != scope.group or self.owner not in (None, scope.submitter):
             return False
         if program is None or before is None or program.modules is before.modules:
@@ -86,16 +88,20 @@ class ProcessWorker:
 
     def enter(self, scope: Scope) -> None:
         """Tell the process what is new in a scope, and follow the node's working directory and import path."""
-        before, self._scope, self.group = self._scope, scope, scope.group
+        before = self._scope
+        self._scope = scope
+        self.group = scope.group
         self.owner = scope.submitter if scope.group else self.owner
-        self._pipes.deliver, self._pipes.is_bounded = scope.deliver, scope.is_remote
+        self._pipes.deliver = scope.deliver
+        self._pipes.is_bounded = scope.is_remote
         place = ["", *sys.path]
         with contextlib.suppress(OSError):
             place[0] = os.getcwd()
         program = scope.program or Program({}, {}, None)
         is_same = before is not None and before.program is scope.program and before.is_redirected == scope.is_redirected
         if not is_same or place != self._place:
-            known, self._place = self._modules, place
+            known = self._modules
+            self._place = place
             new = {name: sent for name, sent in program.modules.items() if known.get(name, " ")[0] != sent[0]}
             known.update(new)
             self._write([program._replace(modules=new), scope.is_redirected, place])
@@ -111,7 +117,8 @@ class ProcessWorker:
         """Wait for the next event."""
         assert self._scope is not None
         while type(event := await self._receive()) is str and event in (PRIVATE, SPENT):
-            self.owner, self.is_spent = self._scope.submitter, self.is_spent or event == SPENT
+            self.owner = self._scope.submitter
+            self.is_spent = self.is_spent or event == SPENT
         self._pipes.drain()
         if self._is_interrupted and type(event) is Report and not event.remaining:
             self._is_interrupted = False

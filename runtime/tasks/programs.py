@@ -39,7 +39,10 @@ class Programs:
         *,
         is_real: bool,
     ) -> None:
-        self._channels, self._roster, self._packer, self._transfers = channels, roster, packer, transfers
+        self._channels = channels
+        self._roster = roster
+        self._packer = packer
+        self._transfers = transfers
         self._apps = {name: app for name, app in apps.items() if app.modules}
         self.is_real = is_real
         self.on_received: Callable[[str], None] = lambda node: None
@@ -86,7 +89,8 @@ class Programs:
         """Bring a node's copy of this program up to date."""
         if node == self._roster.me or not (self.is_real and self._roster.is_current(node)):
             return
-        program, before = self.own(), self._sent.get(node)
+        program = self.own()
+        before = self._sent.get(node)
         if program is before:
             return
         self._sent[node] = program
@@ -118,7 +122,8 @@ class Programs:
         theirs = self._received.get(node)
         if theirs is None:
             return
-        pair, before = (self.own(), theirs), self._compared.get(node)
+        pair = (self.own(), theirs)
+        before = self._compared.get(node)
         if before is None or not all(map(operator.is_, pair, before)):
             self._compared[node] = pair
             for name, (digest, *_) in self._own.modules.items():

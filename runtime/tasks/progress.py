@@ -24,7 +24,10 @@ class Progress:
 
     def __init__(self, label: str, total: int | None) -> None:
         """Begin to show progress; `total` is None if the number of items is unknown."""
-        self._label, self._total, self._done, self._began = label, total, 0, monotonic()
+        self._label = label
+        self._total = total
+        self._done = 0
+        self._began = monotonic()
         self._is_finished = False
         self._bar = self._add_bar() if sys.stderr and sys.stderr.isatty() else None
         if self._bar is None:
@@ -34,7 +37,8 @@ class Progress:
         """Record the number of finished items."""
         if self._is_finished:
             return
-        self._done, self._is_finished = done, is_finished
+        self._done = done
+        self._is_finished = is_finished
         if self._bar is not None and Progress._bars is not None:
             Progress._bars.update(self._bar, completed=done)
             Progress._open_bars -= is_finished

@@ -38,7 +38,8 @@ class PlainPacking:
 
     def __init__(self, codec: Codec) -> None:
         """Use a codec without pickle that nothing else uses."""
-        self._codec, self._lock = codec, threading.Lock()
+        self._codec = codec
+        self._lock = threading.Lock()
 
     def call(
         self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
@@ -78,12 +79,14 @@ class Relay:
 
     def __init__(self, host: HostServices, codec: Codec, send: Send, task_bytes: int) -> None:
         """Run on the loop of `host`, and pack with a `codec` of its own."""
-        self.loop, self.task_bytes = host.loop, task_bytes
+        self.loop = host.loop
+        self.task_bytes = task_bytes
         self.packing: Packing = PlainPacking(codec)
         self.listeners: dict[Callable[[], None], None] = {}
         self.maps: set[MapRun] = set()
         self.stopped: str | None = None
-        self._host, self._send = host, send
+        self._host = host
+        self._send = send
         self._queue: deque[Span] = deque()
         self._sent: dict[asyncio.Task[None], Span] = {}
 
@@ -173,7 +176,8 @@ def through_members(host: HostServices, calls: NodeCalls, codec: Codec) -> Send:
     numbers = itertools.count()
 
     async def send(name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
-        sealed, number = codec.pack([args, kwargs]), next(numbers)
+        sealed = codec.pack([args, kwargs])
+        number = next(numbers)
         members = [one for one in host.classes.members.values() if rpc.RUN_TASK.is_offered_by(one) and not one.leaving]
         for member in [member for member in members if member.has_secret] or members:
             try:

@@ -30,7 +30,9 @@ class Roster:
         self.awaited: set[str] = set()
         """The members that have not answered yet."""
         self._members: dict[str, Member] = {}
-        self._channels, self._on_lost, self._on_changed = channels, on_lost, on_changed
+        self._channels = channels
+        self._on_lost = on_lost
+        self._on_changed = on_changed
         self._changed = asyncio.Event()
         channels.handlers["hello"] = self._on_hello
 
@@ -42,7 +44,8 @@ class Roster:
     def install(self, view: View) -> None:
         """Open and close channels according to a view."""
         self._members = members = {member.id: member for member in view.members}
-        channels, mine = self._channels, members[self.me].incarnation
+        channels = self._channels
+        mine = members[self.me].incarnation
         sessions = {node: f"{view.lineage} {sorted((mine, it.incarnation))}" for node, it in members.items()}
         for node in [node for node, channel in channels.open.items() if channel.session != sessions.get(node)]:
             channels.close(node)
@@ -63,7 +66,8 @@ class Roster:
 
     def make_up(self, slots: int) -> None:
         """Give this node the slots that the cluster lacks to have this many, unless its number is configured."""
-        hello, missing = self.hellos[self.me], slots - sum(it.resources.slots for it in self.capacities.values())
+        hello = self.hellos[self.me]
+        missing = slots - sum(it.resources.slots for it in self.capacities.values())
         if hello.slots is None and missing > 0:
             self._announce(hello._replace(slots=self.capacities[self.me].resources.slots + missing))
 

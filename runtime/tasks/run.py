@@ -27,8 +27,11 @@ class RunningChunk:
 
     def __init__(self, ticket: SlotTicket, order: Order) -> None:
         """Describe a chunk that has not started."""
-        self.ticket, self.order, self.submitter = ticket, order, ticket.offer.node
-        self.done, self.remaining = 0, len(order.payloads)
+        self.ticket = ticket
+        self.order = order
+        self.submitter = ticket.offer.node
+        self.done = 0
+        self.remaining = len(order.payloads)
         self.cancelled: list[list[int]] = []
         self.is_late = self.is_orphaned = False
         self.killed_for: int | None = None

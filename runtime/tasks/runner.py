@@ -49,8 +49,14 @@ class Runner:
         programs: Programs,
         pool: WorkerPool,
     ) -> None:
-        self._host, self._channels, self._roster, self._transfers = host, channels, roster, transfers
-        self._packer, self._plain, self._programs, self._pool = packer, plain, programs, pool
+        self._host = host
+        self._channels = channels
+        self._roster = roster
+        self._transfers = transfers
+        self._packer = packer
+        self._plain = plain
+        self._programs = programs
+        self._pool = pool
         self.slots = Slots()
         self.runs: dict[int, RunningChunk] = {}
         self.tasks_run = self.workers_lost = 0
@@ -133,7 +139,8 @@ class Runner:
         self.advance()
 
     def _on_chunk(self, node: str, number: int, *fields: Any) -> None:
-        ticket, order = self.slots.pending[number], Order(*fields)
+        ticket = self.slots.pending[number]
+        order = Order(*fields)
         if ticket.offer.node != node:  # the ticket's node decides whether the order may hold pickles
             raise ValueError(f"chunk {number} was not requested from node {node}")
         self.runs[number] = RunningChunk(ticket, order)
@@ -175,7 +182,8 @@ class Runner:
             worker: Worker
             if slots:
                 is_for_dask = run.order.name.startswith("dask.")
-                most, scope = self.slots.total.slots, self._scope(run)
+                most = self.slots.total.slots
+                scope = self._scope(run)
                 worker = await self._pool.acquire(slots, most, is_for_dask=is_for_dask, scope=scope)
             else:
                 self._programs.stand_in(run.submitter)
@@ -246,7 +254,8 @@ class Runner:
                 self._tell(run, notice)
             match event:
                 case Report():
-                    run.done, run.remaining = run.done + len(event.results), event.remaining
+                    run.done = run.done + len(event.results)
+                    run.remaining = event.remaining
                     self.tasks_run += len(event.results)
                     if not run.remaining:
                         run.end()
@@ -290,7 +299,8 @@ class Runner:
 
     async def _report(self, run: RunningChunk, report: Report) -> None:
         """Send results. Their files go first, so that a reported result no longer depends on this node."""
-        node, results = run.submitter, report.results
+        node = run.submitter
+        results = report.results
         if not self._roster.pickles_with(node) or run.is_orphaned:
             report = report._replace(results=[] if run.is_orphaned else list(map(self._plain.encode_result, results)))
             self._discard(results)

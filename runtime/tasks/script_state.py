@@ -34,7 +34,8 @@ SCRIPTS_MAX = 8
 Stamp = bytes | None
 """None is for a value that must arrive anew each time, because it is compared by identity or cannot be digested."""
 
-_SCRIPT, _STAMPS = "__ringcast_script__", "__ringcast_stamps__"
+_SCRIPT = "__ringcast_script__"
+_STAMPS = "__ringcast_stamps__"
 _PROCESS = os.urandom(8).hex()
 _IMMUTABLE = (type(None), bool, int, float, str, bytes, tuple, frozenset, FunctionType, ModuleType, type)
 
@@ -56,11 +57,13 @@ class Stamper:
         """Stamp the globals in the reduction of a function, if it is a script's."""
         if not is_script(fn.__globals__.get("__name__")):
             return
-        base, used = reduced[1][1], reduced[2][1]["__globals__"]
+        base = reduced[1][1]
+        used = reduced[2][1]["__globals__"]
         named = fn.__globals__.get(fn.__name__)
         if named is fn or (is_cached(named) and cast("Any", named).__wrapped__ is fn):
             used[fn.__name__] = named
-        aliased, self._namespaces[id(fn.__globals__)] = _aliased(fn), fn.__globals__
+        aliased = _aliased(fn)
+        self._namespaces[id(fn.__globals__)] = fn.__globals__
         base[_SCRIPT] = self._token(fn.__globals__)
         used[_STAMPS] = {name: None if id(value) in aliased else self._stamp(value) for name, value in used.items()}
 
@@ -144,7 +147,8 @@ def _content(cell: CellType) -> object:
 
 def restore_received(fn: FunctionType, reduced: tuple[Any, ...]) -> None:
     """In a worker, let a script's function travel on with the globals that it came with, not the state since."""
-    script, slots = fn.__globals__.get(_SCRIPT), reduced[2][1]
+    script = fn.__globals__.get(_SCRIPT)
+    slots = reduced[2][1]
     if type(script) is _Script and "<locals>" not in fn.__qualname__:
         slots["__globals__"] = {name: script.received[name] for name in slots["__globals__"] if name in script.received}
 
@@ -202,11 +206,13 @@ class ScriptState:
         """Load a value. The globals in a kept one may be old, so they give way to those of the call."""
         if not self._depth:
             self._superseded.clear()
-        self._depth, self._kept_depth = self._depth + 1, self._kept_depth + is_kept
+        self._depth = self._depth + 1
+        self._kept_depth = self._kept_depth + is_kept
         try:
             return unpickler.load()
         finally:
-            self._depth, self._kept_depth = self._depth - 1, self._kept_depth - is_kept
+            self._depth = self._depth - 1
+            self._kept_depth = self._kept_depth - is_kept
             if not self._depth:
                 self._skipped.clear()
 
@@ -231,7 +237,8 @@ class ScriptState:
         """Fill in a function, and take over those of its globals that are new."""
         arrived = state[1]["__globals__"]
         if _STAMPS in arrived:
-            script, state[1]["__globals__"] = fn.__globals__[_SCRIPT], {}
+            script = fn.__globals__[_SCRIPT]
+            state[1]["__globals__"] = {}
             for name, stamp in arrived[_STAMPS].items():
                 value = arrived[name]
                 is_stateless = (stamp is None or _is_bare(script.received.get(name))) and not script.is_rebound(name)
@@ -247,7 +254,8 @@ class ScriptState:
                 set_state(cls, how)
             return
         token, stamp = how[2]
-        script, is_new = self._script(token), cls not in self._classes
+        script = self._script(token)
+        is_new = cls not in self._classes
         self._classes.add(cls)
         script.globals.setdefault(cls.__qualname__, cls)
         script.received.setdefault(cls.__qualname__, cls)

@@ -42,8 +42,12 @@ class TaskService:
         data_dir: str | None,
     ) -> None:
         """Register the RPC method through which other members reach the engine. The codecs must not use pickle."""
-        self._host, self._calls, self._make_codec, self._config = host, calls, make_codec, config
-        self._trust, self._data_dir = trust, data_dir
+        self._host = host
+        self._calls = calls
+        self._make_codec = make_codec
+        self._config = config
+        self._trust = trust
+        self._data_dir = data_dir
         self._engine: Engine | None = None
         self._relay: Relay | None = None
         allows_pickle = config.allows_pickle(is_encrypted=trust.is_encrypted)

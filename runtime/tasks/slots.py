@@ -89,7 +89,8 @@ class Slots:
         """Note that a ticket's chunk has arrived."""
         ticket.offer.credit = max(ticket.offer.credit, 0) + 2
         ticket.offer.fetch_seconds = now - ticket.since if may_fetch_ahead else 0.0
-        ticket.is_answered, ticket.since = True, now
+        ticket.is_answered = True
+        ticket.since = now
 
     def starts(self, now: float) -> Iterator[SlotTicket]:
         """Yield the tickets whose chunks start now."""

@@ -97,7 +97,8 @@ class Sources:
         self._files: dict[str, _File] = {}
         self._imported: list[tuple[str, object, dict[str, Any], object]] = []
         self._unimported: dict[str, object] = {}
-        self._counts, self._fresh_until = (0, 0), 0.0
+        self._counts = (0, 0)
+        self._fresh_until = 0.0
         self._script_imports: list[str] | None = None
         self._named_packages: set[str] = set()
 
@@ -122,7 +123,8 @@ class Sources:
         return None
 
     def _scan(self) -> None:
-        self._counts, self._unimported = (len(sys.modules), len(wanted)), {}
+        self._counts = (len(sys.modules), len(wanted))
+        self._unimported = {}
         own, versions = survey()
         self._imported = [(name, sys.modules.get(name), names, names.get("__spec__")) for name, names in own.items()]
         files: dict[str, _File] = {}

@@ -73,12 +73,17 @@ class Submitter:
         programs: Programs,
         task_bytes: int,
     ) -> None:
-        self._channels, self._roster, self._transfers = channels, roster, transfers
-        self._packer, self._plain, self._log = packer, plain, host.log
+        self._channels = channels
+        self._roster = roster
+        self._transfers = transfers
+        self._packer = packer
+        self._plain = plain
+        self._log = host.log
         self._programs, self._shuffles = programs, DiskShuffles(self._able)
         self._orders = Orders(packer, transfers, self._shuffles)
         self.packing: Packing = self._orders
-        self.loop, self.task_bytes = host.loop, task_bytes
+        self.loop = host.loop
+        self.task_bytes = task_bytes
         self.listeners: dict[Callable[[], None], None] = {}
         self.maps: set[MapRun] = set()
         self.stopped: str | None = None
@@ -235,7 +240,9 @@ class Submitter:
     def _advance(self) -> None:
         """Send the cancellations, offers and withdrawals that are due."""
         self._is_due = False
-        backlog, send, now = self.backlog, self._channels.send, monotonic()
+        backlog = self.backlog
+        send = self._channels.send
+        now = monotonic()
         if self._has_cancels:
             self._has_cancels = False
             self._sweep(SWEPT_AT_ONCE)
@@ -332,7 +339,8 @@ class Submitter:
 
     def _order(self, chunk: Chunk, node: str) -> tuple[Any, ...]:
         """Return the fields of a chunk's order in the form that a node takes, or raise `Refused`."""
-        order, is_current = self._orders.order(chunk), self._roster.is_current(node)
+        order = self._orders.order(chunk)
+        is_current = self._roster.is_current(node)
         if not self._roster.pickles_with(node):
             order = self._plain.encode_order(order)
         elif not is_current:
@@ -361,7 +369,8 @@ class Submitter:
 
     def _on_report(self, node: str, number: int, results: list[Any], size: int, seconds: float, remaining: int) -> None:
         chunk = self.chunks[node, number]
-        job, each = chunk.job, size // max(len(results), 1)
+        job = chunk.job
+        each = size // max(len(results), 1)
         if seconds:
             job.measured(len(results), seconds, max(each, chunk.spans[0].task_bytes))
         if not self._roster.pickles_with(node):
@@ -370,9 +379,11 @@ class Submitter:
         self._put_back(chunk.trim(remaining))
         if not remaining:
             self._end(node, number)
-        are_direct, end = _INDIRECT.isdisjoint(map(type, results)), 0
+        are_direct = _INDIRECT.isdisjoint(map(type, results))
+        end = 0
         for span in finished:
-            start, end = end, end + len(span.payloads)
+            start = end
+            end = end + len(span.payloads)
             if are_direct:
                 span.sink.deliver(span.index, results[start:end], each * (end - start))
             else:
@@ -424,8 +435,10 @@ class Submitter:
         self._advance_soon()
 
     def _on_death(self, node: str, number: int, offset: int, how: str) -> None:
-        chunk, (how, _, traceback) = self._end(node, number), how.partition("\n")
-        before, blamed = chunk.pop(offset), chunk.pop(1)
+        chunk = self._end(node, number)
+        (how, _, traceback) = how.partition("\n")
+        before = chunk.pop(offset)
+        blamed = chunk.pop(1)
         self._put_back(list(chunk.spans))
         for span in blamed:
             what = f"the worker of task {span.job.name} on node {node} {how}; {_no_retry(span)}\n{traceback}".strip()

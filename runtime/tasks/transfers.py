@@ -30,7 +30,10 @@ class Transfers:
     """The large values on one node."""
 
     def __init__(self, host: Host, files: Files, channels: Channels, roster: Roster) -> None:
-        self._host, self._files, self._channels, self._roster = host, files, channels, roster
+        self._host = host
+        self._files = files
+        self._channels = channels
+        self._roster = roster
         self._depends_on: dict[str, str] = {}
         """For a copy its holder, and for a result its submitter: the node whose loss removes the file."""
         self._readers: dict[str, list[str]] = {}

@@ -49,8 +49,10 @@ from .packing import Packer
 from .script_state import ScriptState
 from .sources import survey
 
-RUNNING, INTERRUPTED = 0, 1
-POSITIONS_BYTES, SHARED_BYTES = 16, 1 << 14
+RUNNING = 0
+INTERRUPTED = 1
+POSITIONS_BYTES = 16
+SHARED_BYTES = 1 << 14
 LENGTH_BYTES = 8
 
 PRIVATE = "private"
@@ -88,22 +90,24 @@ class WorkerMain:
 
     def __init__(self, parent: Parent) -> None:
         """Take over the connections to the node."""
-        self._parent, self._data, shared = parent, parent.data, parent.shared
+        self._parent = parent
+        self._data = parent.data
+        shared = parent.shared
         self._input = self._data.makefile("rb")
         self._shared = memoryview(mmap.mmap(shared, POSITIONS_BYTES)).cast("q")
         os.lseek(shared, POSITIONS_BYTES, os.SEEK_SET)
         faulthandler.enable(shared, all_threads=False)
-        self._outlet, self._importer, self._scripts = (
-            FallbackHandler(parent.pipes[-1]),
-            Importer(is_first=True),
-            ScriptState(),
-        )
+        self._outlet = FallbackHandler(parent.pipes[-1])
+        self._importer = Importer(is_first=True)
+        self._scripts = ScriptState()
         self._program = Program({}, {}, None)
         self._told: set[str] = set()
         """The replaced modules of which the current submitter has been told."""
         self._resident = frozenset(sys.modules)
         self._surveyed = len(sys.modules)
-        self._folder, self._has_moved, self._is_initialized = "", False, False
+        self._folder = ""
+        self._has_moved = False
+        self._is_initialized = False
         self._lock = threading.Lock()
         self._unstarted: deque[Payload] = deque()
         self._results: list[Payload] = []
@@ -151,7 +155,8 @@ class WorkerMain:
             self._outlet.follow(program.levels)
         if program.versions != self._program.versions:
             self._surveyed = 0
-        self._program, self._told = program, set()
+        self._program = program
+        self._told = set()
 
     def _watch_folder(self) -> None:
         """Notice when a task changes the working directory. Asking for it after each task would be slow."""
@@ -193,9 +198,13 @@ class WorkerMain:
         self._shared[RUNNING] = 0
         self._classes.clear()
         with self._lock:
-            self._unstarted, self._results = deque(order.payloads), []
+            self._unstarted = deque(order.payloads)
+            self._results = []
             first = self._unstarted.popleft()  # never given back, so that every chunk makes progress
-            self._kept, self._reported, self._bytes, self._reported_bytes = len(order.payloads), 0, 0, 0
+            self._kept = len(order.payloads)
+            self._reported = 0
+            self._bytes = 0
+            self._reported_bytes = 0
             self._since = monotonic()
         try:
             if order.initializer is None or self._is_initialized or self._initialize(order):
@@ -237,7 +246,9 @@ class WorkerMain:
         return self._function[1]
 
     def _call_all(self, order: Order, function: Any, payload: Payload) -> None:
-        shared, results, next_payload = self._shared, self._results, self._unstarted.popleft
+        shared = self._shared
+        results = self._results
+        next_payload = self._unstarted.popleft
         direct = NUMBERS | {str} if order.is_map and order.timeout is None else frozenset[type]()
         unpacked = frozenset[type]() if order.keep else NUMBERS
         for position in range(len(order.payloads)):
@@ -301,7 +312,9 @@ class WorkerMain:
                 with contextlib.suppress(Exception):
                     stream.flush()
             self._give_back()
-            results, now, size = self._results[self._reported :], monotonic(), self._bytes - self._reported_bytes
+            results = self._results[self._reported :]
+            now = monotonic()
+            size = self._bytes - self._reported_bytes
             self._reported += len(results)
             self._reported_bytes += size
             size += PAYLOAD_BYTES * len(results)

@@ -23,7 +23,8 @@ from ..routing.incoming import TEXT_MAX
 _HEADERS = ("traceparent", "baggage", "tracestate")
 _TRACE_ID = slice(3, 35)
 _PLAIN = re.compile("00-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})")
-_TRACE, _BAGGAGE = TraceContextTextMapPropagator(), W3CBaggagePropagator()
+_TRACE = TraceContextTextMapPropagator()
+_BAGGAGE = W3CBaggagePropagator()
 
 
 _variable = getattr(getattr(contexts, "_RUNTIME_CONTEXT", None), "_current_context", None)
@@ -32,7 +33,9 @@ attach: Callable[[Context], Any] = contexts.attach
 detach: Callable[[Any], None] = contexts.detach
 if isinstance(_variable, ContextVar):  # each public function costs two Python calls for each message
     _own = cast("ContextVar[Context]", _variable)
-    current_context, attach, detach = _own.get, _own.set, _own.reset
+    current_context = _own.get
+    attach = _own.set
+    detach = _own.reset
 
 
 def chain_name(field: str) -> str:

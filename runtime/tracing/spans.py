@@ -40,7 +40,8 @@ class OpenSpan:
 
     def __init__(self, span: Span, context: Context) -> None:
         """Pair `span` with its context."""
-        self.span, self.context = span, context
+        self.span = span
+        self.context = context
 
     def __enter__(self) -> None:
         """Make the span current."""
@@ -86,7 +87,9 @@ class Spans:
     def __init__(self, node_id: str, classes: HostedClasses, *, has_keys: bool) -> None:
         """Use the global tracer provider, which the application may also set later."""
         self._tracer = get_tracer("ringcast", __version__)
-        self._node_id, self._classes, self._has_keys = node_id, classes, has_keys
+        self._node_id = node_id
+        self._classes = classes
+        self._has_keys = has_keys
 
     def message(
         self, kind: SpanKind, message: Message, key: Any, origin: Context, owner: str | None = None
@@ -98,12 +101,15 @@ class Spans:
         if (member := self._classes.members.get(owner or self._node_id)) is not None:
             attributes["server.address"], attributes["server.port"] = split_address(member.address)
         if (operation := _OPERATIONS.get(kind)) is not None:
-            attributes["messaging.system"], attributes["messaging.destination.name"] = "ringcast", name
+            attributes["messaging.system"] = "ringcast"
+            attributes["messaging.destination.name"] = name
             attributes["messaging.operation.type"] = attributes["messaging.operation.name"] = operation
             name = f"{operation} {name}"
-        parent, links = origin, list[Link]()
+        parent = origin
+        links = list[Link]()
         if kind in (SpanKind.CONSUMER, SpanKind.INTERNAL):
-            parent, links = set_span_in_context(INVALID_SPAN, origin), [Link(cause)] if cause.is_valid else []
+            parent = set_span_in_context(INVALID_SPAN, origin)
+            links = [Link(cause)] if cause.is_valid else []
         return _opened(self._tracer.start_span(name, parent, kind, attributes | self._place(key), links), origin)
 
     def storage(self, operation: str, class_name: str, key: Any, parent: Context) -> OpenSpan:

@@ -60,7 +60,8 @@ class CallSpan(OpenSpan):
 
     def __init__(self, span: Span, context: Context, ids: SpanContext) -> None:
         """Describe a message that is sent now in `context`, whose current span has these `ids`."""
-        self.span, self.context = span, context
+        self.span = span
+        self.context = context
         self.field = encode(context, ids)
         self.cause: Any = Cause(context, ids.trace_flags.sampled, monotonic())
 
@@ -96,7 +97,8 @@ class Tracer:
     def __init__(self, node_id: str, classes: HostedClasses, *, has_keys: bool) -> None:
         """Record spans of the node `node_id`, with the actors' keys if it `has_keys`."""
         self.context: Any = current_context
-        self.chain_name, self.log_fields = chain_name, trace_ids
+        self.chain_name = chain_name
+        self.log_fields = trace_ids
         self._spans = Spans(node_id, classes, has_keys=has_keys)
         self._failed_in: WeakKeyDictionary[Cell, Context] = WeakKeyDictionary()
         """The context of the turn that failed an actor, until the restart."""

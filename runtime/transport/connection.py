@@ -202,7 +202,8 @@ class Connection(asyncio.Protocol):
             if self._piece_left >= PIECE_BYTES and self._large_reads is not None and self.transport is not None:
                 self._large_reads.begin()
         if self._to_acknowledge and self.link is not None and self.transport is not None:
-            taken, self._to_acknowledge = self._to_acknowledge, 0
+            taken = self._to_acknowledge
+            self._to_acknowledge = 0
             self.link.send_control([ACK, taken])
         if link is not None:
             link.end_read()
@@ -215,7 +216,8 @@ class Connection(asyncio.Protocol):
                 return
             data = bytes(buffer)
             self._buffer = None
-        position, end = 0, len(data)
+        position = 0
+        end = len(data)
         view = memoryview(data)
         if self._piece_left:
             position = self._take_piece(view, 0)
@@ -467,7 +469,8 @@ class Connection(asyncio.Protocol):
 
     def abort(self, why: str) -> None:
         """Close immediately and report `why` as the reason."""
-        transport, self.transport = self.transport, None
+        transport = self.transport
+        self.transport = None
         self._liveness.stop()
         if transport is not None:
             transport.abort()
@@ -485,7 +488,8 @@ def _batches(frames: list[bytes], total: int) -> list[bytes]:
     """Split frames into length-prefixed small batches, so that the receiver need not measure each frame."""
     if total > SMALL_BATCH and len(frames) > 1:
         half = len(frames) // 2
-        ahead, behind = frames[:half], frames[half:]
+        ahead = frames[:half]
+        behind = frames[half:]
         size = sum(map(len, ahead))
         return _batches(ahead, size) + _batches(behind, total - size)
     return [HEAD.pack(total), *frames]

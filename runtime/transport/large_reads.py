@@ -89,7 +89,8 @@ class LargeReads(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Pass the new bytes to the connection, and release the buffer between messages."""
-        buffer, start = self._buffer, self._filled
+        buffer = self._buffer
+        start = self._filled
         assert buffer is not None
         self._filled += nbytes
         connection = self._connection
@@ -97,7 +98,8 @@ class LargeReads(asyncio.BufferedProtocol):
         connection.data_received(buffer[start : self._filled])
         if connection.is_mid_message:
             return
-        self._buffer, self._filled = None, 0
+        self._buffer = None
+        self._filled = 0
         if len(_spare) < SPARE:
             _spare.append(buffer)
         if not was_mid_message and nbytes < ROOM and connection.transport is not None:

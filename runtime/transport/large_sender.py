@@ -80,7 +80,8 @@ class LargeSender:
         out: list[bytes | memoryview] = []
         self._announce(out, room, is_held)
         window = self._window * 2 if self._is_quick else self._window
-        most, least = window, PIECE_BYTES
+        most = window
+        least = PIECE_BYTES
         if now < self._shared_until:
             window = SHARED_WINDOW
             most = least = SHARED_WINDOW // 2

@@ -56,7 +56,8 @@ class PendingHandshakes:
             host: str = sock.getpeername()[0]
             is_near = is_loopback(host) or host == sock.getsockname()[0] or self._is_member_host(host)
         except OSError:  # the peer has already disconnected
-            host, is_near = "", False
+            host = ""
+            is_near = False
         connection.peer_host = host
         crowded = self._pending.add(connection, origin_of(host), is_near=is_near)
         self._sockets[connection] = sock

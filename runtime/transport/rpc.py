@@ -37,7 +37,8 @@ class RpcMethod(Generic[P, R]):
     __slots__ = ("feature", "name")
 
     def __init__(self, name: str, *, feature: str | None = None) -> None:
-        self.name, self.feature = name, feature
+        self.name = name
+        self.feature = feature
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> RpcRequest[R]:
         """Return the request with these arguments. A declaration names none, so they go by position."""
@@ -55,7 +56,8 @@ class RpcRequest(Generic[R_co]):
 
     def __init__(self, method: str, args: tuple[Any, ...]) -> None:
         """Use `RpcMethod.__call__`."""
-        self.method, self.args = method, args
+        self.method = method
+        self.args = args
 
 
 BATCHES = "spawn"

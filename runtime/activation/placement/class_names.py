@@ -28,7 +28,8 @@ def by_value_class(name: str) -> ActorType | None:
     place, digest, _ = name.partition("@")
 
     def matches(cls: type[Actor]) -> bool:
-        given, is_there = cls.__class_options__.name, f"{cls.__module__}:{cls.__qualname__}" == place
+        given = cls.__class_options__.name
+        is_there = f"{cls.__module__}:{cls.__qualname__}" == place
         return is_there and cls.__is_durable__ if given is None else given == name or (is_there and bool(digest))
 
     found = {cls for cls in classes_below(Actor) if matches(cls) and travels_by_value(cls)}

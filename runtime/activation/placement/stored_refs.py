@@ -50,7 +50,8 @@ class StoredRefs:
 
     def parts(self, ref: ActorRef) -> list[Any]:
         """Return the stored form of a ref."""
-        name, classes = ref._type_name, self._classes
+        name = ref._type_name
+        classes = self._classes
         if "@" in name and ref._node is None:
             given = self._given.get(name) if ref._actor_type is None else ref._actor_type.options.name
             is_understood = all(MACHINE in member.features for member in classes.members.values())  # it is as new

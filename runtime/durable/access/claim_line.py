@@ -78,7 +78,9 @@ class ClaimLine:
     def leave(self, cell: Cell, *, is_outage: bool = False) -> None:
         """End a cell's claim, and begin the next. In an outage all begin, so that their callers get the error too."""
         self.withdraw(cell)
-        began, line, now = self._running.pop(cell, None), self._line, monotonic()
+        began = self._running.pop(cell, None)
+        line = self._line
+        now = monotonic()
         if began is None or line is None:
             return
         line.served(_CLAIM, now, now - began)

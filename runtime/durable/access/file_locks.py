@@ -174,7 +174,8 @@ class Slot:
 
     def leave(self) -> None:
         """Release the slot. Further calls do nothing."""
-        number, self._number = self._number, 0
+        number = self._number
+        self._number = 0
         if number and self._process == os.getpid():
             with contextlib.suppress(OSError), _locked(self._file) as table:
                 table.free(number)

@@ -54,7 +54,10 @@ class SaveLine:
             self._host.refuse_if_store_is_late = self._turns_away
 
     def _turns_away(self, cell: Cell, envelope: Envelope) -> bool:
-        line, message, reply_to, now = self.line, envelope.message, envelope.reply_to, monotonic()
+        line = self.line
+        message = envelope.message
+        reply_to = envelope.reply_to
+        now = monotonic()
         if line is None or reply_to is None or self.pending < LEAST or envelope.deadline == math.inf:
             return False
         if not message.is_transaction or message.is_side or message.streams:

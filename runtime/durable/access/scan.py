@@ -39,7 +39,9 @@ class Scan(Generic[T]):
         A scan that `is_paced` leaves the store and the node alone for most of the time.
         """
         self.pages = 0
-        self._read, self._after, self._is_paced = read, after, is_paced
+        self._read = read
+        self._after = after
+        self._is_paced = is_paced
         self._given: tuple[Any, float, float] | None = None
         """Of the page in hand: the next cursor, the seconds that reading it took, and when it was given out."""
 

@@ -42,7 +42,8 @@ _PAUSE = 0.1
 ROW = "ringcast:use"
 """The class name of the description rows, whose key is the durable class. Like all row names, theirs are JSON."""
 
-_QUESTION, _ANSWER = "question", "answer"
+_QUESTION = "question"
+_ANSWER = "answer"
 _FOREVER = 4_000_000_000.0
 
 
@@ -100,7 +101,8 @@ class ServerUse:
 
     async def keep(self) -> None:
         """Answer probes until cancelled."""
-        versions, answered = versions_of(self._store), None
+        versions = versions_of(self._store)
+        answered = None
         while True:
             # All classes wake together, when the versions are due to be read again.
             await asyncio.sleep(INTERVAL if versions is None else max(versions.fresh_for, _PAUSE))

@@ -81,7 +81,8 @@ class _Decoding(Generic[V]):
     """Decodes items one by one. Unlike a generator, it can go on after an item that does not load."""
 
     def __init__(self, items: AsyncIterator[Item], decode: Callable[[Item], V]) -> None:
-        self._items, self._decode = items, decode
+        self._items = items
+        self._decode = decode
 
     def __aiter__(self) -> _Decoding[V]:
         return self
@@ -96,7 +97,8 @@ class _Collection:
     _KIND: str
 
     def __init__(self, cell: TransactionalCell, declared: Stored[Any], form: ValueFormat) -> None:
-        self._cell, self._name = cell, declared.name
+        self._cell = cell
+        self._name = declared.name
         self._what = f"a method that changes the stored {self._name!r}"
         self._format = form
 
@@ -200,7 +202,8 @@ class _List(_Collection, StoredList[V]):
     async def extend(self, values: Iterable[V]) -> None:
         items = self._writable()
         packed: list[bytes] = []
-        size, most = 0, items.turn_bytes_max
+        size = 0
+        most = items.turn_bytes_max
         for value in map(self._packed, values):
             packed.append(value)
             if (size := size + ITEM_BYTES + len(value)) > most:  # `values` may have no end
@@ -213,7 +216,8 @@ class _List(_Collection, StoredList[V]):
             items.resize(self._name, Extent(prefix, first, end + len(packed), max(largest, *map(len, packed))))
 
     async def get(self, index: int) -> V:
-        extent, index = self._extent() or Extent(""), operator.index(index)
+        extent = self._extent() or Extent("")
+        index = operator.index(index)
         found = None
         if -extent.size <= index < extent.size:
             key = extent.key(extent.first + index % extent.size)
@@ -228,7 +232,8 @@ class _List(_Collection, StoredList[V]):
     def items(self, start: int = 0) -> AsyncIterator[V]:
         extent = self._extent() or Extent("")
         numbers = range(extent.first, extent.end)[operator.index(start) :]
-        after, until = extent.key(numbers.start - 1), extent.key(extent.end - 1)
+        after = extent.key(numbers.start - 1)
+        until = extent.key(extent.end - 1)
         found = self._between(after, until, extent.largest, len(numbers))
 
         def decode(item: Item) -> V:
@@ -238,7 +243,8 @@ class _List(_Collection, StoredList[V]):
 
     @awaited
     async def trim(self, keep: int) -> None:
-        items, extent = self._writable(), self._extent() or Extent("")
+        items = self._writable()
+        extent = self._extent() or Extent("")
         removed = range(extent.first, extent.end - _count("trim", keep))
         if not removed:
             return
@@ -299,11 +305,13 @@ class _Dict(_Collection, StoredDict[K, V]):
     @awaited
     async def set(self, key: K, value: V) -> None:
         self._writable()
-        position, packed = self._position(key), self._packed(value, key)
+        position = self._position(key)
+        packed = self._packed(value, key)
         old = await self._entry(key, position)
         if old is not None and (carried := self._format.carried_by(old)):
             packed = self._packed(carrying(self._unpacked(packed, key)[1], carried), key)  # `value` may have changed
-        items, (prefix, _, size, largest) = self._writable(), self._extent() or Extent.new(self._KIND)
+        items = self._writable()
+        (prefix, _, size, largest) = self._extent() or Extent.new(self._KIND)
         if not items.reserve(ITEM_BYTES + len(packed)):
             raise self._too_much(items)
         items.change(prefix + position, old, packed)
@@ -315,13 +323,15 @@ class _Dict(_Collection, StoredDict[K, V]):
         found = await self._entry(key, position := self._position(key))
         if found is None or (extent := self._extent()) is None:
             return default
-        value, items = self._unpacked(found, key)[1], self._writable()
+        value = self._unpacked(found, key)[1]
+        items = self._writable()
         items.change(extent.prefix + position, found, None)
         items.resize(self._name, extent._replace(end=extent.end - 1))
         return value
 
     def items(self, after: K | None = None) -> AsyncIterator[tuple[K, V]]:
-        position, extent = "" if after is None else self._position(after), self._extent()
+        position = "" if after is None else self._position(after)
+        extent = self._extent()
         start, until = ("", "") if extent is None else (extent.prefix + position, extent.bound)
         largest, most = (1, 1) if extent is None else (extent.largest, extent.size + 1)
         found = self._between(start, until, largest, most)

@@ -32,7 +32,8 @@ def batches(heads: list[Head]) -> Iterator[list[str]]:
         size += head[4]
         if len(batch) == BATCH or size >= BATCH_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield batch
 
@@ -42,7 +43,9 @@ class Build:
 
     def __init__(self, store: IndexStore, prefix: str, entries: Entries) -> None:
         """Prepare to walk the rows whose names begin with `prefix`."""
-        self._store, self._entries, self._scan = store, entries, scan.heads(store, prefix)
+        self._store = store
+        self._entries = entries
+        self._scan = scan.heads(store, prefix)
         self._total: int | None = None
         self.checked = self.repaired = 0
 
@@ -76,7 +79,8 @@ class Build:
 
     async def _repair(self, ids: list[str]) -> list[str]:
         """Repair rows, and return those to look at again. One that has vanished needs nothing."""
-        store, entries = self._store, self._entries
+        store = self._store
+        entries = self._entries
         rows = [row for row in await store.read_rows(ids, LIST) if not is_kept(entries.stamp, *row[1:4])]
         writes: list[Write] = []
         for number, row in enumerate(rows, 1):

@@ -42,10 +42,13 @@ async def _answer(indexes: NodeIndexes, actor: ActorType, method: str, key: Any,
             check_key(key)
             return None if (saved := await indexes.read(actor, key)) is None else packed(states.load(key, *saved))
         case "count", [float(timeout), str(name), int(version), str(low), str(high), *stale]:
-            index, within = _index(actor, name, version), _bounds(low, high)
+            index = _index(actor, name, version)
+            within = _bounds(low, high)
             return await indexes.for_others(timeout).count(actor, index, within, stale_ok=any(stale))
         case "find", [float(timeout), str(name), int(version), str(low), str(high), int(limit), bool(reverse), *stale]:
-            index, within, limit = _index(actor, name, version), _bounds(low, high), min(max(limit, 1), PAGE)
+            index = _index(actor, name, version)
+            within = _bounds(low, high)
+            limit = min(max(limit, 1), PAGE)
             source = indexes.for_others(timeout)
             page, last = await source.page(actor, index, within, limit, reverse=reverse, stale_ok=any(stale))
             opened = ((hit, indexes.opened(actor, index, hit, within, any(stale))) for hit in page)

@@ -26,7 +26,9 @@ class Indexing(DurableFeature):
 
     def __init__(self, host: Host, store: NodeStore, timeout: float) -> None:
         """Let a query wait `timeout` seconds for its index to be whole."""
-        self._host, self._store, self._timeout = host, store, timeout
+        self._host = host
+        self._store = store
+        self._timeout = timeout
         self._indexes: NodeIndexes | None = None
         self._unindexed: set[ActorType] = set()
         self.expiry: Callable[[], ExpiryCheck]

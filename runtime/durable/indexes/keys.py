@@ -72,7 +72,9 @@ _TOKEN = re.compile(f"[sb][^{END}]*{END}|u.{{32}}|o[^!]*!|m[^~]*~|[c-h](?:{_WHOL
 _TOO_LONG = f"the value takes more than {VALUE_BYTES_MAX} bytes, which is the most: use a part or a digest"
 
 _BRIEF = reprlib.Repr()
-_BRIEF.maxlevel, _BRIEF.maxstring, _BRIEF.maxother = 3, 100, 100
+_BRIEF.maxlevel = 3
+_BRIEF.maxstring = 100
+_BRIEF.maxother = 100
 
 
 class KeyBounds(NamedTuple):
@@ -114,7 +116,8 @@ def key_part(key: object) -> str:
 def bounds(equal: object, start: object, stop: object) -> KeyBounds:
     """Return the range of a query; see `Node.find`. Raise as `entry_key` does."""
     prefix = "" if equal is ... else _parts(equal)
-    low, high = prefix, prefix + ABOVE
+    low = prefix
+    high = prefix + ABOVE
     for bound in (start, stop):
         if bound is not None and (why := why_incomparable(_parts(bound), [prefix], "equal")):
             raise TypeError(f"{why}. A bound is a whole value, so it begins with the parts of equal")
@@ -140,7 +143,8 @@ def why_incomparable(bound: str, others: list[str], title: str = "the index") ->
 
     As for tuples, only the first parts that differ are compared. None goes with every kind.
     """
-    own, kinds = _tokens(bound), kinds_of(bound)
+    own = _tokens(bound)
+    kinds = kinds_of(bound)
     found: dict[int, set[str]] = {}
     for other in others:
         pairs = enumerate(zip(own, _tokens(other), strict=False))

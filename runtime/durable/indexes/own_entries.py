@@ -37,7 +37,8 @@ class OwnEntries(TurnParticipant):
     stage = WriteStage.DERIVED
 
     def __init__(self, cell: TransactionalCell, entries: Entries) -> None:
-        self._cell, self._entries = cell, entries
+        self._cell = cell
+        self._entries = entries
         self._decoded: EncodingCache | None = None
         """The records of the last copy of the state, while the actor is saved often."""
         self._saved: Keys = ()
@@ -49,7 +50,8 @@ class OwnEntries(TurnParticipant):
 
     async def load(self, name: str, claimed: Claimed) -> Claimed | None:
         """Read which entries a row has, and repair them if they are not kept. Return None if it needs a new claim."""
-        store, entries = self._cell.store, self._entries
+        store = self._cell.store
+        entries = self._entries
         self._end = None if (found := actor_of_row(name)) is None else key_part(found[1])
         if claimed.schema == 0:  # it never had a state
             return claimed
@@ -76,7 +78,9 @@ class OwnEntries(TurnParticipant):
         Raises:
             StoreError: If an index has no value that it can hold.
         """
-        cell, entries, json = self._cell, self._entries, None
+        cell = self._cell
+        entries = self._entries
+        json = None
         is_same_state = cell.row.is_stored and state == cell.state.last_saved
         if write.payload is None or is_spawned(cell.key):
             self._planned = ()
@@ -97,7 +101,8 @@ class OwnEntries(TurnParticipant):
             may_leave_out: Whether an index may lack a value. A state that a build has left out may stay as it is.
             needs_json: Whether to make the JSON, if the class has a view.
         """
-        cell, entries = self._cell, self._entries
+        cell = self._cell
+        entries = self._entries
         if self._end is None:
             raise cell.failure(
                 f"{cell.name:.200} is not saved: its key is too long for a class with an index or a view"
@@ -143,4 +148,5 @@ class OwnEntries(TurnParticipant):
 
     def commit(self) -> None:
         """Note that the last planned write is stored."""
-        self._saved, self._has_written = self._planned, True
+        self._saved = self._planned
+        self._has_written = True

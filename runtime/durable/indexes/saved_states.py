@@ -52,7 +52,8 @@ class _Absent:
     """Stands in for the activation of an actor whose state is only migrated."""
 
     def __init__(self, key: Any, provided: Mapping[str, object]) -> None:
-        self.key, self.provided = key, provided
+        self.key = key
+        self.provided = provided
 
     def create_context(self) -> Any:
         return self
@@ -65,7 +66,9 @@ class SavedStates:
         """Decode with the store's codec. A `migrate` can use ``context.key`` and the values in `provided`."""
         cls: Any = actor.cls
         self.form = RowFormat(codec, StateForm(cls.__state_type__, cls.schema))
-        self._actor, self._codec, self._provided = actor, codec, provided
+        self._actor = actor
+        self._codec = codec
+        self._provided = provided
         kind = kind_of(cls.__state_type__)
         self._build = kind.builder(lambda _: None) if kind is not None and kind.code is Code.DATACLASS else None
         """Makes a dataclass of exactly its fields, and returns None for any other content."""
@@ -152,5 +155,6 @@ class SavedStates:
         try:
             return self.form.unpack(payload, schema, migrates)[0]
         except (StoreError, CodecError, TypeError, ValueError) as error:
-            name, why = display(self._actor.name, key), error.args[0] if isinstance(error, StoreError) else error
+            name = display(self._actor.name, key)
+            why = error.args[0] if isinstance(error, StoreError) else error
             raise StoreError(f"{name}: its saved state does not load: {why}", certainty=NOT_SENT, actor=name) from error

@@ -26,17 +26,21 @@ class Wholeness:
     """
 
     def __init__(self, of_set: str, of_indexes: Collection[str]) -> None:
-        self.generation, self.view = "", 0
+        self.generation = ""
+        self.view = 0
         self.whole: set[str] = set()
         self.since: dict[str, int] = {}
         self.lacking: dict[str, list[str]] = {}
-        self._of_set, self._tokens = of_set, (of_set, *of_indexes)
+        self._of_set = of_set
+        self._tokens = (of_set, *of_indexes)
 
     def install(self, generation: str, view: int, hosts: Mapping[str, Collection[str]]) -> None:
         """Follow a view, given the tokens of each member that may own the class's actors."""
         if generation != self.generation or view not in (self.view, self.view + 1):
-            self.since, self.whole = {}, set()
-        self.generation, self.view = generation, view
+            self.since = {}
+            self.whole = set()
+        self.generation = generation
+        self.view = view
         self.lacking = {token: [host for host in hosts if token not in hosts[host]] for token in self._tokens}
         self.since = {token: self.since.get(token, view) for token in self._tokens if view and not self.lacking[token]}
         self.whole &= self.since.keys()

@@ -49,7 +49,9 @@ class OrphanedMessages:
         """`inactive` returns those of some rows whose messages no member holds."""
         self.found: dict[str, list[OutboxMessage]] = {}
         self.errors: list[str] = []
-        self._host, self._store, self._inactive = host, store, inactive
+        self._host = host
+        self._store = store
+        self._inactive = inactive
 
     async def search(self) -> None:
         """Fill `found`."""

@@ -37,7 +37,10 @@ class Unsent:
         self, host: Host, store: NodeStore, relay: OutboxRelay, runs: NodeWorkflows, enqueuing: Enqueuing
     ) -> None:
         self._enqueuing = enqueuing
-        self._host, self._store, self._relay, self._runs = host, store, relay, runs
+        self._host = host
+        self._store = store
+        self._relay = relay
+        self._runs = runs
 
     @property
     def _holders(self) -> list[Outbox | FailedRuns]:
@@ -59,22 +62,22 @@ class Unsent:
 
     async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
         """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
-        orphaned, members = OrphanedMessages(self._host, self._store, self._inactive), self._host.classes.members
+        orphaned = OrphanedMessages(self._host, self._store, self._inactive)
+        members = self._host.classes.members
         if min((id for id, member in members.items() if member.store), default=None) == self._host.node_id:
             await orphaned.search()
         if what == "unsent":
             orphaned.errors += await self._enqueuing.refresh()
-            stats, listed = self.stats(), orphaned.described()
+            stats = self.stats()
+            listed = orphaned.described()
             for message in listed:
                 stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
             stats["runs_put_aside"] = sum(len(runs.dead_lettered) for runs in self._runs.failed.values())
             return {"messages": (self.troubles(LISTED) + listed)[:LISTED], "errors": orphaned.errors, **stats}
         wanted = None if ids is None else frozenset(ids)
         outboxes = [holder for holder in self._holders if holder.has_any(wanted)]
-        is_retry, run_ids = (
-            what == "retry sent",
-            {id for runs in self._runs.failed.values() for id in runs.dead_lettered},
-        )
+        is_retry = what == "retry sent"
+        run_ids = {id for runs in self._runs.failed.values() for id in runs.dead_lettered}
         results = await asyncio.gather(*(outbox.retry_or_drop(wanted, is_retry=is_retry) for outbox in outboxes))
         resolved = {id for found, _ in results for id in found}
         if wanted is None or wanted - resolved:

@@ -58,7 +58,8 @@ class Alarms:
     """
 
     def __init__(self, host: Host, store: NodeStore, intakes: Intakes) -> None:
-        self._host, self._store = host, store
+        self._host = host
+        self._store = store
         self._callbacks: Agenda[Callable[[], None]] = Agenda()
         self._idle: Agenda[tuple[HostedClass, Any]] = Agenda()
         self._intakes = intakes
@@ -138,7 +139,8 @@ class Alarms:
             return
         if self._timer is not None:
             self._timer.cancel()
-        loop, wait = self._host.loop, due - self._host.wall_clock.now()
+        loop = self._host.loop
+        wait = due - self._host.wall_clock.now()
         self._armed_for = due if wait > 0 else -math.inf
         if wait <= 0 and self._store.paced < STORE_REQUESTS_MAX:
             self._timer = loop.call_soon(self._ring, context=Context())
@@ -146,14 +148,16 @@ class Alarms:
             self._timer = loop.call_later(min(max(wait, MIN_DELAY), MAX_DELAY), self._ring, context=Context())
 
     def _ring(self) -> None:
-        now, self._armed_for = self._host.wall_clock.now(), -math.inf
+        now = self._host.wall_clock.now()
+        self._armed_for = -math.inf
         try:
             for _ in range(BATCH if self._store.paced < STORE_REQUESTS_MAX else 1):
                 if (callback := self._callbacks.take(now)) is not None:
                     callback()
                 self._wake_next(now)
         finally:
-            self._timer, self._armed_for = None, math.inf
+            self._timer = None
+            self._armed_for = math.inf
             self._arm(self._first)
 
     def _wake_next(self, now: float) -> None:

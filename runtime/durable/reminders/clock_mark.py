@@ -30,7 +30,8 @@ class ClockMark:
     """One node's use of the mark."""
 
     def __init__(self, wall_clock: WallClock, node: str) -> None:
-        self._wall_clock, self._node = wall_clock, node
+        self._wall_clock = wall_clock
+        self._node = node
         self._seen = 0.0
         """The mark's time at the last poll; 0 if there was none."""
         self._searched_at: float | None = None
@@ -39,14 +40,17 @@ class ClockMark:
 
     def view_changed(self) -> None:
         """Have the search repeated, for the actors that this node has gained."""
-        self._searched_at, self._is_spent = None, False
+        self._searched_at = None
+        self._is_spent = False
 
     def read(self, first_page: list[tuple[float, str]]) -> float:
         """Find the mark in a poll. If a search should begin, return by how many seconds it is ahead, otherwise 0."""
         seen = next((-due for due, row in first_page if row == ROW), 0.0)
         ahead = seen - self._wall_clock.latest()
         if seen != self._seen or ahead < JUMP_MIN:
-            self._seen, self._searched_at, self._is_spent = seen, None, False
+            self._seen = seen
+            self._searched_at = None
+            self._is_spent = False
         if ahead < JUMP_MIN or self._is_spent:
             return 0.0
         if self._searched_at is None:
@@ -74,6 +78,8 @@ class ClockMark:
             await store.write(Write(ROW, claimed.ver, uuid.uuid4().bytes, 1, payload, due))
         ).outcome is Outcome.COMMITTED:
             if wall_time != self._seen:
-                self._seen, self._searched_at, self._is_spent = wall_time, None, False
+                self._seen = wall_time
+                self._searched_at = None
+                self._is_spent = False
             if wall_clock.peak == peak:
                 wall_clock.peak = 0.0

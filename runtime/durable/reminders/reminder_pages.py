@@ -71,7 +71,8 @@ class ReminderPages:
 
     def commit(self) -> None:
         """Record that the last plan was written."""
-        planned, self._planned = self._planned, {}
+        planned = self._planned
+        self._planned = {}
         for number, page in planned.items():
             before = self._pages.pop(number, {})
             for name in before.keys() - page.keys():

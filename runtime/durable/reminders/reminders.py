@@ -114,7 +114,8 @@ class Reminders(TurnParticipant):
 
     def due_again(self) -> float | None:
         """Return the earliest firing time in Unix seconds, allowing for retry pauses."""
-        known, pauses = self.known, self._pauses
+        known = self.known
+        pauses = self._pauses
         if not pauses or not known:
             return self.due()
         times = [pauses[name][0] for name in pauses if name in known]
@@ -130,7 +131,8 @@ class Reminders(TurnParticipant):
         if (paged := pages_of(payload)) is None:
             return payload
         state, prefix, count = paged
-        store, pages = self._cell.store, ReminderPages(prefix)
+        store = self._cell.store
+        pages = ReminderPages(prefix)
         self.known = await pages.load(store.item_store(), self._cell.row.name, count, store.codec)
         self.pages = pages
         return state
@@ -169,7 +171,9 @@ class Reminders(TurnParticipant):
         return write._replace(payload=payload if self.known else write.payload, due=due, items=write.items + pages)
 
     def _stored_form(self, state: bytes) -> tuple[bytes, ItemChanges]:
-        known, pages, store = self.known, self.pages, self._cell.store
+        known = self.known
+        pages = self.pages
+        store = self._cell.store
         pack = store.codec.pack
         if pages is None:
             return with_reminders(state, known.encoded(pack)), ()
@@ -310,7 +314,9 @@ class Reminders(TurnParticipant):
 
     def _follow_clock(self) -> None:
         """Bring forward what was planned before the clock was set back."""
-        cell, set_back, now = self._cell, self._alarms.set_back, self._cell.host.wall_clock.latest()
+        cell = self._cell
+        set_back = self._alarms.set_back
+        now = self._cell.host.wall_clock.latest()
         for name in list(self._pauses) if self._set_back is not None else ():
             self._pauses.put(name, self._pauses[name][0] - (set_back - (self._set_back or 0.0)))
         self._set_back = set_back
@@ -318,7 +324,8 @@ class Reminders(TurnParticipant):
             if reminder.every is not None and reminder.is_far_ahead(now):
                 self._requeue(name)
                 then = "it starts again from now" if reminder.needs_restart(now) else 'with misfire="all", it waits'
-                what, ahead = "a reminder was planned while the date was ahead", round(reminder.due - now)
+                what = "a reminder was planned while the date was ahead"
+                ahead = round(reminder.due - now)
                 cell.host.log.warning(what, actor=cell.name, reminder=name, due_in_seconds=ahead, effect=then)
 
     def needs_restart(self, reminder: Reminder) -> bool:
@@ -333,7 +340,8 @@ class Reminders(TurnParticipant):
 
     def _fire(self) -> None:
         """Put some of the ticks that are due into the mailbox."""
-        cell, now = self._cell, self._cell.host.wall_clock.now()
+        cell = self._cell
+        now = self._cell.host.wall_clock.now()
         if cell.life.is_ending:
             return
         if not cell.host.gate.is_open:
@@ -350,7 +358,9 @@ class Reminders(TurnParticipant):
         self.arm()
 
     def _queue_tick(self, reminder: Reminder, now: float) -> None:
-        cell, name, method = self._cell, reminder.name, reminder.method
+        cell = self._cell
+        name = reminder.name
+        method = reminder.method
         message = cell.actor_class.actor.messages.get(method)
         if method == KEEP_RUNNING:
             return
@@ -378,7 +388,8 @@ class Reminders(TurnParticipant):
 
     async def run_tick(self, name: str, envelope: Envelope) -> None:
         """Run a reminder's tick, and save its next due time in the same transaction."""
-        cell, now = self._cell, self._cell.host.wall_clock.now()
+        cell = self._cell
+        now = self._cell.host.wall_clock.now()
         try:
             reminder = self.due_by(name, envelope, now)
             if reminder is None:

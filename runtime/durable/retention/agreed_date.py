@@ -40,7 +40,8 @@ class AgreedDate:
     """One node's knowledge of the wall clocks of others."""
 
     def __init__(self, host: Host, store: NodeStore) -> None:
-        self._host, self._store = host, store
+        self._host = host
+        self._store = store
         self._offsets: dict[str, float | None] = {}
         """Each witness's wall-clock time minus the boot time; None for a member that has not answered yet."""
         self._asked_at = -math.inf
@@ -91,8 +92,10 @@ class AgreedDate:
             witnesses[_STORE] = read_clock
         answers = await asyncio.gather(*(self._offset_of(name, ask) for name, ask in witnesses.items()))
         self._offsets = {name: offset for answer in answers for name, offset in answer.items()}
-        self._asked_at, self._has_asked = monotonic(), True
-        was_disputed, lead = self._is_disputed, max((one for one in self._leads() if one > -math.inf), key=abs)
+        self._asked_at = monotonic()
+        self._has_asked = True
+        was_disputed = self._is_disputed
+        lead = max((one for one in self._leads() if one > -math.inf), key=abs)
         self._is_disputed = bool(lead)
         if lead and not was_disputed:
             what = "the date of this machine differs from that of other members or of the store"

@@ -56,7 +56,8 @@ class ChildEntry(TurnParticipant):
     stage = WriteStage.DERIVED
 
     def __init__(self, cell: TransactionalCell, key: str, *, is_listed: bool) -> None:
-        self._cell, self._key = cell, key
+        self._cell = cell
+        self._key = key
         self._is_listed = self._is_planned = is_listed
 
     @classmethod

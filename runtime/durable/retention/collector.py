@@ -90,8 +90,10 @@ class Collector:
     """One node's share of the collection."""
 
     def __init__(self, host: Host, node_store: NodeStore, store: RemovingStore) -> None:
-        self.store, self.sender_rows = store, SenderRows(store, node_store.codec)
-        self._host, self._node_store = host, node_store
+        self.store = store
+        self.sender_rows = SenderRows(store, node_store.codec)
+        self._host = host
+        self._node_store = node_store
         self._rows: _Noted[str, tuple[HostedClass, Any]] = _Noted(ROUND)
         self._receipts: _Noted[tuple[str, str], bytes] = _Noted(RECEIPT_REST)
         self._put_off: dict[str, Row] = {}
@@ -130,7 +132,9 @@ class Collector:
             self._host.background(self._run())
 
     async def _run(self) -> None:
-        pause, backoff, failures = ROUND, delays(1.0, 600.0), 0
+        pause = ROUND
+        backoff = delays(1.0, 600.0)
+        failures = 0
         try:
             while self._has_work:
                 await asyncio.sleep(pause)
@@ -140,7 +144,8 @@ class Collector:
                 try:
                     await self._round(began)
                 except StoreError as error:
-                    pause, failures = next(backoff), failures + 1
+                    pause = next(backoff)
+                    failures = failures + 1
                     if failures == TRIES // 2:
                         self._host.log.warning("rows of deleted actors and receipts are kept", error=str(error))
                 else:
@@ -158,7 +163,9 @@ class Collector:
                     await self._round(monotonic() + RECEIPT_REST)
 
     async def _round(self, now: float) -> None:
-        receipts, rows, is_try = self._receipts.take(now), self._rows.take(now), False
+        receipts = self._receipts.take(now)
+        rows = self._rows.take(now)
+        is_try = False
         try:
             for row, key, _ in await self.remove_receipts([(*name, value) for name, (value, _) in receipts.items()]):
                 del receipts[row, key]

@@ -33,8 +33,12 @@ class Retention(DurableFeature):
     """
 
     def __init__(self, host: Host, store: NodeStore, runs: NodeWorkflows, indexing: Indexing) -> None:
-        self.host, self.store, self.runs, self.indexing = host, store, runs, indexing
-        self.alarms, self._relay = runs.alarms, runs.relay
+        self.host = host
+        self.store = store
+        self.runs = runs
+        self.indexing = indexing
+        self.alarms = runs.alarms
+        self._relay = runs.relay
         self.collector: Collector | None = None
         self.expired = 0
         self.alarms.diverts = self._diverts

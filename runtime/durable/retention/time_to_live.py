@@ -34,7 +34,9 @@ class TimeToLive(TurnParticipant):
 
     def __init__(self, expiry: Expiry, cell: TransactionalCell, span: float, due: float | None) -> None:
         """Start with a state that expires at the Unix time `due`, or with none that does."""
-        self._expiry, self._cell, self._span = expiry, cell, span
+        self._expiry = expiry
+        self._cell = cell
+        self._span = span
         self._due = self._planned = due
         self.has_span = self._is_deleting = False
         cell.guard_start = self.expire_if_due
@@ -46,7 +48,9 @@ class TimeToLive(TurnParticipant):
 
     def add_to(self, write: Write, state: bytes) -> Write:
         """Give a due time to a row that holds nothing but a state which its owner could find and delete."""
-        cell, items, self._planned = self._cell, self._cell.items, None
+        cell = self._cell
+        items = self._cell.items
+        self._planned = None
         has_work = write.due is not None or (items is not None and (items.has_work or RUNS in items.extents))
         if write.payload is None or has_work or not (self.has_span or cell.store.is_readable(write.id)):
             return write
@@ -63,7 +67,8 @@ class TimeToLive(TurnParticipant):
 
     def expire_if_due(self) -> bool:
         """Have a state that has expired deleted before the actor's next message, and return whether it has."""
-        cell, due = self._cell, self._due
+        cell = self._cell
+        due = self._due
         if due is None or due > time.time() or due > self._expiry.agreed_clock.earliest() or cell.actor is None:
             return False
         if not (self._is_deleting or cell.life.is_ending):

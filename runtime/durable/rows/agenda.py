@@ -53,7 +53,8 @@ class Agenda(dict[K, list[Any]]):
 
     def earliest_except(self, excluded: Container[K]) -> float:
         """Return the earliest time of the other keys. Only the heap's entries above them are visited."""
-        time, places = math.inf, [0] if self else []
+        time = math.inf
+        places = [0] if self else []
         while places:
             if (place := places.pop()) < len(self._heap):
                 its_time, _, key = self._heap[place]

@@ -24,7 +24,8 @@ _LEVELS_MAX = 8
 
 async def encodes_to(value: object, encoded: bytes, pack: Callable[[object], bytes]) -> bool:
     """Return whether ``pack(value) == encoded``."""
-    at, pause_at = 0, SLICE_BYTES
+    at = 0
+    pause_at = SLICE_BYTES
     try:
         for piece in _pieces(value, pack, 0):
             if not encoded.startswith(piece, at):
@@ -40,7 +41,8 @@ async def encodes_to(value: object, encoded: bytes, pack: Callable[[object], byt
 
 def _pieces(value: Any, pack: Callable[[object], bytes], level: int) -> Iterator[bytes]:
     """Yield the encoding of a value. The size of each run of entries determines the length of the next."""
-    is_dict, is_list = value.__class__ is dict, value.__class__ is list
+    is_dict = value.__class__ is dict
+    is_list = value.__class__ is list
     if not (is_dict or is_list) or level == _LEVELS_MAX:
         yield pack(value)
         return

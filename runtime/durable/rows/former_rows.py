@@ -30,7 +30,9 @@ FORMER_MAX = 8
 AS_TEXT, AS_MEMBER = b"text", b"member"
 """The marks of a row whose name is the key itself, and of one that 0.1.0 named for a member. They are stored."""
 
-_MARKS, _MARK, _FOREVER = "ringcast:key", "mark", 4_000_000_000.0
+_MARKS = "ringcast:key"
+_MARK = "mark"
+_FOREVER = 4_000_000_000.0
 
 
 def mark_row(row: str) -> str:
@@ -46,7 +48,8 @@ class RowMarks:
     """
 
     def __init__(self, store: Store, node: str) -> None:
-        self._store, self._node = store, node
+        self._store = store
+        self._node = node
 
     async def of(self, row: str) -> bytes | None:
         """Return a row's mark, if it has one."""
@@ -110,7 +113,10 @@ class FormerKeys:
     def _look(self) -> None:
         if len(sys.modules) == self._modules:
             return
-        self._modules, self._texts, self._members, self._classes = len(sys.modules), {}, {}, {}
+        self._modules = len(sys.modules)
+        self._texts = {}
+        self._members = {}
+        self._classes = {}
         for cls in _classes_below(str):
             if issubclass(cls, Enum) and cls.__str__ is Enum.__str__:
                 self._members |= {str(member): member for member in cls}

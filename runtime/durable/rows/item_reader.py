@@ -24,7 +24,9 @@ class ItemReader:
 
     def __init__(self, what: str, read: ReadPage, after: str, until: str, known: Mapping[str, bytes | None]) -> None:
         """Start with the `known` values, which count instead of the stored ones. None stands for no item."""
-        self._what, self._read_page, self._until = what, read, until
+        self._what = what
+        self._read_page = read
+        self._until = until
         self._yielded = self._read = after
         """The last key that was yielded, and the last that a page has covered."""
         self._known = {key: value for key, value in known.items() if after < key <= until}
@@ -51,7 +53,8 @@ class ItemReader:
 
     def _add(self, page: dict[str, bytes | None], last: str) -> None:
         page.update((key, value) for key, value in self._known.items() if self._read < key <= last)
-        self._page, self._read = deque(sorted(page.items())), last
+        self._page = deque(sorted(page.items()))
+        self._read = last
 
     def _present(self, key: str, value: bytes | None) -> bytes | None:
         return self._known.pop(key, value)
@@ -106,7 +109,8 @@ class SnapshotReader(ItemReader):
     ) -> None:
         """See `ItemReader`. The running turn deletes the keys `going`, perhaps without having read their values."""
         super().__init__(what, read, after, until, known)
-        self._start, self._bytes = after, 0
+        self._start = after
+        self._bytes = 0
         self._going = [key for key in going if after < key <= until and key not in self._known]
 
     def _add(self, page: dict[str, bytes | None], last: str) -> None:

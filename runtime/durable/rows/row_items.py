@@ -145,7 +145,8 @@ class RowItems:
         """
         store.item_store()
         extents, garbage = cast("tuple[dict[str, Any], list[Any]]", ({}, []) if head is None else decode(head))
-        self._store, self._row = store, row
+        self._store = store
+        self._row = row
         self.committed = self.extents = {name: Extent(*parts) for name, parts in extents.items()}
         self.changes: dict[str, bytes | None] = {}
         self._staged_bytes = 0
@@ -200,13 +201,19 @@ class RowItems:
 
     def commit(self) -> None:
         """Record that the changes were written."""
-        self.committed, self._committed_garbage, self.changes = self.extents, self._garbage, {}
-        self._replaced, self._staged_bytes = {}, 0
+        self.committed = self.extents
+        self._committed_garbage = self._garbage
+        self.changes = {}
+        self._replaced = {}
+        self._staged_bytes = 0
 
     def roll_back(self) -> None:
         """Forget the changes since the last write."""
-        self.extents, self._garbage, self.changes = self.committed, self._committed_garbage, {}
-        self._replaced, self._staged_bytes = {}, 0
+        self.extents = self.committed
+        self._garbage = self._committed_garbage
+        self.changes = {}
+        self._replaced = {}
+        self._staged_bytes = 0
         self.note_rollback()
 
     def note_rollback(self) -> None:
@@ -383,7 +390,8 @@ class RowItems:
 
     def forget_receipts(self) -> None:
         """Empty the cache, which has receipts that were not written."""
-        self._receipts, self._may_have_receipts = {}, True
+        self._receipts = {}
+        self._may_have_receipts = True
 
     def cache_receipt(self, sender: str, receipt: tuple[int, bool]) -> None:
         """Remember a committed receipt."""

@@ -35,7 +35,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
-_SMALL_MAP, _MAP_16, _SMALL_TEXT, _TEXT_8 = 0x80, 0xDE, 0xA0, 0xD9
+_SMALL_MAP = 0x80
+_MAP_16 = 0xDE
+_SMALL_TEXT = 0xA0
+_TEXT_8 = 0xD9
 
 
 def checked_count(option: str, value: int, most: int = 1 << 63) -> int:
@@ -116,7 +119,10 @@ class ValueFormat:
         """Describe values of the type `of`. `what` names the object in errors."""
         if migrate is not None and not callable(migrate):
             raise TypeError(f"migrate={migrate!r:.100}: it takes a function of the old value and its schema")
-        self.what, self.of, self.schema, self.migration = what, of, checked_count("schema", schema), migrate
+        self.what = what
+        self.of = of
+        self.schema = checked_count("schema", schema)
+        self.migration = migrate
         self.classes = classes_of(of)
         self._holder = holder
         self._form = StateForm(of, schema)
@@ -161,7 +167,8 @@ class ValueFormat:
 
     def _unpack(self, packed: bytes, *, has_key: bool) -> tuple[Any, Any]:
         try:
-            codec, form = self._holder.store.codec, self._form
+            codec = self._holder.store.codec
+            form = self._form
             form.check_not_newer(schema := _schema_of(packed)[0])
             migrates = self.migration is not None and schema < self.schema
             _, content, key = form.unpack(codec, packed, for_migration=migrates)

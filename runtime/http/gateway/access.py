@@ -45,7 +45,8 @@ class GatewayAccess:
                 raise ConfigError(f"{name}= takes a function or None, not a {type(hook).__name__}")
         if not isinstance(authorize_once, bool):
             raise ConfigError(f"authorize_once={authorize_once!r:.100}: it takes True or False")
-        self._authorize, self._node = authorize, node
+        self._authorize = authorize
+        self._node = node
         self._authorize_once = authorize_once
         self._audited: set[tuple[str, str | None]] = set()
         self._period_end = 0.0
@@ -85,7 +86,8 @@ class GatewayAccess:
 
     def refused(self, request: Request, name: str | None, reason: str) -> None:
         """Record a refusal."""
-        address, path = _address(request, "client"), request.scope["path"]
+        address = _address(request, "client")
+        path = request.scope["path"]
         audit_refusal(
             "http refused", node=self._node(), who=name, address=address, service="gateway", path=path, reason=reason
         )

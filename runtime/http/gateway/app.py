@@ -56,8 +56,11 @@ class GatewayApp:
         check_errors(errors)
         if type(max_body) is not int or max_body < 1:
             raise ConfigError(f"max_body={max_body!r}: it takes a number of bytes, at least 1")
-        self.backend, self.endpoints, self.access = backend, endpoints, access
-        self.errors, self.max_body = errors, max_body
+        self.backend = backend
+        self.endpoints = endpoints
+        self.access = access
+        self.errors = errors
+        self.max_body = max_body
         self.document = describe(list(endpoints.values()), errors, security)
         self.is_closing = False
 
@@ -82,7 +85,10 @@ class _Exchange:
     """One request and its response."""
 
     def __init__(self, app: GatewayApp, scope: Scope, receive: Receive, send: Send) -> None:
-        self._app, self._scope, self._receive, self._send = app, scope, receive, send
+        self._app = app
+        self._scope = scope
+        self._receive = receive
+        self._send = send
         self._headers = _headers_of(scope)
         self._request = Request(scope, _limited(receive, app.max_body))
         self._is_server_stopping = watch_server(receive)
@@ -102,7 +108,8 @@ class _Exchange:
 
     async def _respond(self) -> Response | None:
         """Return the response, or None after sending a stream."""
-        app, request = self._app, self._request
+        app = self._app
+        request = self._request
         who, user = await app.access.identify(request, self._headers)
         self._user = user
         app.access.admitted(request, user)
@@ -142,7 +149,8 @@ class _Exchange:
 
     async def _respond_for_run(self, who: Any, user: str, endpoint: Endpoint, key: str, id: str) -> Response | None:
         """Do the same for the address of a run."""
-        app, query = self._app, self._request.query_params
+        app = self._app
+        query = self._request.query_params
         about_approvals = approvals.approval_operation(self._scope["method"], query)
         if about_approvals is None:
             self._require_method(runs.METHODS)
@@ -223,7 +231,8 @@ class _Exchange:
 
     def _explain(self, error: Exception) -> Problem:
         """Return the problem for an error. Audit it if it is a refusal, and log it if its cause is withheld."""
-        app, invocation = self._app, self._invocation
+        app = self._app
+        invocation = self._invocation
         if isinstance(error, Problem):
             problem = error
         elif invocation is not None:
@@ -275,7 +284,8 @@ def _headers_of(scope: Scope) -> Mapping[str, str]:
     """Return the headers by name, with repeated ones joined."""
     headers: dict[str, str] = {}
     for raw_name, raw_value in scope["headers"]:
-        name, value = raw_name.decode("latin-1"), raw_value.decode("latin-1")
+        name = raw_name.decode("latin-1")
+        value = raw_value.decode("latin-1")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     return headers
 

@@ -52,7 +52,9 @@ class ClientBackend:
         """See `Backend.call`."""
         if invocation.asks_workflow:
             return await self._ask_workflow(invocation)
-        method, args, kwargs = self._method(invocation), invocation.args, invocation.kwargs
+        method = self._method(invocation)
+        args = invocation.args
+        kwargs = invocation.kwargs
         return await (tell(method, *args, **kwargs) if invocation.is_told else method(*args, **kwargs))
 
     async def _ask_workflow(self, invocation: Invocation) -> Any:

@@ -30,7 +30,8 @@ def docs_page(document: Schema) -> HTMLResponse:
 
 
 def _sections(document: Schema) -> Iterator[str]:
-    named, root = dict(document["components"]["schemas"]), document["servers"][0]["url"].rstrip("/")
+    named = dict(document["components"]["schemas"])
+    root = document["servers"][0]["url"].rstrip("/")
     # A run's address has a POST too, and is shown with its handler.
     handlers = {path: methods for path, methods in document["paths"].items() if "{id}" not in path}
     posts = [(path, methods, methods["post"]) for path, methods in handlers.items()]

@@ -92,7 +92,9 @@ class Endpoint(Parameters):
     def __init__(self, actor: ActorType, message: Message, key_type: Any) -> None:
         """Read the handler's signature. Raise whatever `typing` or pydantic raise for unusable hints."""
         assert message.function is not None
-        self.cls, self.message, self.class_name = actor.cls, message, short_name(actor.name)
+        self.cls = actor.cls
+        self.message = message
+        self.class_name = short_name(actor.name)
         self.methods = ("GET", "POST") if message.options.read_only else ("POST",)
         self.has_runs = message.options.resumable
         self.description = inspect.getdoc(message.function) or ""
@@ -100,7 +102,8 @@ class Endpoint(Parameters):
         returned = self.hints.get("return", Any)
         self.result = JsonType(next(iter(get_args(returned)), Any) if message.streams else returned)
         self.key = JsonType(key_type)
-        result, key = self.result.schema("serialization"), self.key.schema()
+        result = self.result.schema("serialization")
+        key = self.key.schema()
         self.result_types = {one.get("type") for one in _alternatives(result, result)}
         self.has_json_key = _is_structured(key, key)
         self.json_parameters: set[str] = set()

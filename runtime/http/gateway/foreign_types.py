@@ -43,7 +43,8 @@ def foreign_type(cls: object) -> ForeignType | None:
 @cache
 def _of_registration(registration: Registration) -> ForeignType:
     """Read and write what `dump` returns. If its type is known, `load` gets that type, as it does from the codec."""
-    dump, dumped = registration.dump, TypeAdapter[Any](Any)
+    dump = registration.dump
+    dumped = TypeAdapter[Any](Any)
     with contextlib.suppress(TypeError, NameError, PydanticUserError):
         dumped = TypeAdapter[Any](dump if isinstance(dump, type) else get_type_hints(dump).get("return", Any))
 

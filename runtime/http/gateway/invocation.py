@@ -25,7 +25,10 @@ class Invocation:
         self, endpoint: Endpoint, key: Any, body: bytes | None, user: str, headers: Mapping[str, str], max_values: int
     ) -> None:
         """Validate the arguments in `body` and read the headers, or raise a `Problem`. That of a run has no body."""
-        self.cls, self.message, self.key, self.user = endpoint.cls, endpoint.message, key, user
+        self.cls = endpoint.cls
+        self.message = endpoint.message
+        self.key = key
+        self.user = user
         self.args, self.kwargs = ((), {}) if body is None else endpoint.arguments_from(body, max_values)
         # Baggage is left out: a stranger could use it to put values into every span and log of the trace.
         self.trace = f"{headers.get('traceparent', '').partition(' ')[0]}  {headers.get('tracestate', '')}".rstrip()
@@ -56,7 +59,10 @@ class Invocation:
     def for_operation(self, message: Message, args: tuple[Any, ...], timeout: float | None) -> Invocation:
         """Return the same user's call of an operation of the handler's runs; see `run_operations`."""
         other = copy.copy(self)
-        other.message, other.args, other.timeout, other.is_told = message, args, timeout, False
+        other.message = message
+        other.args = args
+        other.timeout = timeout
+        other.is_told = False
         return other
 
     @property

@@ -43,7 +43,8 @@ class NodeBackend:
 
     def __init__(self, parts: Callable[[], ClientListener], responses: Callable[[], Counter[int]]) -> None:
         """Take getters for the node's client gateway and its counts of statuses, which are new in each run."""
-        self._parts, self._responses = parts, responses
+        self._parts = parts
+        self._responses = responses
         self._calls = self._bytes = 0
 
     def name(self) -> str:
@@ -107,7 +108,9 @@ class NodeBackend:
         self, parts: ClientListener, invocation: Invocation, ref: ActorRef, stream: StreamReader | None
     ) -> tuple[UserCall, float]:
         """Send a call, and return it with its time limit."""
-        router, message, is_told = parts.router, invocation.message, invocation.is_told
+        router = parts.router
+        message = invocation.message
+        is_told = invocation.is_told
         caller = Identity(CLIENT, parts.trust.cluster, invocation.user, b"", None, HTTP_SIGNER)
         parts.guard.check(caller, message.class_name, invocation.key, message.name)
         if self._calls >= parts.config.client_calls or self._bytes >= parts.config.in_flight_bytes:
@@ -118,7 +121,10 @@ class NodeBackend:
         limit = invocation.timeout or message.options.timeout or router.ask_timeout
         carried = None if router.carry is None else router.carry.added_to(None)  # it may raise, so it comes first
         call = UserCall(router, parts.codec, is_told=is_told)
-        call.route, call.message, call.link, call.stream = route, message, route.link, stream
+        call.route = route
+        call.message = message
+        call.link = route.link
+        call.stream = stream
         call.deadline = math.inf if is_told or stream is not None else monotonic() + limit
         router.calls[call.number] = call
         self._count(1, len(sealed))

@@ -54,7 +54,10 @@ class Problem(Exception):
     ) -> None:
         """Describe the problem. `name` is the exception's class, if the caller may know it."""
         super().__init__(detail)
-        self.status, self.detail, self.certainty, self.name = status, detail, certainty, name
+        self.status = status
+        self.detail = detail
+        self.certainty = certainty
+        self.name = name
         self.headers = {**({"Retry-After": "1"} if status == 503 else {}), **(headers or {})}
 
     def body(self) -> bytes:
@@ -100,33 +103,45 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
         case HTTPException() if 400 <= error.status_code < 600:
             return problem_of_status(error, certainty)
         case NotAllowed():
-            status, detail = 403, str(error)
+            status = 403
+            detail = str(error)
         case ApprovalClosed() if is_unsent:
-            status, detail = 409, "No such approval waits for this user's answer, or it was answered otherwise."
+            status = 409
+            detail = "No such approval waits for this user's answer, or it was answered otherwise."
         case UnknownRun() if is_unsent:
-            status, detail = 404, "There is no such run, or it is not kept any more."
+            status = 404
+            detail = "There is no such run, or it is not kept any more."
         case CallError() if is_unsent and "idempotency key was used" in str(error):  # no class of its own on the wire
-            status, detail = 422, "This Idempotency-Key was used with other arguments. Use a new key."
+            status = 422
+            detail = "This Idempotency-Key was used with other arguments. Use a new key."
             if isinstance(error, WrongArguments):
                 _warn_of_reused_key()
         case WrongArguments() if is_unsent:
-            status, detail = 422, error.args[0]
+            status = 422
+            detail = error.args[0]
         case CallTimeout():
-            status, detail = 504, "The call did not finish within its time limit. `Prefer: wait=SECONDS` sets it."
+            status = 504
+            detail = "The call did not finish within its time limit. `Prefer: wait=SECONDS` sets it."
         case MailboxFull() if is_unsent:
-            status, detail = 503, "The actor is overloaded. The call was not made; try again."
+            status = 503
+            detail = "The actor is overloaded. The call was not made; try again."
         case Unreachable() | NodeStopped() if is_unsent:
-            status, detail = 503, "No node can run the actor now. The call was not made; try again."
+            status = 503
+            detail = "No node can run the actor now. The call was not made; try again."
         case MailboxFull() | Unreachable() | NodeStopped():
-            status, detail = 502, "The actor, or one that it called, became unavailable. The call may have had effects."
+            status = 502
+            detail = "The actor, or one that it called, became unavailable. The call may have had effects."
         case StoreError() if "which does not load" in str(error) and "newer code" not in str(error):  # no retry helps
             return Problem(500, INTERNAL, certainty)
         case StoreError() if is_unsent or is_repeatable:
-            status, detail = 503, "The actor's state cannot be loaded or saved now. Try again."
+            status = 503
+            detail = "The actor's state cannot be loaded or saved now. Try again."
         case StoreError():
-            status, detail = 502, "The store became unavailable during the call. The call may have had effects."
+            status = 502
+            detail = "The store became unavailable during the call. The call may have had effects."
         case CallError() if certainty is MAYBE_EXECUTED and "was cancelled by its actor" in str(error):
-            status, detail = 409, "The actor has cancelled the call."
+            status = 409
+            detail = "The actor has cancelled the call."
         case _:
             return Problem(500, INTERNAL, certainty)
     return Problem(status, detail, certainty, name=type(error).__name__)

@@ -54,7 +54,8 @@ _ENDED = ("done", "failed", "cancelled")
 
 async def start_run(backend: Backend, invocation: Invocation, path: str) -> Response:
     """Start the run of a request with ``Prefer: respond-async``, and answer with its address below `path`."""
-    headers, message = {"Preference-Applied": "respond-async"}, invocation.message
+    headers = {"Preference-Applied": "respond-async"}
+    message = invocation.message
     start = actor_type(invocation.cls).run_operations[operation_name(message.name, "start")]
     if invocation.idempotency_key is not None:
         started = await backend.call(invocation.for_operation(start, invocation.args, invocation.timeout))
@@ -117,7 +118,8 @@ class RunAddress:
 
     def __init__(self, backend: Backend, invocation: Invocation, id: str) -> None:
         """Use the handler, the key and the user of `invocation`. Raise a 404 `Problem` if no run can have the id."""
-        actor, self._wait = actor_type(invocation.cls), invocation.timeout
+        actor = actor_type(invocation.cls)
+        self._wait = invocation.timeout
         ref = ref_class(actor)(cast("Any", _UserCaller(backend, invocation)), actor.name, invocation.key, None)
         if len(id) > ID_MAX:
             raise unknown_run()
@@ -130,7 +132,8 @@ class RunAddress:
 
     async def show(self, encode: Callable[[Any], bytes], explain: Callable[[Exception], Problem]) -> Response:
         """Answer with the status, and the result or the error if there is one. ``Prefer: wait=`` waits for that."""
-        run, outcome = self._run, b""
+        run = self._run
+        outcome = b""
         if (status := await run.status()) is None:
             raise unknown_run()
         if status in _ENDED or self._wait is not None:
@@ -231,7 +234,8 @@ class _UserCaller:
     """The `Caller` of a ref whose messages are calls of one HTTP user."""
 
     def __init__(self, backend: Backend, invocation: Invocation) -> None:
-        self._backend, self._invocation = backend, invocation
+        self._backend = backend
+        self._invocation = invocation
 
     def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: object) -> _Ask:
         return _Ask(self._backend.call(self._operation(message, args, None)))

@@ -30,7 +30,9 @@ class GatewayServer(uvicorn.Server):
         self, gateway: GatewayApp, scrape: Scrape | None = None, token: str | None = None, root_path: str = ""
     ) -> None:
         """Prepare the server; `serve` runs it. `token` guards the metrics, and `root_path` is a proxy's prefix."""
-        self._gateway, self._scrape, self._root_path = gateway, scrape, root_path.rstrip("/")
+        self._gateway = gateway
+        self._scrape = scrape
+        self._root_path = root_path.rstrip("/")
         self._access = DashboardAccess(token, is_public=False, node=gateway.backend.name)
         config = uvicorn.Config(
             self._route, interface="asgi3", lifespan="off", ws="none", log_config=None, timeout_graceful_shutdown=GRACE

@@ -22,9 +22,12 @@ class UserCall(OutstandingCall):
         """Take the next call number."""
         super().__init__(loop=router.loop)
         self.number = router.number = router.number + 1
-        self._router, self._codec, self._is_told = router, codec, is_told
+        self._router = router
+        self._codec = codec
+        self._is_told = is_told
         self.receipt = _Receipt(loop=router.loop)
-        self.receipt.router, self.receipt.number = router, self.number
+        self.receipt.router = router
+        self.receipt.number = self.number
         self.stream: StreamConsumer | None = None
         self.outbound = None
 

@@ -138,7 +138,8 @@ class CachePart(Part, name="ringcast:Cache"):
             self._sweeper = None
 
     async def _read(self, keys: list[str]) -> dict[str, bytes]:
-        lru, now = self._memory.lru, monotonic()
+        lru = self._memory.lru
+        now = monotonic()
         return {key: value for key in keys if (value := lru.get((self._number, key), now)) is not None}
 
     async def _write(self, changes: dict[str, bytes | None], limits: Any) -> None:
@@ -162,5 +163,6 @@ class CachePart(Part, name="ringcast:Cache"):
         return self._memory.share
 
     async def _values(self) -> list[bytes]:
-        lru, now = self._memory.lru, monotonic()
+        lru = self._memory.lru
+        now = monotonic()
         return [value for key in list(self._keys) if (value := lru.peek((self._number, key), now)) is not None]

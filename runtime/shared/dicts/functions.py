@@ -42,7 +42,8 @@ def pack_functions(
         if is_async(fn):
             raise TypeError(f"{form.what} takes plain functions, and {name_of(fn)} is `async def`")
     sent = [form.migration, *functions]
-    codec, pickled = shared.host.codec, None
+    codec = shared.host.codec
+    pickled = None
     if codec.allows_pickle:
         from ...tasks.functions import by_value, own_modules  # late: it loads cloudpickle
 
@@ -64,9 +65,11 @@ def load_functions(shared: Shared, packed: list[Any]) -> tuple[ValueFormat, list
             loaded = host.codec.unpack(pickled)
         except CodecError as error:
             raise CodeMissing(f"{what}: node {host.node_id} cannot load {names[1]}: {error}") from None
-        of, functions = loaded.of, loaded.functions
+        of = loaded.of
+        functions = loaded.functions
     else:
-        of, functions = find_class(type_name), [name and (declared(name) or _HARMLESS.get(name)) for name in names]
+        of = find_class(type_name)
+        functions = [name and (declared(name) or _HARMLESS.get(name)) for name in names]
         for name, found in zip([type_name, *names], [of, *functions], strict=True):
             if name is not None and found is None:
                 raise NotAllowed(
@@ -95,7 +98,8 @@ def updated(shared: Shared, form: ValueFormat, key: Any, stored: bytes | None, c
         takes_scalars = value.__class__ is dict and any(_replaces(form, value, one) for one in _CONSTANTS)
         result, origin = call_watching(fn, value, args, kwargs, takes_scalars=takes_scalars)
     else:
-        result, origin = fn(value, *args, **kwargs), ResultOrigin.NEW
+        result = fn(value, *args, **kwargs)
+        origin = ResultOrigin.NEW
     if inspect.iscoroutine(result):
         result.close()
         raise TypeError(f"{form.what}: the function of {method} must not return a coroutine")

@@ -76,7 +76,8 @@ def call_watching(
         reference = weakref.ref(watched)
         del watched
     else:
-        result, reference = fn(value, *args, **kwargs), None
+        result = fn(value, *args, **kwargs)
+        reference = None
     is_part = any(result is part for part in (*parts, *contents))
     if reference and (kept := reference()) is not None and not inspect.iscoroutine(result):  # the result may contain it
         result = copy.deepcopy(result, {id(kept): value})

@@ -181,7 +181,9 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
         if not self._is_guarded:
             await self._guard()
         items = self._items  # a store without items fails the first set, not a later one
-        buffer, size, parts = self.state["buffer"], 0, iter(keys_and_values)
+        buffer = self.state["buffer"]
+        size = 0
+        parts = iter(keys_and_values)
         for key in parts:
             buffer[key] = next(parts).decode("latin-1")
         for key, text in buffer.items():

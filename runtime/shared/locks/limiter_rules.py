@@ -51,7 +51,8 @@ class Window:
     """The owner's record of one limiter."""
 
     def __init__(self, period: float) -> None:
-        self.limit, self.period = 1, period
+        self.limit = 1
+        self.period = period
         self.used: deque[list[Any]] = deque()
         self.shares: dict[str, int] = {}
         self.total = 0
@@ -77,11 +78,13 @@ class Window:
 
     def free_at(self, count: int) -> float:
         """Return when `count` entries are free; infinity if that depends on open shares."""
-        lacking, when = self.total + count - self.limit, -math.inf
+        lacking = self.total + count - self.limit
+        when = -math.inf
         for used_at, used in self.used:
             if lacking <= 0:
                 break
-            lacking, when = lacking - used, used_at + self.period * DRIFT
+            lacking = lacking - used
+            when = used_at + self.period * DRIFT
         return when if lacking <= 0 else math.inf
 
 
@@ -259,7 +262,8 @@ class LimiterState(MemberState):
         """Apply a new rate to the request that is waiting, if there is one."""
         allowance = self.allowances[name]
         if allowance.request is not None:
-            allowance.request, allowance.is_full = ["want", name, limit, period, allowance.request[-1]], False
+            allowance.request = ["want", name, limit, period, allowance.request[-1]]
+            allowance.is_full = False
             self._request(["rate", name, limit, period])
 
     def give_back(self, name: str) -> None:

@@ -32,10 +32,12 @@ class WaitQueue:
 
     def __init__(self, limiters: Limiters, name: str) -> None:
         """Register with the node's `LimiterState`."""
-        self._limiters, self._name = limiters, name
+        self._limiters = limiters
+        self._name = name
         self.link = limiters.link(shard_of(name))
         self.allowance = self.link.state.allowances[name] = Allowance(self._answered)
-        self.limit, self.period = 1, 1.0
+        self.limit = 1
+        self.period = 1.0
         self._line = WaitingLine()
         self.waiters = self._line.places
         self._trying_once: dict[Signal, None] = {}
@@ -44,7 +46,8 @@ class WaitQueue:
 
     async def enter(self, end: float, tries_once: bool) -> bool:
         """Take an entry, after the tasks that came earlier. Return False at the monotonic time `end`."""
-        allowance, me = self.allowance, Signal()
+        allowance = self.allowance
+        me = Signal()
         if tries_once:
             self._trying_once[me] = None
         try:
@@ -118,7 +121,8 @@ class Limiters(OwnedService[LimiterState]):
         Raises:
             ConfigError: If this node has replaced that very period, and entries made under it would still count.
         """
-        in_use, queue = self.link(shard_of(name)).state.period_of(name), self.queues.get(name)
+        in_use = self.link(shard_of(name)).state.period_of(name)
+        queue = self.queues.get(name)
         if in_use is None and queue is not None and queue.waiters:
             in_use = queue.period
         if self._replaced and monotonic() < self._replaced.get((name, period), -math.inf):
@@ -157,7 +161,11 @@ class Limiter:
 
     def __init__(self, shared: Shared, name: str, limit: int, period: float, timeout: float | None) -> None:
         """Describe the limiter; this sends nothing."""
-        self._shared, self._name, self._limit, self._period, self._timeout = shared, name, limit, period, timeout
+        self._shared = shared
+        self._name = name
+        self._limit = limit
+        self._period = period
+        self._timeout = timeout
         self._what = f"limiter {name!r} ({limit} in {period:g} s)"
 
     def __repr__(self) -> str:
@@ -173,13 +181,15 @@ class Limiter:
 
     async def _enter(self) -> None:
         self._shared.require_member(self._what)
-        limiters, timeout = self._shared.service(Limiters), self._timeout
+        limiters = self._shared.service(Limiters)
+        timeout = self._timeout
         limiters.use_period(self._name, self._period)
         queue = limiters.queues.get(self._name)
         if queue is None:
             queue = limiters.queues[self._name] = WaitQueue(limiters, self._name)
         if (queue.limit, queue.period) != (self._limit, self._period):
-            queue.limit, queue.period = self._limit, self._period
+            queue.limit = self._limit
+            queue.period = self._period
             queue.link.state.set_rate(self._name, self._limit, self._period)
             queue.link.flush()
         end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)

@@ -64,7 +64,9 @@ class LockRules(Rules):
         self._grant_all()
 
     def _use_claim(self, claim: int, *, is_stored: bool) -> None:
-        self.claim, self._count, self._is_claim_stored = claim, 0, is_stored
+        self.claim = claim
+        self._count = 0
+        self._is_claim_stored = is_stored
         for node in self.channels:
             self._notify(node, ["claim", claim])
 
@@ -83,7 +85,8 @@ class LockRules(Rules):
 
     def _restore(self) -> None:
         """Enter the reported tickets: first those that a former owner has ranked, then the others."""
-        reported, self._reported = sorted(self._reported, key=lambda one: one[1][0]), []
+        reported = sorted(self._reported, key=lambda one: one[1][0])
+        self._reported = []
         for node, (rank, is_held, number, name, count, is_durable, _) in reported:
             if rank:
                 places = self.locks.setdefault(name, Places())
@@ -138,7 +141,8 @@ class LockRules(Rules):
             self._grant(name, places)
 
     def _grant(self, name: str, places: Places) -> None:
-        waiters, holders = places.waiters, places.holders
+        waiters = places.waiters
+        holders = places.holders
         while waiters and len(holders) < places.count:
             ticket = next(iter(waiters))
             if not self._admit(ticket, waiters[ticket], places):
@@ -173,14 +177,16 @@ class Ticket:
     __slots__ = ("error", "fence", "is_refused", "on_decided", "rank", "request")
 
     def __init__(self, request: list[Any], on_decided: Callable[[], None]) -> None:
-        self.request, self.on_decided = request, on_decided
+        self.request = request
+        self.on_decided = on_decided
         self.rank = self.fence = 0
         self.is_refused = False
         self.error: BaseException | None = None
 
     def refuse(self, error: BaseException | None) -> None:
         """End the wait without a place."""
-        self.is_refused, self.error = True, error
+        self.is_refused = True
+        self.error = error
         self.on_decided()
 
 

@@ -59,7 +59,8 @@ class LockOwner(Owner[LockRules], name="ringcast:Locks"):
             self._start("claim", self._claim)
 
     async def _claim(self) -> None:
-        rules, fences = self._rules, self._shared.ref(Fences, self._cell.key)
+        rules = self._rules
+        fences = self._shared.ref(Fences, self._cell.key)
         end = monotonic() + self._service.peers.config.store_timeout
         while rules.needs_stored_claim:
             try:
@@ -81,7 +82,10 @@ class Hold:
 
     def __init__(self, locks: Locks, link: OwnerLink[LockState], ticket: Ticket, task: asyncio.Task[Any]) -> None:
         """Tie a granted ticket to its task and to the node's lease."""
-        self._locks, self._link, self._ticket, self._task = locks, link, ticket, task
+        self._locks = locks
+        self._link = link
+        self._ticket = ticket
+        self._task = task
         self._cancelling: int | None = None
         self.why_lost: str | None = None
         locks.holds.setdefault((task, ticket.request[1]), []).append(self)
@@ -102,7 +106,8 @@ class Hold:
         """Give up the place, and return the result of `OwnerLink.flush`. Safe to repeat."""
         self._link.state.release(self._ticket)
         ask = self._link.flush()  # first, so that the owner works while this node cleans up
-        locks, key = self._locks, (self._task, self._ticket.request[1])
+        locks = self._locks
+        key = (self._task, self._ticket.request[1])
         holds = locks.holds.get(key)
         if holds and self in holds:
             holds.remove(self)
@@ -114,7 +119,8 @@ class Hold:
     async def end(self, what: str, error: BaseException | None) -> None:
         """Release the place after a block that ended with `error`, and raise `LockLost` if it was lost before."""
         ask = self._release()
-        link, host = self._link, self._locks.host
+        link = self._link
+        host = self._locks.host
         self._task.remove_done_callback(self._task_ended)
         is_cancelled_by_loss = self._cancelling is not None and self._task.uncancel() <= self._cancelling
         if self.why_lost is not None or not host.gate.is_open:
@@ -222,8 +228,13 @@ class Semaphore:
         self, shared: Shared, kind: str, name: str, places: int, timeout: float | None, durable: bool | None
     ) -> None:
         """Describe the lock; this sends nothing. With ``durable=None`` it never waits for the store."""
-        self._shared, self._places, self._timeout, self._is_durable = shared, places, timeout, durable
-        self._key, self._what, self._shard = f"{kind} {name}", f"{kind} {name!r}", shard_of(name)
+        self._shared = shared
+        self._places = places
+        self._timeout = timeout
+        self._is_durable = durable
+        self._key = f"{kind} {name}"
+        self._what = f"{kind} {name!r}"
+        self._shard = shard_of(name)
         self._is_lock = kind == "lock"
         self._holds: dict[object, list[Hold]] = {}
 
@@ -245,13 +256,15 @@ class Semaphore:
 
     async def _enter(self, holder: asyncio.Task[Any] | None = None) -> int:
         self._shared.require_member(self._what)
-        locks, task = self._shared.service(Locks), holder or asyncio.current_task()
+        locks = self._shared.service(Locks)
+        task = holder or asyncio.current_task()
         assert task is not None
         if locks.closed is not None:
             raise locks.stopped(f"{self._what}: {locks.closed}")
         if len(locks.holds.get((task, self._key), ())) >= self._places:
             raise RuntimeError(f"this task already holds {self._what}, and would wait for itself: it is not reentrant")
-        link, timeout = locks.link(self._shard), self._timeout
+        link = locks.link(self._shard)
+        timeout = self._timeout
         end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)
         is_durable = self._is_durable is not None and (self._is_durable or locks.has_store)
         ticket = link.state.take(self._key, self._places, is_durable, timeout == 0, link.interrupt)

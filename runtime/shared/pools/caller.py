@@ -60,7 +60,8 @@ class Balancer:
         self.waiting: deque[_Place] = deque()
         self._line: Line | None = None
         self.fetching = asyncio.Lock()
-        self._least, self._is_round_robin = 1, False
+        self._least = 1
+        self._is_round_robin = False
         self._unanswered: Counter[ActorRef] = Counter()
         self._turn = random.Random().randrange(1 << 16)
         self._streak = 0
@@ -132,7 +133,8 @@ class Balancer:
             self._streak = 0  # the next burst may be of slow calls
 
     def _dispatch(self) -> None:
-        waiting, line = self.waiting, self._line
+        waiting = self.waiting
+        line = self._line
         if line is None:
             return
         now = monotonic()
@@ -188,7 +190,8 @@ class _Ask:
     """The `PendingCall` of an ask to a pool."""
 
     def __init__(self, number: int, task: asyncio.Task[Any]) -> None:
-        self.number, self._task = number, task
+        self.number = number
+        self._task = task
 
     def __await__(self) -> Generator[Any, Any, Any]:
         return self._task.__await__()
@@ -202,7 +205,8 @@ class PoolCaller:
 
     def __init__(self, shared: Shared, supervisor: ActorRef) -> None:
         """Call the actors of this supervisor."""
-        self._shared, self._supervisor = shared, supervisor
+        self._shared = shared
+        self._supervisor = supervisor
         self._asks: dict[int, asyncio.Task[Any]] = {}
         self._numbers = itertools.count(1)
 
@@ -254,7 +258,8 @@ class PoolCaller:
                 balancer.end(actor, monotonic() - began, answered)
 
     def _limit(self, ref: ActorRef, message: Message) -> float:
-        options, turn = ref._options, running_turn()
+        options = ref._options
+        turn = running_turn()
         limit = (options.timeout if options else None) or message.options.timeout or self._shared.router.ask_timeout
         return (
             limit

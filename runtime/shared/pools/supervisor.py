@@ -48,7 +48,9 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
         self._shared = shared_of(self)
         self._spec = spec
         self._on = Local() if on == placement_to_wire(Local()) else placement_from_wire(on) or Ring()
-        self._least, self._most, self._is_round_robin = least, most, is_round_robin
+        self._least = least
+        self._most = most
+        self._is_round_robin = is_round_robin
         self._size = self._announced = least
         self._actors: dict[int, ActorRef] = {}
         """Actors by index. From `_size` on they get no new calls, and stop after their pending ones."""
@@ -96,7 +98,8 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
 
         `LeastLoaded` alone would put the whole pool on one node if another has a few more idle actors.
         """
-        shared, classes = self._shared, self._shared.host.classes
+        shared = self._shared
+        classes = self._shared.host.classes
         hosts = {member.id for member in shared.members}.intersection(classes.hosts(classes.named(class_name)))
         locations = shared.router.routes.locations
         counts = Counter(

@@ -57,7 +57,8 @@ class QueueHandle(Handle, Queue[T]):
                 raise ValueError(f"{option}={value!r:.100}: it takes True or False")
         if not isinstance(backoff, Backoff):
             raise ValueError(f"backoff={backoff!r:.100}: it takes Backoff(first=…, limit=…)")
-        self._tries, self._backoff = checked_count("tries", tries), backoff
+        self._tries = checked_count("tries", tries)
+        self._backoff = backoff
         self._max_waiting = None if max_waiting is None else checked_count("max_waiting", max_waiting)
         self._owner: LedgerOwner = shared.ref(QueueOwner if durable else MemoryQueueOwner, name)
         if expose:
@@ -72,7 +73,8 @@ class QueueHandle(Handle, Queue[T]):
         await self._session().put(entry, self._max_waiting)
 
     def _entry(self, item: T, *, delay: float = 0.0, id: ActorKey | None = None) -> list[Any]:
-        value, seconds = self._format.pack(item), checked_seconds("delay", delay)
+        value = self._format.pack(item)
+        seconds = checked_seconds("delay", delay)
         return [value, seconds, None if id is None else key_text(id), self._max_waiting]
 
     def _as_message(self, method: str, /, *args: Any, **kwargs: Any) -> tuple[Callable[..., Any], tuple[Any, ...]]:
@@ -119,7 +121,8 @@ class QueueHandle(Handle, Queue[T]):
         return _try_numbers.set({**_try_numbers.get(), self.name: taking.grant.tries + 1})
 
     def _log_failure(self, taking: Taking, error: BaseException) -> None:
-        log, tries = self._shared.host.log, taking.grant.tries + 1
+        log = self._shared.host.log
+        tries = taking.grant.tries + 1
         if tries < self._tries:
             log.warning("a queue's item failed, and is tried again", queue=self.name, tries=tries, error=repr(error))
         else:
@@ -246,7 +249,8 @@ class _Block(Generic[T]):
         if self._is_entered:
             raise RuntimeError("call take() once for each item")
         self._is_entered = True
-        queue, is_in_turn = self._queue, running_turn() is not None
+        queue = self._queue
+        is_in_turn = running_turn() is not None
         taking, item = await queue._next()
         host = taking.session.host
         if not is_in_turn:
@@ -259,7 +263,8 @@ class _Block(Generic[T]):
         return item
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        taking, service = self._taking, self._taking.session.service
+        taking = self._taking
+        service = self._taking.session.service
         with suppress(ValueError):  # the garbage collector closes a coroutine in another context
             _try_numbers.reset(self._try)
         service.blocks.discard(taking)

@@ -27,7 +27,8 @@ COUNTS_KEY = "c"
 READ_DELAY = 1.0
 """Seconds between a new view and the reading of the counts, so that several views in a row cause one reading."""
 
-_QUEUE, _DICT = "ringcast:Queue", "ringcast:Dict"
+_QUEUE = "ringcast:Queue"
+_DICT = "ringcast:Dict"
 _PAGE = 256
 
 
@@ -43,7 +44,8 @@ class Inventory:
     """One node's counts."""
 
     def __init__(self, shared: Shared) -> None:
-        self._shared, self._host = shared, shared.host
+        self._shared = shared
+        self._host = shared.host
         self._register_key = f"ringcast:queues of {shared.cluster}", 0
         self._register_row = row_id(_DICT, self._register_key)
         self._counts: dict[tuple[str, bool], Counts] = {}
@@ -90,7 +92,8 @@ class Inventory:
 
     async def _read(self) -> None:
         self._noted.clear()
-        store, after = self._shared.store.item_store(), None
+        store = self._shared.store.item_store()
+        after = None
         while page := await store.items(self._register_row, after, _PAGE):
             self._shared.service(load(SERVICES["queues"]))  # which reports the rows
             after = page[-1][0]

@@ -66,7 +66,8 @@ class KeptTopic(Topic[T]):
         await self._session(log).put(entry)
 
     def _entry(self, message: T, *, key: Any = None) -> tuple[int, list[Any]]:
-        value, order = self.format.pack(message), None if key is None else key_text(key)
+        value = self.format.pack(message)
+        order = None if key is None else key_text(key)
         return 0 if order is None else zlib.crc32(order.encode()) % LOGS, [value, order, self.keep]
 
     def _as_message(self, method: str, /, *args: Any, **kwargs: Any) -> tuple[Callable[..., Any], tuple[Any, ...]]:
@@ -94,7 +95,8 @@ class KeptCursor(Cursor[T]):
 
     def __init__(self, topic: KeptTopic[T], name: str) -> None:
         """Describe the cursor; this sends nothing."""
-        self._topic, self.name = topic, name
+        self._topic = topic
+        self.name = name
 
     def __repr__(self) -> str:
         """Show the names of the cursor and the topic."""
@@ -131,7 +133,9 @@ class KeptInbox(Inbox[T]):
 
     def __init__(self, topic: KeptTopic[T], cursor: str | None, *, starts_at_end: bool = False) -> None:
         """Start unsubscribed. A new cursor starts with the oldest message, unless it `starts_at_end`."""
-        self._topic, self._cursor, self._starts_at_end = topic, cursor, starts_at_end
+        self._topic = topic
+        self._cursor = cursor
+        self._starts_at_end = starts_at_end
         self._is_open: bool | None = None
         """None before the block."""
         self._lanes: list[Lane] = []
@@ -182,7 +186,8 @@ class KeptInbox(Inbox[T]):
         while self._asked:
             withdraw(self._asked.popitem()[1])
         if self._current is not None:
-            taking, self._current = self._current, None
+            taking = self._current
+            self._current = None
             if error and isinstance(error[1], Exception):
                 await taking.fail(error[1], Backoff())
             else:
@@ -227,7 +232,8 @@ class KeptInbox(Inbox[T]):
         grant = taking.grant
         if not taking.begin():
             return
-        self._current, self.try_number = taking, grant.tries + 1
+        self._current = taking
+        self.try_number = grant.tries + 1
         self._values.extend(grant.values)
         if isinstance(self._lanes[log], int):
             self._lanes[log] += grant.missed + len(grant.values)
@@ -235,6 +241,7 @@ class KeptInbox(Inbox[T]):
 
     def _count_missed(self, count: int) -> None:
         self.missed += count
-        count, self._unreported = count + self._unreported, 0
+        count = count + self._unreported
+        self._unreported = 0
         if count and self.on_missed is not None:
             self.on_missed(count)

@@ -113,7 +113,8 @@ class Ledger(ABC):
     """An owner's decisions, made as changes to its `Items`. After an error it must be discarded and loaded anew."""
 
     def __init__(self, items: Items) -> None:
-        self.items, self.head = items, items.head
+        self.items = items
+        self.head = items.head
         self.accounts: dict[str, Account] = {}
         self.now: float = self.head.get("clock", 0.0)
         """Unix time, shifted so that it neither goes back nor stands still with the wall clock; see `_move_clock`."""
@@ -160,10 +161,8 @@ class Ledger(ABC):
         for sender in [sender for sender in self.accounts if sender not in members]:
             self.items.set(_ACCOUNT + sender, None)
             self._stored_accounts.discard(sender)
-            held, error = (
-                self.accounts.pop(sender).held,
-                f"node {sender.rpartition(' ')[0]} was lost while it held this",
-            )
+            held = self.accounts.pop(sender).held
+            error = f"node {sender.rpartition(' ')[0]} was lost while it held this"
             for key, lane in held.items():
                 if sender in leaving:
                     await self._give_back(key, lane, None)
@@ -182,7 +181,8 @@ class Ledger(ABC):
         """
         stored: float = self.head.get("shift", 0.0)
         is_shifted = self._is_new and wall_time < self.now - CLOCKS_APART
-        self.now, self._is_new = max(self.now + elapsed, wall_time + stored if is_shifted else wall_time), False
+        self.now = max(self.now + elapsed, wall_time + stored if is_shifted else wall_time)
+        self._is_new = False
         shift = self.now - wall_time if self.now - wall_time > SHIFT_MIN else 0.0
         self.step = shift - stored if abs(shift - stored) > CLOCKS_APART else 0.0
         if self.step or (shift and self.now - self.head.get("clock", 0.0) > shift / 2):
@@ -196,7 +196,8 @@ class Ledger(ABC):
             may_differ = version is None or version != self._checked_version
             if may_differ and (await self._read_accounts()).keys() != self._stored_accounts:
                 self.items.set(_ACCOUNT, None)
-            self._checked, self._checked_version = self.now, version
+            self._checked = self.now
+            self._checked_version = version
         self._checked = min(self._checked, self.now)
 
     async def _note_leaving(self, sender: str) -> None:

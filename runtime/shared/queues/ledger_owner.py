@@ -77,7 +77,8 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
         member = host.classes.members.get(node)
         if member is None or member.incarnation != incarnation or view_number > host.view_number:
             return None
-        request, sender = Request(*decode(packed)), f"{node} {incarnation}"
+        request = Request(*decode(packed))
+        sender = f"{node} {incarnation}"
 
         async def apply(ledger: Ledger) -> Response | None:
             response = await ledger.exchange(sender, request)
@@ -130,7 +131,8 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
                 ledger = self._new_ledger()
                 await ledger.load()
             members = {f"{member.id} {member.incarnation}" for member in self._cell.host.classes.members.values()}
-            before, self._advanced_at = self._advanced_at, boot_time()
+            before = self._advanced_at
+            self._advanced_at = boot_time()
             elapsed = self._advanced_at - before if ledger is self._ledger else 0.0
             await ledger.advance(self._wall_time(), members if is_use else None, elapsed)
             if ledger.step > 0:
@@ -190,12 +192,11 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
 
     async def command(self, command: Any, argument: Any) -> Any:
         """See `LedgerOwner`. A deleted queue asks the nodes to close their accounts, and its row goes with the last."""
-        result, ledger = await super().command(command, argument), self._ledger
+        result = await super().command(command, argument)
+        ledger = self._ledger
         if isinstance(ledger, QueueLedger) and ledger.is_deleted and command[0] in ("deleted", "close"):
-            members, request = (
-                self._cell.host.classes.members,
-                rpc.CLOSE_ACCOUNT(self._cell.actor_class.name, self._cell.key),
-            )
+            members = self._cell.host.classes.members
+            request = rpc.CLOSE_ACCOUNT(self._cell.actor_class.name, self._cell.key)
             for sender in ledger.accounts if command[0] == "deleted" else ():
                 if rpc.CLOSE_ACCOUNT.is_offered_by(members.get(node := sender.rpartition(" ")[0])):
                     self._shared.post(node, Sessions, request)
@@ -211,7 +212,8 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
 
     def _used(self, ledger: Ledger) -> None:
         assert isinstance(ledger, QueueLedger)
-        inventory, counts = self._shared.inventory, ledger.counts
+        inventory = self._shared.inventory
+        counts = ledger.counts
         inventory.note(self._cell.key, None if ledger.is_deleted else counts, is_durable=True)
         if (any(counts) or ledger.is_deleted) and self._is_registered is not any(counts):
             self._is_registered = any(counts)

@@ -96,13 +96,15 @@ class LogLedger(Ledger):
 
     async def _waiting(self, name: str) -> int:
         """Return the number of kept messages that a cursor has not done."""
-        first, end = self.head["first"], self.head["end"]
+        first = self.head["first"]
+        end = self.head["end"]
         cursor = await self._find(name) or _Cursor(first)
         return int(end - max(cursor.next, first) + sum(key >= _key_of(first) for key in cursor.held | cursor.returned))
 
     async def _failed(self, name: str) -> list[list[Any]]:
         """Return the offset, tries, value and error of each message that has failed at a cursor."""
-        cursor, errors = await self._find(name) or _Cursor(0), await self._errors(name)
+        cursor = await self._find(name) or _Cursor(0)
+        errors = await self._errors(name)
         return [
             [offset, tries, (await self._message(offset))[0], errors.get(key, "")]
             for key, tries in cursor.failed().items()
@@ -111,7 +113,8 @@ class LogLedger(Ledger):
 
     async def _skip(self, name: str, offset: int) -> bool:
         """Count a message that has failed at a cursor as done, even while it is tried again."""
-        cursor, key = await self._find(name), _key_of(offset)
+        cursor = await self._find(name)
+        key = _key_of(offset)
         if cursor is None or key not in cursor.failed():
             return False
         self._revoke([key + name])
@@ -231,7 +234,8 @@ class LogLedger(Ledger):
         self._save(lane)
 
     async def _give_back(self, key: str, lane: Lane, failure: tuple[str, float] | None) -> None:
-        cursor, key = await self._cursor(lane), key.removesuffix(lane)
+        cursor = await self._cursor(lane)
+        key = key.removesuffix(lane)
         _, tries = cursor.held.pop(key)
         cursor.returned[key] = (0.0, tries) if failure is None else (self.now + failure[1], tries + 1)
         self._save(lane)

@@ -38,7 +38,8 @@ ID_KEEP = 86_400.0
 
 _DIGITS = 15
 _SERIAL = slice(1 + _DIGITS, 1 + _DIGITS + 12)
-_LOST, _ISOLATED = "x", "xx"
+_LOST = "x"
+_ISOLATED = "xx"
 
 
 def _stamp(time: float) -> str:

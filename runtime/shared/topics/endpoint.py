@@ -96,7 +96,8 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
             except NotAllowed:
                 continue
             except CallError as error:
-                unanswered, error.certainty = error, NOT_SENT
+                unanswered = error
+                error.certainty = NOT_SENT
         if unanswered is not None:
             raise unanswered
         return None
@@ -128,7 +129,8 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
         A batch has the packed messages, the number newly missed, the changed positions (None if they are further than
         the batch), and the number to confirm (0 if the topic is not kept).
         """
-        topic, buffer = self._topic, min(max(int(buffer), BUFFER_MIN), BUFFER_MAX)
+        topic = self._topic
+        buffer = min(max(int(buffer), BUFFER_MIN), BUFFER_MAX)
         if isinstance(topic, LiveTopic) and cursor is None:
             batches = self._live(EndpointInbox(topic, buffer, self._config.client_unsent_bytes))
         else:
@@ -141,17 +143,20 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
 
     async def _live(self, inbox: EndpointInbox) -> AsyncGenerator[list[Any], None]:
         async with inbox:
-            told, missed = dict(inbox.hub.positions), 0
+            told = dict(inbox.hub.positions)
+            missed = 0
             yield [told, inbox.hub.publishing]
             while inbox.is_open:
                 if not inbox.packed:
                     inbox.is_slow = False
                     await inbox.arrived.wait(monotonic() + HEARTBEAT)
-                messages, changed = self._resealed(inbox), None
+                messages = self._resealed(inbox)
+                changed = None
                 if not inbox.packed:
                     changed = {stream: at for stream, at in inbox.hub.positions.items() if told.get(stream) != at}
                     told = dict(inbox.hub.positions)
-                newly_missed, missed = inbox.missed - missed, inbox.missed
+                newly_missed = inbox.missed - missed
+                missed = inbox.missed
                 yield [messages, newly_missed, changed, 0]
 
     def _resealed(self, inbox: EndpointInbox) -> list[bytes]:
@@ -190,5 +195,7 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
                     reading.cancel()
                 if isinstance(reading.exception(), StopAsyncIteration):
                     return
-                number, newly_missed, missed = number + 1, inbox.missed - missed, inbox.missed
+                number = number + 1
+                newly_missed = inbox.missed - missed
+                missed = inbox.missed
                 yield [[self._seal(reading.result())], newly_missed, {}, number]

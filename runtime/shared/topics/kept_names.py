@@ -137,7 +137,8 @@ class KeptNames(SharedObjectService):
         self._view_changed()
 
     def _expire(self) -> None:
-        now, members = monotonic(), self.host.classes.members
+        now = monotonic()
+        members = self.host.classes.members
         for name, nodes in list(self.known.items()):
             for node in [node for node, until in nodes.items() if until <= now or node not in members]:
                 self._forget(name, node)

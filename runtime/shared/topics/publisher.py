@@ -42,7 +42,8 @@ class Outlet:
 
     def __init__(self, publisher: Publisher, node: str) -> None:
         """Start with an empty batch, which tells a returning node what it has missed."""
-        self._publisher, self._node = publisher, node
+        self._publisher = publisher
+        self._node = node
         self.window = 0
         self.backlog: deque[bytes] = deque()
         self.bytes = 0
@@ -62,9 +63,11 @@ class Outlet:
             self.bytes -= len(self.backlog.popleft()) + OVERHEAD_BYTES
 
     async def _send(self) -> None:
-        publisher, backlog = self._publisher, self.backlog
+        publisher = self._publisher
+        backlog = self.backlog
         while self.task is not None:
-            first, size = publisher.position - len(backlog), 0
+            first = publisher.position - len(backlog)
+            size = 0
             batch: list[bytes] = []
             while backlog and (not batch or size + len(backlog[0]) < BATCH_BYTES):
                 batch.append(message := backlog.popleft())
@@ -89,7 +92,8 @@ class Outlet:
                 if batch:  # too large for that node, which counts it as missed
                     what = "messages of a topic could not be sent"
                     publisher.host.log.warning(what, topic=publisher.name, peer=self._node, error=str(error))
-                    first, batch = first + len(batch), []
+                    first = first + len(batch)
+                    batch = []
                 return TryAgain()
 
         return await publisher.node_calls.repeat(attempt, RETRY, despite=RingcastError, wait=asyncio.sleep)
@@ -107,7 +111,10 @@ class Publisher:
         deliver: Callable[[str, rpc.RpcRequest[bool]], Awaitable[bool]],
     ) -> None:
         """Start without a copy of the subscribers. `deliver` runs `Topics.deliver` on a node."""
-        self.host, self.name, self.stream, self.deliver = host, name, stream, deliver
+        self.host = host
+        self.name = name
+        self.stream = stream
+        self.deliver = deliver
         self.node_calls = node_calls
         self.position = 0
         self.rejoined_at = 0

@@ -82,7 +82,10 @@ class Subscription(Timer):
     def __init__(self, cell: Cell, topic: Topic[Any], terms: Terms, *, is_resumed: bool) -> None:
         """Start to subscribe. One that `is_resumed` has no caller to fail, and tries until it succeeds."""
         super().__init__(self._end)
-        self.cell, self.terms, self._topic, self._is_established = cell, terms, topic, is_resumed
+        self.cell = cell
+        self.terms = terms
+        self._topic = topic
+        self._is_established = is_resumed
         self.reminder: str | None = None
         """The name of the reminder that records it, without which it ends."""
         self.own_cursor = _own_cursor(cell, terms)
@@ -136,7 +139,8 @@ class Subscription(Timer):
         return self._topic.subscribe(buffer=terms.buffer, when_full=terms.when_full, cursor=terms.cursor)
 
     async def _run(self) -> None:
-        cell, terms = self.cell, self.terms
+        cell = self.cell
+        terms = self.terms
         for failures in itertools.count(1):
             try:
                 async with self._inbox() as inbox:
@@ -158,7 +162,8 @@ class Subscription(Timer):
                 await self._back_off(failures)
 
     async def _forward(self, inbox: Inbox[Any]) -> None:
-        cell, logged = self.cell, 0
+        cell = self.cell
+        logged = 0
         message = cell.actor_class.actor.messages[self.terms.method]
         async for value in inbox:
             if inbox.missed > 2 * logged:
@@ -180,8 +185,10 @@ class Subscription(Timer):
 
     async def _ask(self, inbox: KeptInbox[Any], value: object) -> None:
         """Have the handler run for a message of a kept topic. If it fails, the cursor repeats it, or else this does."""
-        cell, terms = self.cell, self.terms
-        message, durable = cell.actor_class.actor.messages[terms.method], cast(DurableCell, cell)
+        cell = self.cell
+        terms = self.terms
+        message = cell.actor_class.actor.messages[terms.method]
+        durable = cast(DurableCell, cell)
         for failures in itertools.count(1):
             try:
                 if not message.options.resumable:
@@ -205,7 +212,8 @@ class Subscriptions:
 
     def __init__(self, shared: Shared, cell: Cell) -> None:
         """Act for `cell`, which holds all the state."""
-        self._shared, self._cell = shared, cell
+        self._shared = shared
+        self._cell = cell
 
     def _running(self, topic: str, method: str | None) -> list[Subscription]:
         timers = self._cell.timers or ()
@@ -215,7 +223,8 @@ class Subscriptions:
         self, topic: Topic[Any], method: Callable[..., Any], buffer: int, when_full: WhenFull, cursor: str | None
     ) -> None:
         """See `Context.subscribe`."""
-        cell, name = self._cell, self._checked("subscribe", topic, method)
+        cell = self._cell
+        name = self._checked("subscribe", topic, method)
         assert name is not None
         topic.subscribe(buffer=buffer, when_full=when_full, cursor=cursor)  # validates the options
         of = topic.type
@@ -259,7 +268,8 @@ class Subscriptions:
 
     def resume(self, text: str) -> None:
         """Continue a recorded subscription, unless it is running."""
-        cell, terms = self._cell, Terms.parse(text)
+        cell = self._cell
+        terms = Terms.parse(text)
         if terms.method not in cell.actor_class.actor.messages:
             what = "a subscription's handler is gone: define it again, or unsubscribe"
             cell.host.log.error(what, actor=cell.name, topic=terms.topic, method=terms.method)
@@ -289,7 +299,8 @@ class Subscriptions:
 
     async def _record(self, topic: str, method: str | None, terms: Terms | None) -> None:
         """Replace the records for a topic and handler by `terms`."""
-        cell, added = self._cell, [] if terms is None else [terms.text]
+        cell = self._cell
+        added = [] if terms is None else [terms.text]
         prefix = f"[{json.dumps(topic)},"  # spares parsing the records of other topics
 
         def stays(text: str) -> bool:

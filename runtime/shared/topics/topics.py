@@ -83,7 +83,8 @@ class Topics(OwnedService[TopicState]):
 
     def try_publish(self, name: str, packed: bytes) -> bool:
         """Send a message if there is certainly no reason to wait."""
-        publisher, hub = self.publishers.get(name), self.hubs.get(name)
+        publisher = self.publishers.get(name)
+        hub = self.hubs.get(name)
         if (
             publisher is None
             or publisher.may_wait
@@ -109,7 +110,9 @@ class Topics(OwnedService[TopicState]):
 
     async def _wait_for_room(self, name: str, end: float) -> tuple[Publisher, Hub | None]:
         """Wait until a message may be sent. Tasks wait in line, or room for one message would wake them all."""
-        me, line, followers = Signal(), None, 1
+        me = Signal()
+        line = None
+        followers = 1
         try:
             while True:
                 await self.host.lease_watch.permit()
@@ -118,7 +121,8 @@ class Topics(OwnedService[TopicState]):
                 publisher, hub = self.publishers.get(name) or self._begin_stream(name), self.hubs.get(name)
                 now, until, changed = monotonic(), publisher.blocked_until(), publisher.changed
                 if hub is not None and not hub.has_room:
-                    until, changed = math.inf, hub.changed
+                    until = math.inf
+                    changed = hub.changed
                 if publisher.error is not None:
                     raise publisher.error.with_traceback(None)
                 if until == math.inf and end <= now:
@@ -187,7 +191,8 @@ class Topics(OwnedService[TopicState]):
         if inbox.when_full == "wait":
             hub.add_blocking(inbox)
         self._announce(name, hub, is_forced=needs_streams or not hub.requested)
-        number, end = hub.requested, monotonic() + self.shared.router.ask_timeout
+        number = hub.requested
+        end = monotonic() + self.shared.router.ask_timeout
         while hub.confirmed < number or self.host.ended:
             if hub.error is not None or monotonic() >= end:
                 raise hub.error or self._unanswered(name)
@@ -222,7 +227,9 @@ class Topics(OwnedService[TopicState]):
         """Make publishers wait for a new copy of the subscribers, which may have changed without this node."""
         super().fenced()
         for publisher in self.publishers.values():
-            publisher.rejoined_at, publisher.has_copy, publisher.may_wait = publisher.position, False, True
+            publisher.rejoined_at = publisher.position
+            publisher.has_copy = False
+            publisher.may_wait = True
 
     async def leave(self) -> None:
         """Send what has been published."""
@@ -253,7 +260,8 @@ class Topics(OwnedService[TopicState]):
         """Return this node's counts for each topic that it uses."""
         rows: list[dict[str, Any]] = []
         for name in {**self.publishers, **self.hubs}:
-            publisher, hub = self.publishers.get(name), self.hubs.get(name) or Hub()
+            publisher = self.publishers.get(name)
+            hub = self.hubs.get(name) or Hub()
             rows.append(
                 {
                     "name": name,
@@ -272,7 +280,8 @@ class LiveInbox(BufferedInbox[T]):
 
     def __init__(self, topic: LiveTopic[T], buffer: int, when_full: WhenFull, *, needs_streams: bool = False) -> None:
         super().__init__(topic, buffer, when_full)
-        self._connect, self._needs_streams = topic.connect, needs_streams
+        self._connect = topic.connect
+        self._needs_streams = needs_streams
         self._topics: Topics | None = None
 
     async def _attach(self) -> None:
@@ -304,7 +313,8 @@ class LiveTopic(Topic[T]):
     async def publish(self, message: T, *, key: Any = None) -> None:
         """Send a message. In a turn of a durable actor, it is sent when the turn has been saved."""
         packed = self._pack(self._shared.host.codec, message)
-        turn, topics = running_turn(), self._topics
+        turn = running_turn()
+        topics = self._topics
         if turn is None and topics is not None and topics.try_publish(self.name, packed):
             return
         topics = self.connect()

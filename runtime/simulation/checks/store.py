@@ -256,7 +256,8 @@ class RowChecker(Checker):
         if is_repair(write.op_id, ver):
             self._fence(write.id)
             return
-        writer, owner = write.op_id[:10], self._owners.get(write.id)
+        writer = write.op_id[:10]
+        owner = self._owners.get(write.id)
         if writer in self._past.get(write.id, ()) or owner not in (None, writer):
             self.objections.append(f"{now:.6f}: version {ver} of {write.id} is by an activation that is not the newest")
         self._owners[write.id] = writer

@@ -129,7 +129,8 @@ class PostgreSQLAddress:
                 if params[name] not in takes:
                     raise _refusal(name, takes)
         _translate(params)
-        user, password = params.pop("user", None), params.pop("password", None)
+        user = params.pop("user", None)
+        password = params.pop("password", None)
         database = params.pop("dbname", None) or params.pop("database", None)
         self.places = _places(url, params)
         self.schema = params.pop("schema", "")
@@ -189,7 +190,8 @@ def _has_root(params: dict[str, str]) -> bool:
 
 def _places(url: Url, params: dict[str, str]) -> list[tuple[str, int] | None]:
     hosts = list(url.hosts)
-    named, ports = params.pop("host", ""), params.pop("port", "")
+    named = params.pop("host", "")
+    ports = params.pop("port", "")
     if not hosts or not any(host for host, _ in hosts):
         if not named and "service" not in params:
             named = os.environ.get("PGHOST", "")

@@ -175,8 +175,11 @@ def _qualifying(name: str) -> Any:
 class _SchemaConnection(_Connection):
     """A connection whose statements name the tables' schema."""
 
-    execute, cursor = _qualifying("execute"), _qualifying("cursor")
-    fetch, fetchrow, fetchval = _qualifying("fetch"), _qualifying("fetchrow"), _qualifying("fetchval")
+    execute = _qualifying("execute")
+    cursor = _qualifying("cursor")
+    fetch = _qualifying("fetch")
+    fetchrow = _qualifying("fetchrow")
+    fetchval = _qualifying("fetchval")
 
 
 @functools.lru_cache(_KEPT)

@@ -230,7 +230,8 @@ def _writing_whole(write: Write) -> tuple[str, list[Any]]:
     parts: list[Any] = [write.id, write.ver, write.op_id, write.schema, write.payload, write.due]
     steps = _WRITTEN
     if write.replies or write.keep is not None:
-        steps, replies = _REMEMBER, write.replies
+        steps = _REMEMBER
+        replies = write.replies
         parts += [[one.key for one in replies], [one.reply for one in replies], [one.expires for one in replies]]
         if write.keep is not None:
             steps = _REMEMBER_AND_FORGET

@@ -416,7 +416,8 @@ class PostgreSQLStore:
         return await self._reply_all([(id, key, now) for key in keys])
 
     async def _reply_all(self, asked: list[tuple[str, str, float]]) -> list[bytes | None]:
-        ids, keys = [id for id, _, _ in asked], [key for _, key, _ in asked]
+        ids = [id for id, _, _ in asked]
+        keys = [key for _, key, _ in asked]
         earliest = min(now for _, _, now in asked)
         rows = await self._fetch(sql.ALL_REPLIES, ids, keys)
         there = sorted((row["id"], row["key"]) for row in rows if row["expires"] > earliest)
@@ -539,7 +540,8 @@ class PostgreSQLStore:
 
     async def prune(self, now: float) -> int:
         """See `Store`."""
-        total, deleted = 0, PRUNE_SLICE
+        total = 0
+        deleted = PRUNE_SLICE
         while deleted == PRUNE_SLICE:
             done = await self._repeatable(lambda connection: connection.execute(sql.PRUNE, now, PRUNE_SLICE))
             deleted = int(done.rpartition(" ")[2])
@@ -548,7 +550,8 @@ class PostgreSQLStore:
 
     async def close(self) -> None:
         """See `Store`."""
-        connections, self._connections = self._connections, None
+        connections = self._connections
+        self._connections = None
         self._rollback = ""
         self._has_items = self._may_remove = False
         self._schema = ""
@@ -582,7 +585,8 @@ class PostgreSQLStore:
         if connections is None:
             raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
         clock = asyncio.get_running_loop().time
-        end, pauses = clock() + TIMEOUT, None
+        end = clock() + TIMEOUT
+        pauses = None
         for number in range(TRIES):
             connection = connections.take_idle() or await self._acquire(connections)
             try:

@@ -83,7 +83,8 @@ class PostgreSQLTransfer:
 
     async def _tables(self) -> list[Table]:
         """Return the tables that exist. That of items is created when it is first needed."""
-        is_there, qualified = "SELECT to_regclass($1) IS NOT NULL", self._connection.qualified
+        is_there = "SELECT to_regclass($1) IS NOT NULL"
+        qualified = self._connection.qualified
         return [table for table in Table if await self._connection.fetchval(is_there, qualified(table.value))]
 
     async def read(self) -> AsyncGenerator[Batch]:
@@ -99,12 +100,14 @@ class PostgreSQLTransfer:
                     f"SELECT max({size}) FROM {table.value}", timeout=_STATEMENT_TIMEOUT
                 )
                 query = f"SELECT {', '.join(table.columns)} FROM {table.value} WHERE {size} BETWEEN $1 AND $2"
-                least, most = 0, BATCH_BYTES // BATCH
+                least = 0
+                most = BATCH_BYTES // BATCH
                 while largest is not None and least <= largest:
                     cursor = await connection.cursor(query, least, min(most, largest))
                     while records := await cursor.fetch(max(BATCH_BYTES // most, 1), timeout=_STATEMENT_TIMEOUT):
                         yield Batch(table, [tuple(record) for record in records])
-                    least, most = most + 1, most * 16
+                    least = most + 1
+                    most = most * 16
 
     async def has_changed(self) -> bool:
         """See `Source`."""

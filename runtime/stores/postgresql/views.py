@@ -62,7 +62,8 @@ _BRIEFLY = "SELECT set_config('lock_timeout', '1000', true), set_config('stateme
 async def create_view(connection: Any, store: str, name: str, prefix: str) -> str:
     """Create a view unless it exists. Return why that is impossible, or an empty string."""
     schema, role, visitors, has_index, is_parsing = await connection.fetchrow(_PLACE)
-    view, comment = f"{schema}.{quoted(name)}", f"ringcast: the states in the rows {prefix}KEY]"
+    view = f"{schema}.{quoted(name)}"
+    comment = f"ringcast: the states in the rows {prefix}KEY]"
     low, high = map(_literal, rows_with(prefix))
     own = f"key = '{JSON_ITEM}' AND id >= {low} AND id < {high}"
     statement = _VIEW.format(view=view, schema=schema, own=own, comment=_literal(comment))

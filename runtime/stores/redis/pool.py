@@ -38,7 +38,8 @@ class FairPool:
         Raises:
             TimeoutError: If none became free in time.
         """
-        free, loop = self._free, asyncio.get_running_loop()
+        free = self._free
+        loop = asyncio.get_running_loop()
         end = loop.time() + float(self._pool.timeout)
         while True:
             await self._wait_for_place(free, end)
@@ -81,7 +82,8 @@ class FairPool:
 
     async def release(self, connection: Any) -> None:
         """Pass a connection on to the caller that has waited longest."""
-        free, loop = self._taken.pop(connection), asyncio.get_running_loop()
+        free = self._taken.pop(connection)
+        loop = asyncio.get_running_loop()
         try:
             if free is self._free and connection.is_connected:
                 self._idle[connection] = loop.time()
@@ -114,7 +116,9 @@ class FairPool:
         if (sweep := self._sweep) is not None:
             sweep.cancel()
             await asyncio.wait([sweep])
-        idle, self._idle, self._sweep = self._idle, {}, None
+        idle = self._idle
+        self._idle = {}
+        self._sweep = None
         for connection in idle:
             await self._pool.release(connection)
         await self._pool.aclose()

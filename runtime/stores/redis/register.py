@@ -30,7 +30,8 @@ class RedisRegister:
 
     async def swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:
         """See `Register`."""
-        pool, send = self._pool, partial(self._send, ("EVAL", SWAP, "1", self._key, expected or b"", new or b""))
+        pool = self._pool
+        send = partial(self._send, ("EVAL", SWAP, "1", self._key, expected or b"", new or b""))
         try:
             with heeding_cancellation():
                 is_shared = isinstance(pool, SharedConnection)

@@ -43,7 +43,8 @@ class _Thread:
 
     def __init__(self, pool: Any) -> None:
         self.line = _Line(pool)
-        self._stop, self._ended = asyncio.Event(), Future[None]()
+        self._stop = asyncio.Event()
+        self._ended = Future[None]()
         self._ended.set_running_or_notify_cancel()  # so that a waiter's cancellation leaves it alone
         self.loop = asyncio.SelectorEventLoop()
         keep_real_time(self.loop)
@@ -93,7 +94,8 @@ class SharedConnection:
             if self._running is None or not self._running.thread.is_alive():  # a fork leaves threads behind
                 self._running = _Thread(self._make_pool())
             self._users.add(user)
-            line, loop = self._running.line, self._running.loop
+            line = self._running.line
+            loop = self._running.loop
             result = asyncio.run_coroutine_threadsafe(heeding(line.ahead if is_urgent else line), loop)
         return await asyncio.wrap_future(result)
 

@@ -118,7 +118,8 @@ class RedisStore:
         host = f"{parts.hostname}:{port}" if parts.hostname else ""  # a Unix socket has only a path
         self.name = f"{parts.scheme}://{host}{parts.path}"
         self._address = address
-        pool, self._shared = _pool(address, self.name, connections), None
+        pool = _pool(address, self.name, connections)
+        self._shared = None
         if "max_connections" in parse_qs(parts.query):
             if pool.max_connections == 1:
                 self._shared = SharedConnection(partial(_pool, address, self.name, 1))
@@ -141,7 +142,8 @@ class RedisStore:
 
     async def open(self) -> str:
         """See `Store`."""
-        was_open, self._is_open = self._is_open, True
+        was_open = self._is_open
+        self._is_open = True
         try:
             if not self._id:
                 self._id = await self._begin()
@@ -178,7 +180,8 @@ class RedisStore:
 
         This detects an old server, missing permissions or a sharded keyspace before a real write fails halfway.
         """
-        row, key = f"rehearsal:{uuid.uuid4().hex}", "reply"
+        row = f"rehearsal:{uuid.uuid4().hex}"
+        key = "reply"
         keys = scripts.STATE + row, scripts.REPLIES + row, scripts.reply_key(row, key)
         try:
             claimed = await self.claim(Claim(row, "rehearsal", 0, ""))
@@ -229,7 +232,8 @@ class RedisStore:
         """Log the settings that can lose acknowledged writes, once per change."""
         if info.get("loading", "0") != "0":
             return  # a loading server always reports `appendonly no`
-        before, self._risks = self._risks, describe_risks(info)
+        before = self._risks
+        self._risks = describe_risks(info)
         if self._risks and self._risks != before:
             # Hosted servers and restricted users often hide settings or have replicas: log these as info.
             (self._log.warning if unsafe_settings(info) else self._log.info)(self._risks)

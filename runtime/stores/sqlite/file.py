@@ -56,7 +56,8 @@ SHORT_LOG = 700
 SPILL = 8000
 """WAL size in pages at which SQLite checkpoints by itself, during a commit and without marking the file."""
 
-_LOG_HEADER, _FRAME_HEADER = struct.Struct(">8xI4x8s8x"), 24
+_LOG_HEADER = struct.Struct(">8xI4x8s8x")
+_FRAME_HEADER = 24
 
 _LEFT_OPEN = frozenset({sqlite3.SQLITE_IOERR, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_PROTOCOL, sqlite3.SQLITE_INTERNAL})
 """Errors after which an autocommit statement may nevertheless have committed."""

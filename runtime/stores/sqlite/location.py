@@ -78,6 +78,7 @@ class FileGuard:
         if there.st_ino != self._inode:
             raise FileChanged(f"was replaced by another file {_ADVICE}")
         if self._is_lost or not is_same_file(self._connection, self._path):
-            self._is_lost, self._written = True, -1
+            self._is_lost = True
+            self._written = -1
             raise FileChanged(f"was written over {_ADVICE}")
         self._written = there.st_mtime_ns

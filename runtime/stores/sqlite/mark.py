@@ -115,7 +115,8 @@ def why_incomplete(path: Path) -> str:
     if not _size(path) and _size(log) and not _size(path):  # check twice: another process may be creating both
         return _LOG_ALONE.format(path=path)
     for _ in range(100):
-        file, written = read_header(path), _written(log)
+        file = read_header(path)
+        written = _written(log)
         if file is None or file is NONE:
             return ""
         if not written:

@@ -213,7 +213,8 @@ class SQLiteStore:
 
     async def prune(self, now: float) -> int:
         """See `Store`."""
-        total, size = 0, PRUNE_SLICE
+        total = 0
+        size = PRUNE_SLICE
         while True:
             groups = self._file.groups
             count = await self._do(partial(prune, now, size), pages=size // 2)
@@ -225,7 +226,8 @@ class SQLiteStore:
 
     async def close(self) -> None:
         """See `Store`."""
-        thread, self._thread = self._thread, None
+        thread = self._thread
+        self._thread = None
         if thread is not None:
             self._hand_over()
             self._jobs.put(None)

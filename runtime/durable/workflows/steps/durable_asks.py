@@ -44,7 +44,9 @@ async def ask_until_answered(execution: Execution, step: ActiveStep, target: Ste
     An outage raises only if the program has put a time limit on the call, and that has run out.
     """
     actor = execution.actor
-    call, ref, handler = target.call, target.ref, target.handler
+    call = target.call
+    ref = target.ref
+    handler = target.handler
     turn = running_turn()
     assert isinstance(call, partial)
     assert ref is not None
