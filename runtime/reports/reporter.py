@@ -72,12 +72,12 @@ class Reporter:
                 return await list_actors(self._host.classes, self._parts.supervision, details)
             case "tree":
                 census = Census(self._parts.supervision, MAX_LISTED)
-                spawned = sum([(await census.count(actor_class))["spawned"] for actor_class in self._classes()])
+                spawned = sum([(await census.count(actor_class))["spawned"] for actor_class in self._hosted_classes()])
                 return {"total": spawned + census.without_node, "supervised": list(census.supervised.values())}
             case _:
                 raise ValueError(f"it asks for {what!r:.50}; there are {', '.join(REQUESTS)}")
 
-    def _classes(self) -> list[HostedClass]:
+    def _hosted_classes(self) -> list[HostedClass]:
         return [actor_class for actor_class in self._host.classes.by_name.values() if actor_class.name != SYSTEM]
 
     async def _report(self) -> NodeReport:
@@ -94,7 +94,7 @@ class Reporter:
         actors = await census.notable()
         view, waits_for = parts.standing()
         errors: Counter[str] = Counter()
-        for actor_class in self._classes():
+        for actor_class in self._hosted_classes():
             errors.update(actor_class.call_errors)
         leaving = sum(one.leaving for one in view.members)
         suspect = int(stats.get("membership_members_suspect", 0))
@@ -150,7 +150,7 @@ class Reporter:
 
     async def _classes(self, census: Census) -> list[ClassReport]:
         classes: list[ClassReport] = []
-        for actor_class in self._classes():
+        for actor_class in self._hosted_classes():
             calls = self.meter.calls.totals.get(actor_class.name)
             if not (
                 actor_class.cells
