@@ -12,9 +12,6 @@ not outlive it.
 
 This class is what the rest of the runtime sees of an activation. Its attributes are in `cell_state`. The cell of a
 durable actor is a subclass, which overrides the hooks at the end of this file.
-
-A message's *sink* is where its reply goes. The *gate* has the time until which the node's lease lets it run turns. A
-peer's waiting messages are *charged* to its *account*, which limits the memory that they take.
 """
 
 from __future__ import annotations

@@ -9,11 +9,6 @@ the host knows as `supervision`.
 Work on many cells is written as a `Job`: a generator that yields the estimated cost of what it has done, so that it can
 be paused between slices and does not block the event loop. `CHECK`, `UPDATE` and `TASK` are the costs of inspecting an
 item, changing one and waking a task, and `SHORT` is that of one slice.
-
-`actor_class` is the node's record of one actor class. `classes` is its table of them, which also has the view and the owners of
-keys. A *sink* is where a call's replies go; a told message has none. A remote sender spends one *credit* on each
-message, and stops when it has none. A key that is *pinned* stays with a former owner, where its actor *lingers* to
-finish long work. A cell is *paused* while the node may not run it yet.
 """
 
 from __future__ import annotations

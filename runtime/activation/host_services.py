@@ -2,9 +2,6 @@
 
 That is its event loop, log, codec, view and dead letters, its background tasks, and a scheduler for long jobs. A client
 has no more than this. A node's `Host` adds the activations.
-
-A `Job` is a generator that yields the estimated cost of its work. The scheduler runs it in *slices*, between which the
-event loop serves others.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Cuts work on many items into slices, so that the event loop serves calls between them.
 
-A *job* is a generator that yields the estimated cost of each item after handling it. A slice ends when the costs reach
+A job yields the estimated cost of each item after handling it. A slice ends when the costs reach
 a budget. Estimates are used instead of a clock because they include the work that an item leaves to later callbacks,
 and because simulations stay deterministic.
 

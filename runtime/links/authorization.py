@@ -12,9 +12,6 @@ Every way in ends in `AuthorizationGuard.check`, with the real caller, at the no
 first, so that a refusal is cheap. What was allowed is checked again for as long as it waits; see `revocation`.
 
 A link between unlimited nodes without a hook is not checked at all. Every other link gets one of the `frame_filters`.
-
-A *gateway* is the node through which a client calls. A node or a client is *limited* if its certificate has such
-patterns, which are its identity's `allow`.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ accepted keys of the secret, which is the only way for those nodes to learn that
 Nodes of the first release send no token. Their connections close on expiry and are dialled again.
 
 A node that holds the cluster's secret makes its own certificates. Any other has a *credential*, a certificate that was
-*issued* to it and whose expiry is enforced. That is *limited* if it lists what the node may call.
+*issued* to it and whose expiry is enforced.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Filters that authorize the frames of one link before it dispatches them.
 
-`HookFilter` is for a trusted peer of a node that has an `authorize` hook. `LimitedFilter` is for a *limited* node,
-whose certificate lists what it may call. Such a node is a member and runs application code, but a compromised one is
-confined to its patterns. It cannot reply to calls made to other nodes, act for other nodes or clients, spawn or stop
-actors, or send classes or pickles.
+`HookFilter` is for a trusted peer of a node that has an `authorize` hook. `LimitedFilter` is for a limited node. Such a
+node is a member and runs application code, but a compromised one is confined to its patterns. It cannot reply to calls
+made to other nodes, act for other nodes or clients, spawn or stop actors, or send classes or pickles.
 
 The layouts of the frames are listed in `transport.frames`. REQUEST is an ask, the frames that end in _X have options,
 SYSTEM is an RPC, FOR_CLIENT is a call that a gateway makes for a client, and DEFINE gives a handler its number. A

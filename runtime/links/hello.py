@@ -6,7 +6,7 @@ certificate alone, and dropped if a later view pins another key. With ``tls=Fals
 claims is trusted.
 
 Pickles and classes sent by value are code, so they are used only if both hellos allow them. A node never allows them
-for a *limited* peer, whose certificate lists what it may call, and allows them without TLS only if configured to.
+for a limited peer, and allows them without TLS only if configured to.
 """
 
 from __future__ import annotations

@@ -14,9 +14,6 @@ key. `recheck` closes links to non-members whose key was dropped, and links whos
 being renewed (see `certificate_renewal`).
 
 When a member leaves, the others send it BYE once their view has dropped it. Until then it forwards what they send.
-
-A certificate is *issued* unless its node has made it itself, from the secret. It is *limited* if it lists what its node
-may call, in its identity's `allow`. `classes` is the node's table of actor classes, which also has the members.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ nodes have sent to its actors and indexes, because either end may be the only on
 code and there may be thousands of streams, so rounds use at most `SHARE` of the event loop's time, and run less often
 if necessary.
 
-A *sink* is where a call's reply goes: the `PeerLink` to another node, a `SealedReplies` for a client, or an
+A call's reply target shows its origin: it is the `PeerLink` to another node, a `SealedReplies` for a client, or an
 `IdempotentCall` for all callers that have used one idempotency key.
 """
 

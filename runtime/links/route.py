@@ -1,7 +1,6 @@
 """A route: the link that leads from this node to one actor, its credit, and the messages that wait to be sent.
 
-*Credit* is the number of further messages that the actor's mailbox accepts from this node. `routing.routes` resolves
-routes, and `routing.route_sender` sends their messages.
+`routing.routes` resolves routes, and `routing.route_sender` sends their messages.
 """
 
 from __future__ import annotations

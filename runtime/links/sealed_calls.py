@@ -11,7 +11,7 @@ refused, because the node would have to remember the name.
 At the owner, the actor answers such a call through a `SealedReplies`. A client's tell has one too: an exception goes
 back as a dead letter and does not fail the actor. Otherwise a client could crash any actor that it may send a tell to.
 
-A *sink* is anything that takes a call's reply. The identity of an HTTP user is marked as signed by `HTTP_SIGNER`.
+The identity of an HTTP user is marked as signed by `HTTP_SIGNER`.
 """
 
 from __future__ import annotations

@@ -142,8 +142,8 @@ class HostChoice:
                 return node
             ids = tuple(other for other in ids if other != node)
         raise Unreachable(
-            f"only limited nodes host {actor_class.name}, and they run no spawned actors: import its module on a node that "
-            f"has the cluster's secret",
+            f"only limited nodes host {actor_class.name}, and they run no spawned actors: import its module on a "
+            f"node that has the cluster's secret",
             certainty=NOT_SENT,
             actor=display(actor_class.name, key),
         )

@@ -342,8 +342,8 @@ class Registry:
                 else "the actor of this call is stopped if it starts late"
             )
             raise CallTimeout(
-                f"{what} was not started within {self._node_calls.timeout:g} s: node {' and node '.join(nodes)} {part}, "
-                f"and does not answer. Where code blocks that node's event loop, its log names the code. Spawn "
+                f"{what} was not started within {self._node_calls.timeout:g} s: node {' and node '.join(nodes)} "
+                f"{part}, and does not answer. Where code blocks that node's event loop, its log names the code. Spawn "
                 f"{what} again: {retry}",
                 certainty=MAYBE_EXECUTED,
                 actor=what,

@@ -15,4 +15,8 @@ On the receiving node:
 * `forwarded_calls` and `gone_readers` end calls and streams whose other end was lost unseen.
 
 `node_calls` makes the RPCs between nodes, which use the same routes and links.
+
+A tell has the `number` 0, and its sender awaits the future `taken` until it is sent. A route's `blockers` count what
+its messages must wait behind, such as a large message. `runtime.flow` explains credit, and `runtime.links` explains
+gateways, sealed values and limited nodes.
 """

@@ -8,9 +8,6 @@ connect in time.
 So the caller's node asks the members which of its calls they hold, and gives up one that none holds twice in a row.
 Once is not enough, because a call may pass from one member to another between their answers. A member that does not
 say may hold any call: release 0.3 speaks only of tells, and release 0.2 of nothing.
-
-A *gateway* is the node that makes a client's calls. A *sink* is where a call's reply goes, and that of a client's call
-is a `SealedReplies`. A *limited* node has a credential that restricts what it may call, and is not trusted.
 """
 
 from __future__ import annotations

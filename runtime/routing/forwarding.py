@@ -5,10 +5,6 @@ no longer depends on its connection to this node.
 
 A message is packed only when it is sent, because pickle support and the maximum size are negotiated per connection. One
 that cannot be packed fails alone: later messages follow, and the actor's handover is not blocked.
-
-A message's *sink* is where its reply goes, and names the caller's node as its `peer`; a tell has none. A client's call
-has a `SealedReplies`, and its arguments are *sealed*: packed separately, so that only the owner decodes them. `actor_class` is
-the node's record of the actor's class.
 """
 
 from __future__ import annotations

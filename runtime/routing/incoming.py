@@ -11,11 +11,6 @@ here, this module returns it, with `link.grant`. Throughout, `link` is the link 
 comes from this node: it was queued here when its actor moved here, or this node is the gateway of its client.
 
 A `CodecError` that is raised to the link ends the connection. That is for frames which no correct node sends.
-
-A *sink* is where a call's reply goes; a tell has none. A *gateway* is the node that makes a client's calls, whose
-values are *sealed*: packed separately, so that only the actor's node decodes them. A *limited* node has a credential
-that restricts what it may call. `actor_class` is the node's record of an actor class, and `classes` its table of them, which
-also knows the members and the owner of each key.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Delivers the replies of this node's actors to callers on the same node.
 
-An actor answers through a *sink*, which for a remote caller is the link to its node. This is the sink for local ones.
-It behaves like the network in two ways. The caller gets a copy of each mutable value. And a reply is delivered only
-while the node holds its lease, because without it another node may already run the same actor.
+A remote caller's reply target is the link to its node. This is the one for local callers. It behaves like the network
+in two ways. The caller gets a copy of each mutable value. And a reply is delivered only while the node holds its lease,
+because without it another node may already run the same actor.
 """
 
 from __future__ import annotations

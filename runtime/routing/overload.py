@@ -6,10 +6,9 @@ how long a new message would wait. Asks and tells have one each. An estimate is 
 
 While a route has an estimate for asks, its credit is hidden from the router's fast path, so that each ask comes here.
 
-A route's *credit* is the number of further messages that it may send; `RouteSender.set_credit` hides it or shows it,
-depending on whether the route has an estimate. A `RemoteLoad` counts the pending messages of each handler, with all
-tells under the name `TELLS`. Its `too_long` returns the expected wait if that is a reason to refuse, and otherwise
-None. A tell's `taken` is the future that its sender awaits until it is sent.
+`RouteSender.set_credit` hides or shows a route's credit, depending on whether the route has an estimate. A `RemoteLoad`
+counts the pending messages of each handler, with all tells under the name `TELLS`. Its `too_long` returns the expected
+wait if that is a reason to refuse, and otherwise None.
 """
 
 from __future__ import annotations

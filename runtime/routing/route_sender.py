@@ -1,7 +1,7 @@
 """Sends the messages of routes as far as flow control allows, and queues the rest in order.
 
-Each route has *credit*: the number of further messages that its actor's mailbox accepts from this node. Sending spends
-one, and the actor's node returns it in a GRANT frame. A message waits in its route's queue while
+Sending spends one of the route's credits, and the actor's node returns it in a GRANT frame. A message waits in its
+route's queue while
 
 * the route has no credit, or is blocked, mostly by a large message that is still being sent;
 * its link has no connection, or waits for the answer to a ping;
@@ -13,10 +13,7 @@ these checks, the credit is moved to `Route.hidden_credit`. At most one of the t
 A queued message has not been sent. So it can go to another node when its actor moves, and if it fails, then with the
 certainty NOT_SENT.
 
-A message is *nested* if a running turn has sent it. A tell has the `number` 0, and its `taken` is the future that its
-sender awaits until it is sent. A link `is_held` under backpressure, and `is_silent` while its peer is suspected and has
-not answered a ping. A route's `blockers` count what its messages must wait behind, and `ask_load` is set while its
-actor is overloaded. `wire.WINDOW` is a route's whole credit.
+A message is *nested* if a running turn has sent it.
 """
 
 from __future__ import annotations

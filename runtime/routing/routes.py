@@ -6,10 +6,6 @@ current view of the cluster. That of a spawned actor is taken from a cache, or l
 Each ref caches its route, so a message costs no lookup here. A new view makes all routes stale at once, by raising the
 table's `version`, and each is resolved again on its next use. A route with queued messages is resolved at once, so that
 these go to the new owner. The queues are the job of `route_sender`.
-
-A route's *credit* is the number of further messages that it may send, and its `blockers` count what those must wait
-behind, such as a large message. `actor_class` is the node's record of an actor class. `classes` is its table of them, which also
-knows the members and the owner of each key.
 """
 
 from __future__ import annotations

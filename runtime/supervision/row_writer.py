@@ -3,9 +3,6 @@
 Three things in a row can change while its actor runs: the notes, the spec (arguments and placement) and the restart
 policy. A write is complete when all replicas have it. Each actor has at most one write in flight, and the changes that
 are made meanwhile are combined into the next one.
-
-The *notes* are the supervision state that moves with an actor, such as its options and its watches. A row's *leader* is
-the member that decides its changes. `registry.me` is this node's incarnation, or None if it is no member.
 """
 
 from __future__ import annotations

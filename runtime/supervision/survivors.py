@@ -9,10 +9,6 @@ were lost as well are gone for good, and the leader cannot act on what it does n
 
 A leader of release 0.4 or earlier collects no rows. A survivor therefore also looks itself up whenever its row may have
 been lost, and claims its name again if it was. A spawn of that name can get there first, and the survivor then yields.
-
-A *row* is a spawned actor's entry in the registry, and a partition's *leader* is the member that decides the changes of
-its rows. `registry.me` is this node's incarnation, and `registry.find` returns the incarnation that runs an actor, or
-None if it knows of no such actor.
 """
 
 from __future__ import annotations

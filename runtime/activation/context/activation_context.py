@@ -4,9 +4,7 @@ Whatever has an effect outside the actor first checks that the activation was no
 lost, another node may be running the same actor. The context of a durable actor is a subclass, which implements the
 methods that only raise `TypeError` here.
 
-A message's *sink* takes its reply, and its class shows where the message came from: a client (`ClientReplyTarget`), an outbox
-(`DeliveryAttempt`) or a workflow (`WorkflowReplyTarget`). `refuse_between_steps` raises in a workflow's code outside its
-steps, which every replay runs again.
+`refuse_between_steps` raises in a workflow's code outside its steps, which every replay runs again.
 """
 
 from __future__ import annotations

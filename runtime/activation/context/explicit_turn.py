@@ -8,9 +8,6 @@ block's end. So the turn excludes others, and is saved and rolled back, like any
     the block runs                  ◀──     _granted
     __aexit__: _block_ended         ──▶     the stand-in returns or raises; the turn is saved or rolled back
     __aexit__ returns               ◀──     _turn_ended
-
-A *sink* is what takes a turn's result or error. *Readers* are the concurrent calls that an exclusive turn waits for. A
-cell is *sound* while its actor exists, and no other activation can have replaced it.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 One task scans all cells periodically, which is far cheaper than a timer for each. So an actor goes somewhat later than
 its timeout says: by a quarter of the shortest timeout on the node, or more if there are very many actors.
-
-`actor_class` is the node's record of one actor class. A `Job` is a generator that yields the estimated cost of its work, such
-as `CHECK` for one inspection, so that it can be run in slices.
 """
 
 from __future__ import annotations

@@ -5,9 +5,7 @@ has nobody to hand them to, so each actor first works through its mailbox. Calle
 from leaving, in two ways: they *revive* an actor that has ended, or *refill* the mailbox of one that is about to. After
 a few of either, their asks are refused. An ask that a turn waits for is not, because that turn must finish.
 
-An actor *lingers* if its key is *pinned* to this node until its long work is done. A *feed* is a stream without a real
-time limit. A class that `leaves_last` is a built-in one whose data is only in memory, such as that of locks. `actor_class` is
-the node's record of an actor class, and `classes` its table of them.
+A class that `leaves_last` is a built-in one whose data is only in memory, such as that of locks.
 """
 
 from __future__ import annotations

@@ -12,10 +12,6 @@ node leaves (`Host.serves_feeds`). An actor with long work goes through these st
 
 A leaving node waits no longer than `Host.drain` allows. If a member does not honour pins, or does not acknowledge them
 in time, the work gets `Host.move_seconds` like any other.
-
-A *feed* is a stream without a real time limit. A *share* has this node's partitions of one group of classes, and counts
-the activations in each. `actor_class` is the node's record of an actor class, and `classes` its table of them, which also has
-the view and the pins.
 """
 
 from __future__ import annotations

@@ -6,9 +6,7 @@ activation holds, and a durable actor's last save.
 The cell's task may be cancelled at any point, because the end is overdue. That only cuts the current wait short: the
 remaining steps still run, unless the node has stopped.
 
-`supervision` is the node's supervision. A *side turn* is a call that runs beside others. A cell's `requests` are turns
-that go ahead of its mailbox, and its `lifespan` is the task that ran `on_start`. `FENCED` is the reason to end when the
-node was declared lost. A `Job` yields the estimated cost of its work, and a whole `BUDGET` ends its slice.
+A cell's `requests` are turns that go ahead of its mailbox, and its `lifespan` is the task that ran `on_start`.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ nothing to await, so `create_inline` can make it on the stack of its first calle
 ``__init__`` and `on_start` count as the activation's first turn, so they can use the actor's context like a handler.
 
 A durable actor is *dormant* if only work in its stored row has activated it: it exists, but `on_start` waits for its
-first message. A *runner* is one of the pooled tasks in which turns run.
+first message.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """The errors of calls that end without a reply. This module words them; its callers decide when they are due.
 
 An error's *place* says how far the call had got, and its *certainty* whether the handler may have run.
-
-A *sink* takes a call's reply. That of a durable message from an outbox is a `DeliveryAttempt`.
 """
 
 from __future__ import annotations

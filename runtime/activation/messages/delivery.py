@@ -1,8 +1,6 @@
 """The sinks of work that has an id instead of a waiting caller: the code of workflows, and durable messages.
 
 A *sent* message is one of `Context.send`. It stays in its sender's outbox until a delivery has taken effect.
-
-A *sink* takes the result or the error of a turn, usually on behalf of its caller.
 """
 
 from __future__ import annotations

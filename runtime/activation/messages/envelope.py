@@ -2,9 +2,6 @@
 
 A message is *asked* if its sender waits for a reply, and *told* if not. An ask is identified by its sink together with
 its number, which the caller has chosen.
-
-A client calls through a *gateway* node, which passes its arguments and replies on *sealed*: still encoded as the client
-sends and receives them.
 """
 
 from __future__ import annotations

@@ -8,9 +8,8 @@ Clients choose both keys and actors, so their replies have a second limit. These
 counted in bytes per credential and node. Above `CLIENT_BYTES_MAX` that credential's oldest reply is evicted, whichever
 actor holds it. So one client cannot use up the bytes of another.
 
-A *sink* is where a call's reply goes. That of a client's call is a `ClientReplyTarget`, and to *seal* a reply is to encode it
-as the client receives it. A caller is *dismissed* if it must no longer get the reply that it waits for. A parameter
-`once` holds an idempotency key.
+A caller is *dismissed* if it must no longer get the reply that it waits for. A parameter `once` holds an idempotency
+key.
 """
 
 from __future__ import annotations

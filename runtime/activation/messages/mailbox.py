@@ -5,15 +5,14 @@ A message enters in one of two ways: `Host.admit` takes those that are routed he
 The bound is the class's ``mailbox`` option. It slows senders down in two ways:
 
 * A message from this node that finds the queue full is *parked*, and enters in FIFO order as room is freed.
-* A remote sender spends one *credit* for each message, and stops when it has none. While there is room, the credit is
+* A remote sender spends one credit for each message. While there is room, the credit is
   returned as the message arrives. Otherwise it is *withheld* until a message leaves the queue. The effective bound is
   therefore the option plus one credit window per peer.
 
 The bytes of a peer's queued messages are also *charged* to that peer's account, which limits its use of memory across
 all mailboxes (`flow.in_flight`).
 
-A message's `weight` has that account and its bytes; a local message has none. A *sink* is where the reply to an ask
-goes, and `key_of` identifies a message: by its sink and call number, or for a tell by its envelope.
+`key_of` identifies an ask by its reply target and call number, and a tell by its envelope.
 """
 
 from __future__ import annotations

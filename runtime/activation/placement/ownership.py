@@ -19,10 +19,8 @@ class owns all its partitions, so it skips the hash: one count on every partitio
 a view adds another host, the existing activations are counted individually, in slices, and only then is the bulk count
 released.
 
-`actor_class` is the node's record of one actor class, and `classes` its table of them. The *gate* has the time until which the
-lease holds. A *pinned* key stays with its former owner until its actor has finished long work. A share's `open` and
-`draining` are bit masks of partitions, and `Share.leave` returns whether it has emptied a draining one. A `Job` yields
-the estimated cost of its work, such as `CHECK`, so that it can be run in slices.
+A share's `open` and `draining` are bit masks of partitions, and `Share.leave` returns whether it has emptied a draining
+one.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Ends calls early: when their caller cancels them, when their time runs out, or by `Context.cancel`.
 
 A call that still waits is taken out, and has certainly not run. A running call is cancelled for its caller only if its
-handler is `cancellable` or streams; any other runs to its end. A call is identified by its *sink*, which takes its
-reply, and its number.
+handler is `cancellable` or streams; any other runs to its end. A call is identified by its reply target and its number.
 """
 
 from __future__ import annotations

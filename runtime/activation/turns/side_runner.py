@@ -3,8 +3,8 @@
 `SideTurns` records them. An exclusive turn waits until the *readers* have ended, which are the side turns that are
 neither streams nor background calls. A background call waits if too many others are running.
 
-A *runner* is a task from the node's pool. `RunnerPool.begin` runs a coroutine's first step on the caller's stack, and
-returns its *remainder* if it has not finished. A *sink* takes a call's reply.
+`RunnerPool.begin` runs a coroutine's first step on the caller's stack, and returns the remainder if it has not
+finished.
 """
 
 from __future__ import annotations

@@ -6,8 +6,6 @@ the stream here.
 
 A *feed* is a stream whose handler has no real time limit, so that it may be quiet for ever. Other streams are allowed
 to finish before their actor moves, but a quiet feed is not.
-
-A stream's *sink* leads to its reader, and takes its items and its end.
 """
 
 from __future__ import annotations

@@ -7,4 +7,7 @@ A message passes through these modules:
 3. `relay` calls the target's node with a batch of them. `batches` has the values that are exchanged.
 4. `receiver` answers that call, and lets the messages into the target's mailbox through `throttle`.
 5. `inbox` runs each at a durable target, and saves a receipt with its effect.
+
+A *delivery* is one attempt to run a message, and is the reply target of its turn. A *receipt* is a durable target's
+record of the last message from one channel, by which it drops repetitions.
 """

@@ -2,8 +2,6 @@
 
 Anybody who may call that function in the database can name any class and handler, and writes the arguments as JSON. So
 only handlers that opt in are reached, and their arguments are validated against their annotations.
-
-`actor_class` is the node's record of the target's class. It `is_here` if this process has imported the class.
 """
 
 from __future__ import annotations

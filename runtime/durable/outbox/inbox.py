@@ -6,9 +6,8 @@ It is saved in the same write as the message's effect. Numbers only grow, so a m
 A receipt is removed from the store once its sender has no message left. So a message that finds no receipt is either
 the first of its channel, or a late repetition from a paused node. Only the first is still in its sender's row.
 
-A *delivery* is one attempt to run a message. It is the *sink* of the message's envelope, which takes the turn's
-outcome, and its `sender` is the id of the channel. `items` are the entries of the target's row beside its state, with a
-cache of the receipts among them.
+The reply target of the message's envelope is its delivery attempt, whose `sender` is the id of the channel. The row's
+items cache the receipts.
 """
 
 from __future__ import annotations

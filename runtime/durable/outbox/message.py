@@ -1,8 +1,7 @@
 """A message in an outbox, and the form in which it is stored.
 
-A row in the store has *items*, which are pairs of a key and a value beside the actor's state. Each unsent message is
-one item of its sender's row. The key is the outbox's prefix, which ends in a colon, and the message's number in hex.
-So the store returns the messages in the order in which they were sent.
+Each unsent message is one item of its sender's row. The key is the outbox's prefix, which ends in a colon, and the
+message's number in hex. So the store returns the messages in the order in which they were sent.
 """
 
 from __future__ import annotations

@@ -15,9 +15,8 @@ harmless, even by an activation that has ended; `retention.rules` says when that
 dead-lettered only after the target has recorded that it will never handle that number, and later messages follow only
 after that is saved here. A retry gets a new number.
 
-A *channel* is the queue of messages from this sender to one target. The target's record of the last number is its
-*receipt*. The outbox's items lie in one *key range* of the row (an `Extent`), which has the name `OUTBOX` and knows
-their prefix, their count and the size of the largest.
+The outbox's items lie in one *key range* of the row (an `Extent`), which has the name `OUTBOX` and knows their prefix,
+their count and the size of the largest.
 
 References:
     Helland. "Life beyond distributed transactions: an apostate's opinion". CIDR 2007.

@@ -5,8 +5,7 @@ A batch is one call between nodes, which the `BatchReceiver` of the target's nod
 messages are stored, and ``DELIVER_OR_HOLD``, which accepts backpressure. The relay uses the newest that the other node
 offers. A node from before `Context.send` refuses them all, so the messages wait.
 
-A *receipt* is a durable target's record of the last message from one sender, by which it drops repetitions. A message's
-*origin* is its sender's row, with the prefix of the outbox's keys.
+A message's *origin* is its sender's row, with the prefix of the outbox's keys.
 """
 
 from __future__ import annotations

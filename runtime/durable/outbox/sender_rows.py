@@ -3,10 +3,10 @@
 Two decisions rest on that; `retention.rules` gives the reasoning. A target that has no receipt for a message runs it
 only if it still waits. And a receipt may be removed once no message up to its number waits in its channel.
 
-A *channel* is the sequence of messages from one sender to one target. Its id is a hash, which does not reveal the
-sender's row. Where that row is not known otherwise, all rows that have messages are searched.
+A channel's id is a hash, which does not reveal the sender's row. Where that row is not known otherwise, all rows that
+have messages are searched.
 
-A *receipt* is a target's stored record of the last message from one channel. Its key is `RECEIPT` and the channel's id.
+A receipt's key is `RECEIPT` and the channel's id.
 """
 
 from __future__ import annotations

@@ -1,15 +1,10 @@
 """`TransactionalCell`: an activation of a durable actor, which runs each exclusive turn and each hook as a transaction.
 
-A *cell* holds one activation and its mailbox. This subclass claims the actor's row before the actor starts, wraps its
-turns in a `Transaction`, and ends the activation when the claim is in doubt. It knows no feature, such as reminders or
-workflows, by name: those join as participants, and its subclass `DurableCell` routes their messages.
+This subclass of `Cell` claims the actor's row before the actor starts, wraps its turns in a `Transaction`, and ends the
+activation when the claim is in doubt. It knows no feature, such as reminders or workflows, by name: those join as
+participants, and its subclass `DurableCell` routes their messages.
 
 A failed claim fails the waiting calls and is retried with the next call, so an outage of the store ends no actor.
-
-A *participant* adds one feature's changes to each write of the row. The claim is *stale* once another activation may
-own the row, or the outcome of a write is unknown. A *sink* takes a turn's reply, and its class shows where the message
-came from: `DeliveryAttempt` for a sent message or maintenance, `WorkflowReplyTarget` for a workflow's code. `kind` is the
-node's record of the actor's class.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ the handler running again. A stored reply is a list:
 
 If the call is a step of a workflow, the reply is also saved as a *receipt*: an item of the row that stays for as long
 as the workflow needs it (`step_receipts`). The handler of a step with ``once=True`` must not run again after it was cut
-off. The *sink* of a keyed call takes its reply, and has its idempotency key.
+off. The reply target of a keyed call has its idempotency key.
 """
 
 from __future__ import annotations

@@ -7,8 +7,6 @@ They do two things:
 
 Both wait a little, because the actor's next own write does most of that anyway. Other parts of the runtime also use
 `run` to change an actor's row in a turn of their own.
-
-A *participant* is a feature, such as the outbox, that adds its changes to the actor's writes.
 """
 
 from __future__ import annotations

@@ -9,11 +9,7 @@ After a failed write:
 * If it was fenced or its outcome is unknown, the claim is *stale*. The next message claims the row again, which fences
   any write still in flight and reads the actual state.
 
-A row has a *payload* with the encoded state, *items* such as the elements of stored collections, stored replies, and a
-*due* time at which its actor must be activated. If it has items, its payload begins with a *head* that describes them.
-
-A *participant* adds one feature's changes to each write. The due time `AT_ONCE` is long past, so that whichever node
-owns the actor activates it.
+The due time `AT_ONCE` is long past, so that whichever node owns the actor activates it.
 """
 
 from __future__ import annotations

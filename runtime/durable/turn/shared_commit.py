@@ -8,9 +8,6 @@ A turn that asks another actor, saves, or takes long has the turns before it wri
 into that write. They are hidden only for the two moments in which the write is planned and is recorded as committed, so
 its handler can keep running.
 
-A *sink* takes a turn's reply. *Items* are the entries of the actor's row beside its state, and a *receipt* is the item
-which records that a sent message was handled. A *participant*, such as the outbox, adds its own changes to each write.
-
 References:
     DeWitt and others. "Implementation techniques for main memory database systems". SIGMOD 1984: group commit.
 """

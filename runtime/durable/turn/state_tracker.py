@@ -9,8 +9,7 @@ of its own (`maintenance`). If that is impossible, it is logged.
 
 The state of a built-in actor, such as a queue, is not *guarded*: ringcast's own code needs none of these precautions.
 
-The activation's claim on its row is *stale* once another activation may own the row, or the outcome of a write is
-unknown. The activation then ends, so nothing needs to be restored.
+An activation whose claim is stale ends, so nothing needs to be restored.
 """
 
 from __future__ import annotations

@@ -11,9 +11,8 @@
 A turn that raises or cannot be saved is rolled back, and its effects are dropped. A handler may also *save early*, with
 ``context.save()``. That saves and releases what it has done so far, and a later rollback goes back only to there.
 
-*Items* are the entries of the row beside the state, such as the elements of stored collections. A *participant* adds
-one feature's changes to the write, as the outbox does. A *carrier* is a participant that makes the write itself, in a
-transaction of the application's database. An error's certainty NOT_SENT says that the write was certainly not applied.
+A *carrier* is a participant that makes the write itself, in a transaction of the application's database. An error's
+certainty NOT_SENT says that the write was certainly not applied.
 
 References:
     Strom, Yemini. "Optimistic recovery in distributed systems". TOCS 1985: output commit.

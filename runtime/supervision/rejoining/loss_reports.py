@@ -2,9 +2,6 @@
 
 An actor that its node does not bring back may still be spawned again by its parent or by the application. So it is
 logged only if it is still missing a while after the node has rejoined.
-
-A *fence* ends all of a node's activations, because the other members may have declared it lost. A *row* is a spawned
-actor's entry in the registry. A `TEMPORARY` actor is never restarted.
 """
 
 from __future__ import annotations

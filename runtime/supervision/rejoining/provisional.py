@@ -5,8 +5,7 @@ have not come back, for example. A spawn normally leaves a running actor as it i
 
 So an actor that a node has brought back is *provisional* until the next spawn of its name. If that spawn describes the
 same actor, it confirms it. Otherwise the actor is stopped, and the spawn starts a new one. The mark is among the
-`ChildOptions` in the actor's registry row, so it moves with the actor. A *spec* is the encoded form of an actor's
-arguments and placement.
+`ChildOptions` in the actor's registry row, so it moves with the actor.
 """
 
 from __future__ import annotations

@@ -10,11 +10,6 @@ but on a small network all nodes are often fenced together. So each node saves w
 4. It gives each supervisor the children that were added or removed at run time (`tree_changes`).
 
 If stops may be missing from the log, the node brings back only what release 0.4 did.
-
-A *row* is a spawned actor's entry in the registry, and its `claim` is the id of the spawn. That id holds the actor's
-*origin*, by which a logged stop says which start it cancels. A *generation* is one chain of views, and is named by
-`View.lineage`. A cluster is *decided by the store* if the store, and not a majority, says which members continue; a
-*takeover* then founds a new generation. `registry.me` is this node's incarnation, or None if it is no member.
 """
 
 from __future__ import annotations

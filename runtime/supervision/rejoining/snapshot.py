@@ -1,8 +1,4 @@
-"""What a node knew at its fence, and the rules for which of these actors it brings back after rejoining.
-
-A *fence* ends all of a node's activations, because the other members may have declared it lost. A *generation* is one
-chain of views. A cluster is *decided by the store* if the store, and not a majority, says which members continue.
-"""
+"""What a node knew at its fence, and the rules for which of these actors it brings back after rejoining."""
 
 from __future__ import annotations
 

@@ -8,9 +8,7 @@
 Nodes of release 0.4 and earlier report no stops. While one is a member, the log counts as incomplete. Limited nodes may
 not call other members, and take no part.
 
-An actor's *origin* identifies the call that started it, and is stored in the claim id of its registry row. A
-*generation* is one chain of views, named by `View.lineage`. A *limited* node has a credential that restricts what it
-may call. Members that report stops announce the feature `rpc.STOPS`.
+Members that report stops announce the feature `rpc.STOPS`.
 """
 
 from __future__ import annotations

@@ -6,10 +6,6 @@ supervisor its changes, and which children have finished. All of that is idempot
 
 A child that was removed or has finished should not even start. A supervisor that is claimed again has those names in
 its row. It carries the names for the inner supervisors too, because it declares these anew, with new rows.
-
-A *row* is a spawned actor's entry in the registry, and its *notes* hold the declared children that a supervisor
-*skips*: those that were removed, and the *completions*, whose children have had their run or were replaced by added
-ones. A *fence* ends all of a node's activations, because the other members may have declared it lost.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ failed child. A child is started only if it has gone down or moved since its las
 
 A child's *phase* is `UP`, `STARTING`, `DOWN` (it waits for its turn to start), `AWAY` (it has lost its node),
 `UNCERTAIN` (it may be running) or `GONE`. `MAY_RUN` are the phases in which it may have an activation. Its *rank* is
-its position in start order. To *halt* a child is to end its activation and keep its mailbox, for a restart.
+its position in start order.
 
 References:
     Erlang/OTP. "Supervisor Behaviour", and the reference manual of ``supervisor``.

@@ -6,8 +6,6 @@ twice, and only a part on which both evaluations agree can have changed, however
 
 That misses a part that differs by the minute or by the node. But a release replaces every node, so an actor sees at
 most two releases before it must get that of its own node. A third value on one node therefore needs no restart.
-
-A *spec* is the encoded form of an actor's arguments and placement, as its registry row has it.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """Tells the registry, the supervisor and the watchers that a spawned actor has left this node: it has ended, or moves.
 
 The reports run in the background. A call of ``stop`` waits for them, and so does a node before it leaves.
-
-A *row* is a spawned actor's entry in the registry. `registry.me` is this node's incarnation, or None if it is no
-member. The reason `FENCED` says that the node was declared lost, and "leaving" that it leaves in good order. A
-`TRANSIENT` actor is restarted only after a failure.
 """
 
 from __future__ import annotations

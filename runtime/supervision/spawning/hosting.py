@@ -1,10 +1,4 @@
-"""Spawning, on the node that runs the actor: creates its cell when the leader of its registry row says so.
-
-A *row* is a spawned actor's entry in the replicated registry, and its *leader* is the member that decides its changes.
-The row's `claim` is the id of the spawn, its `spec` has the encoded arguments and placement, and its `notes` the
-supervision state that moves with the actor. `registry.me` is this node's incarnation. `actor_class` is the node's record of an
-actor class, which `is_here` if this process has imported it.
-"""
+"""Spawning, on the node that runs the actor: creates its cell when the leader of its registry row says so."""
 
 from __future__ import annotations
 

@@ -3,10 +3,7 @@
 A spawn first adds the child to its parent, and then *claims* its row in the registry. The row's leader either has the
 actor started on some node, or answers with the living actor of that name.
 
-A *row* is a spawned actor's entry in the replicated registry, and its *leader* is the member that decides its changes.
-A *spec* is the encoded form of an actor's arguments and placement. A *held* actor gets a cell, and starts only when its
-supervisor says so. A node *stands by* while it has no view, because nodes that it cannot reach serve its cluster.
-`actor_class` is the node's record of an actor class, and `classes` its table of them.
+A node *stands by* while it has no view, because nodes that it cannot reach serve its cluster.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """``stop``, on the node of the caller: finds the actor's node, and repeats the order while the actor moves.
 
 `trees.child_side` carries the order out on that node.
-
-A *row* is a spawned actor's entry in the registry, and its *leader* is the member that decides its changes. An attempt
-returns None when it is done, and a `TryAgain`, such as `AT_ONCE`, to be repeated.
 """
 
 from __future__ import annotations

@@ -3,9 +3,7 @@
 Such a child is *away*. The registry either finds it another node, from which it reports, or ends it. Its later siblings
 may *expect* it for a short while, so that children which move together start in order.
 
-A *row* is a spawned actor's entry in the registry, and its *leader* is the member that decides its changes. A parent
-`orders_children` if it declares them or restarts them in groups. The methods of `children` are the supervisor's rules:
-they take an event, and return directives for the `executor`.
+A parent `orders_children` if it declares them or restarts them in groups.
 """
 
 from __future__ import annotations

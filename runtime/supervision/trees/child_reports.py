@@ -2,10 +2,6 @@
 
 If the supervisor has ended or does not know the child, the child becomes an *orphan*: this node's root supervises it,
 until a parent claims it again.
-
-The events are `UP`, `FAILED`, `ENDED` (by itself, without an error), `HALTED` (by its supervisor, for a restart) and
-`GONE` (permanently). A `PROBE` only asks whether the supervisor still knows the child. A *spec* is the encoded form of
-an actor's arguments and placement.
 """
 
 from __future__ import annotations

@@ -1,12 +1,7 @@
 """On a child's node: carries out the orders to start, halt, remove or stop it.
 
-To *halt* an actor is to end its activation and keep its cell, so that it can start again with its mailbox. A supervisor
-on another node repeats unanswered orders, so each may arrive twice. An answer of None means "the actor is not here",
-and makes the sender look it up again.
-
-A spawned actor is *down* while it has a cell but no activation, and waits for its supervisor's order. A node is
-*fenced* if it was declared lost, which ends all its activations with the reason `FENCED`. `registry.me` is this node's
-incarnation.
+A supervisor on another node repeats unanswered orders, so each may arrive twice. An answer of None means "the actor is
+not here", and makes the sender look it up again.
 """
 
 from __future__ import annotations

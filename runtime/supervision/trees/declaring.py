@@ -6,9 +6,6 @@ no longer declared.
 
 Every start leaves out the children that were *removed*. A start after a move also leaves out the declarations that are
 *completed*: their children have had their run, or another child was added in their place.
-
-The *rules* are the supervisor's state machine, `SupervisedChildren`. A child that is created *held* gets a cell, and
-starts only when the rules say so. `actor_class` is the node's record of an actor class.
 """
 
 from __future__ import annotations

@@ -3,11 +3,9 @@
 A child on this node gets its order by a plain call. Consecutive children on one other node get theirs in a batch, which
 falls back to single orders if it fails. The result of each order goes back to the rules as an event.
 
-To *halt* a child is to end its activation and keep its mailbox, for a restart. A `TEMPORARY` child is never restarted,
-and a `TRANSIENT` one only after a failure. `mark_completed` records that a declared child with such a policy has had
-its run, so that a move of its supervisor does not start it again. `call_host_of` follows a child that moves, and
-returns None if it has ended. `children.awaited` and `children.stopping` are the children whose start and stop the rules
-are waiting for.
+`mark_completed` records that a declared child with such a policy has had its run, so that a move of its supervisor does
+not start it again. `call_host_of` follows a child that moves, and returns None if it has ended. `children.awaited` and
+`children.stopping` are the children whose start and stop the rules are waiting for.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 The child's node keeps the declaration for the child's next start, and writes it into its row. If the child runs with
 other arguments, it is a *suspect*. An argument such as the time of day differs without any change to the code, so
 ``children()`` is evaluated a second time, a moment later, before a suspect is restarted; see `spawning.arguments`.
-
-A *spec* is the encoded form of an actor's constructor arguments and placement.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Finds the node of a child or of a supervisor, and sends requests that follow it when it moves.
-
-A spawned actor's location is in its row in the registry, and the row's *leader* is the member that answers for it. An
-attempt returns a `TryAgain`, such as `AT_ONCE`, to be repeated.
-"""
+"""Finds the node of a child or of a supervisor, and sends requests that follow it when it moves."""
 
 from __future__ import annotations
 

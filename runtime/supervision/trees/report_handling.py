@@ -1,10 +1,4 @@
-"""On a supervisor's node: gives its children's events to the rules, and records which declared children are over.
-
-The *rules* are the supervisor's state machine, which returns directives for the `executor`. The event `GONE` says that
-a child has ended permanently, and a `PROBE` only asks whether the supervisor knows the child. A child that it does not
-accept becomes an *orphan*, which the root supervises. A supervisor's *row* is its entry in the registry, which lists
-the declared children that it *skips* at later starts.
-"""
+"""On a supervisor's node: gives its children's events to the rules, and records which declared children are over."""
 
 from __future__ import annotations
 

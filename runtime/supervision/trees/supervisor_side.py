@@ -1,9 +1,4 @@
-"""What happens to an actor's children when that actor, their supervisor, starts, stops or moves.
-
-The *rules* are the supervisor's state machine, `SupervisedChildren`, which returns directives for the `executor`. A
-*row* is a spawned actor's entry in the registry. A child is *away* while it has no node, and its later siblings may
-*expect* it, that is wait briefly for its return. A node is *fenced* if it was declared lost.
-"""
+"""What happens to an actor's children when that actor, their supervisor, starts, stops or moves."""
 
 from __future__ import annotations
 

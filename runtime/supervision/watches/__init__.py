@@ -15,7 +15,7 @@ watcher and target, and a notice ends all watches that began before it. To detec
 in which it began, and the owner records the view of the last notice. A watch ends when `on_terminated` starts; a notice
 that is still in a mailbox moves with the watch.
 
-A *limited* node, whose credential does not make it a full member, may not watch remote actors or send notices.
+A limited node may not watch remote actors or send notices.
 
 | On the watcher's node | Elsewhere |
 | --- | --- |

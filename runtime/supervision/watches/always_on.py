@@ -6,9 +6,7 @@ When the cell is removed, its node follows the actor: it activates it anew, or h
 If that node is lost, a durable actor is found by its row in the store, which a reminder keeps due. Any other has a
 record on two backups, which hand it over as they do a watch (`backups`).
 
-A request's *origin* identifies it in the log of deliberate stops, so that a stop can cancel it on every node. A node is
-*fenced* if it was declared lost, which ends all its activations with the reason `FENCED`. `STOPPED_REASONS` are those
-with which an actor has ended, rather than moved or gone idle.
+A request's *origin* identifies it in the log of deliberate stops, so that a stop can cancel it on every node.
 """
 
 from __future__ import annotations

@@ -12,8 +12,7 @@ notice could only go to the lost node, so the backup then asks the target's node
 A limited node has no backups, because no member would accept its records. It may not watch either, so a backup takes
 over the watch itself if the new owner is limited.
 
-A *limited* node has a credential that restricts what it may call. A valid, unlimited one makes it *unrestricted*.
-`registry.me` is this node's incarnation. The RPC methods `WITNESS` and `UNWITNESS` store and delete records.
+The RPC methods `WITNESS` and `UNWITNESS` store and delete records.
 """
 
 from __future__ import annotations

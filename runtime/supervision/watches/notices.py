@@ -2,9 +2,6 @@
 
 An actor's watch stays in the table until its `on_terminated` begins. So a notice that still waits in a mailbox moves
 with the watch, and is delivered again if it leaves the mailbox without a turn.
-
-A *notice* is a call of `on_terminated`. A watch *fires* when its target has ended. A keyed watcher's watch is *handed
-over* to the watcher's new owner after a move, and *backups* on other nodes do so if this node is lost.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """On the watcher's node: finds a watch's target, and registers the watch with the target's node.
 
-A watch *fires* when its target has ended. A spawned target's *claim* is the id of the spawn that created it, which
-tells it from a later actor of its name. A *limited* node has a credential that restricts what it may call. An attempt
-returns None when it is done, and a `TryAgain`, such as `AT_ONCE`, to be repeated.
+A spawned target's *claim* is the id of the spawn that created it, which tells it from a later actor of its name.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""The watches that the actors and the application code of one node hold.
-
-A watch *fires* when its target has ended, and an actor then gets a *notice*: a call of its `on_terminated`. A
-*handover* passes a keyed watcher's watch to its new owner, and *backups* on other nodes do so if this node is lost.
-"""
+"""The watches that the actors and the application code of one node hold."""
 
 from __future__ import annotations
 

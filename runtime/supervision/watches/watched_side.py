@@ -2,8 +2,8 @@
 
 If a watcher's node is lost, its watches are dropped here. The node that takes them over registers them again.
 
-A *limited* node has a credential that restricts what it may call. Members accept replies from it, but no notices of an
-actor's end. The watcher's node therefore long-polls a limited node with the RPC method `END_OF`.
+Members accept replies from a limited node, but no notices of an actor's end. The watcher's node therefore long-polls a
+limited node with the RPC method `END_OF`.
 """
 
 from __future__ import annotations

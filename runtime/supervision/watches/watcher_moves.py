@@ -5,10 +5,6 @@ if the watcher moves to one, the watch stays behind and is handed over only once
 
 A spawned watcher restores its watches from its row. Its leaving node only passes on the ends of keyed targets that
 happen during the move, which nobody else remembers.
-
-A watch *fires* when its target has ended. A *limited* node has a credential that restricts what it may call. A valid,
-unlimited one makes it *unrestricted*. A spawned actor's *row* is its entry in the registry. A node is *fenced* if
-it was declared lost, which ends all its activations with the reason `FENCED`.
 """
 
 from __future__ import annotations

@@ -2,10 +2,6 @@
 
 A watch of application code stays on its node. If the cluster removes that node, the watch asks all members for the
 stops that it has missed, once the node has rejoined.
-
-A watch *fires* when its target has ended, and an actor then gets a *notice*: a call of its `on_terminated`. A
-*handover* passes a keyed watcher's watch to its new owner. A spawned watcher has its watches in its *row*, its entry in
-the registry. `STOPPED_REASONS` are those with which an actor has ended, rather than moved or gone idle.
 """
 
 from __future__ import annotations

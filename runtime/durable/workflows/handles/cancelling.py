@@ -3,9 +3,6 @@
 The request of a handle is a message, and normally gets its turn like any other. But a Stop button must not wait behind
 a full mailbox while the run goes on. So at a busy actor it is saved with the runs' own records, which go first. It
 still lets the earlier messages go ahead unless they take long, since one may be a signal that the run must see first.
-
-The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction. The *sink* of a
-message is where its reply goes, and is a `IdempotentCall` if the message has an idempotency key.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Describes a run and its steps as plain data, for handles and operators. No I/O and no clock.
 
-A record is *open* while its step has no outcome, and its ``order`` is its place in the history. *Internal* records are
-the engine's own, such as timers, and are not shown. A step is *parked* while it waits for a child workflow that has
-promised to wake the run.
+The engine's internal records, such as timers, are not shown.
 """
 
 from __future__ import annotations

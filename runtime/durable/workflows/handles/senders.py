@@ -3,8 +3,7 @@
 Only those may cancel a run by force, or answer an approval that is not exposed. An ``authorize`` hook cannot grant
 either: one that allows the operation ``cancel`` must not let a user skip a refund.
 
-The *sink* of a message is where its reply goes, and so tells who has sent it. A `IdempotentCall` wraps the sinks of
-calls with an idempotency key.
+A message's reply target shows who has sent it. An `IdempotentCall` wraps those of calls with an idempotency key.
 """
 
 from __future__ import annotations

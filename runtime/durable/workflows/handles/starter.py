@@ -2,10 +2,6 @@
 
 That turn does not run the workflow. It saves the call as a new run, or finds the run that the call's idempotency key
 already has. The run gets its execution once the write has succeeded, and the actor is free for its next message.
-
-The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction, and `transact`
-runs a coroutine as such a transaction and saves it. The *sink* of a message is where its reply goes. A *parent* is a
-workflow that calls this one as a step. It is *parked* once it has been promised a wake-up instead of an answer.
 """
 
 from __future__ import annotations

@@ -9,9 +9,9 @@ that None.
 The empty items are heartbeats, by which a handle knows that the node is still there. A stream holds no turn. It does
 not keep its actor from moving either: it is cut off, and the handle opens another at the new node.
 
-The *cell* is the actor's activation, and the *sink* of a request is where its replies go. A run that was found is a
-`WorkflowRun` if it is live, an `ArchivedRun` if it has ended and is kept, and a `StoredReply` if only its outcome is
-left. A live run's *feed* holds the events that its steps emit, and wakes those who wait for any change of the run.
+A run that was found is a `WorkflowRun` if it is live, an `ArchivedRun` if it has ended and is kept, and a `StoredReply`
+if only its outcome is left. A live run's *feed* holds the events that its steps emit, and wakes those who wait for any
+change of the run.
 """
 
 from __future__ import annotations

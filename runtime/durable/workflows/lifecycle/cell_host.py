@@ -1,7 +1,4 @@
-"""`CellHost`: implements `ActorHost` for the cell of a durable actor. The protocol documents each member.
-
-The *cell* is the runtime's object for one activation of an actor, and its *host* is the node.
-"""
+"""`CellHost`: implements `ActorHost` for the cell of a durable actor. The protocol documents each member."""
 
 from __future__ import annotations
 

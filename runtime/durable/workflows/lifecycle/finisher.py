@@ -5,10 +5,6 @@ moves the run into the archive if its handler has ``keep=``, if it was started f
 
 A failure must not go unnoticed. So if no caller is there to get it, the run is not deleted. It is *put aside*: it stays
 with the status ``failed`` until a call with its key comes, or an operator retries or drops it.
-
-The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction, and the *writer*
-saves such changes in turns of its own. A *parent* is a workflow that has called this run as a step. It is *parked* if
-it was promised a wake-up, so that it may leave memory until this run ends.
 """
 
 from __future__ import annotations

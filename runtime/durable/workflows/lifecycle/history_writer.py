@@ -4,8 +4,8 @@ A run holds no turn, but only a turn may write the actor's row. So the writer ta
 the mailbox. Each of them saves all changes that are waiting, so many steps and runs share one write. A write that fails
 is tried again for as long as the activation lasts.
 
-The *cell* is the actor's activation. It is *sound* while its state is known to match its row, and otherwise can save
-nothing more. A *change* is a function that *stages* something, which means that it adds it to the open transaction.
+Each change is a function that stages something. A cell that is no longer sound, because its state may not match its
+row, can save nothing more.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ def _writer_message(class_name: str) -> Message:
 class HistoryWriter:
     """The unsaved changes of one activation's runs.
 
-    Towards the cell it plays two parts: the `TurnRequest` that asks for a turn, and the `ReplyTarget` that hears how that turn
-    has ended.
+    For the cell it has two roles: the `TurnRequest` that asks for a turn, and the `ReplyTarget` that hears how that
+    turn has ended.
     """
 
     task = None

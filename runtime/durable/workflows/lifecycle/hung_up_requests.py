@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 def keep_without_caller(cell: Cell, reply_to: ReplyTarget, number: int) -> bool:
     """If a cancelled ask is an HTTP user's, and has yet to start its run, leave it where it waits and return True.
 
-    `cell` is the actor's activation. `reply_to`, where the reply would go, and `number` identify the ask. It is either in
-    the mailbox, or *parked* in front of it because the mailbox is full.
+    `reply_to` and `number` identify the ask. It is either in the mailbox, or *parked* in front of it because the
+    mailbox is full.
     """
     parked = cell.parked.get((reply_to, number)) if cell.parked else None
     envelope = cell.find((reply_to, number)) if parked is None else parked[0]

@@ -1,9 +1,6 @@
 """A fast path for saving records: a turn that changes only the row's items, and leaves the state as it was saved.
 
 Most steps end with such a write. It runs no handler, so it needs no task, and no copy of the state to roll back to.
-
-The *cell* is the actor's activation. *Items* are the entries that are stored beside the state in the actor's row, such
-as the records of steps. The row's *head* says which ranges of items it has.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ A run that must wait is saved as *queued*. The write that ends a run, or marks i
 So at most one run of a queue has begun, wherever a crash comes. With ``concurrency=``, the next one asks for a slot
 instead, and stays queued until it has one.
 
-To *stage* a change is to add it to the actor's open transaction. When a write has cleared a run's ``is_queued``, the
-runner gives that run an execution. ``overlap="allow"``, the default, lets runs execute side by side.
+When a write has cleared a run's ``is_queued``, the runner gives that run an execution. ``overlap="allow"``, the
+default, lets runs execute side by side.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 Two things make that more than starting each run. A run may be what has crashed the previous process, so each resumption
 of a running run is counted first. And the actor's messages must wait until the runs are back at their conditions.
-
-The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction, and the *writer*
-saves such changes in turns of its own. The *index* lists the runs of a class by their status.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""The write with which a run continues as new. Its header, its callers and its place in its queue stay as they are.
-
-A *round* is the part of a run between two calls of ``continue_as_new``, and has a history of its own. A record's
-``order`` is its place in that history. The run's *extras* are a stored record of facts that outlast a round.
-"""
+"""The write with which a run continues as new. Its header, its callers and its place in its queue stay as they are."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""`RunBinding`: implements `RunHost`, by binding the parts of an activation to one run.
-
-The *cell* is the actor's activation. To *stage* a change is to add it to the actor's open transaction. A run's *extras*
-are stored facts that outlast a *round*, which is the part of a run between two calls of ``continue_as_new``.
-"""
+"""`RunBinding`: implements `RunHost`, by binding the parts of an activation to one run."""
 
 from __future__ import annotations
 

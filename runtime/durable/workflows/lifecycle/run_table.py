@@ -3,10 +3,8 @@
 Runs are written with the actor's row, in the same transaction as its state. A method whose name begins with ``stage``
 adds a change to that transaction. The `WorkflowRun` objects change only in `commit`, when the write has succeeded.
 
-A run is stored as *items* of that row: its header, its call, and its records. A record's ``order`` is its place in the
-history. The *metadata* and the *extras* are two special records with further facts, and outlast a *round*, which is the
-part of a run between two calls of ``continue_as_new``. The row's head has an *extent* for the runs, which holds their
-key prefix, their number, and the size of their largest item. The *index* lists a class's runs by their status.
+A run is stored as items of that row: its header, its call, and its records. The row's head has an extent for the runs,
+which holds their key prefix, their number, and the size of their largest item.
 """
 
 from __future__ import annotations

@@ -4,10 +4,6 @@ A message to a workflow is a turn that only saves the call. When that write has 
 Each activation loads all runs of its actor and gives each one an execution, and evicts them when it ends.
 
 The runner takes part in each transaction of the actor, so changes to runs are saved or undone together with its state.
-
-The *cell* is the activation. To *stage* a change is to add it to the actor's open transaction. A run's *extras* are
-stored facts beside its header, and an *outline* is the summary of its history that a replay needs. A row is *due* from
-the time at which a node's poll of the store is to activate its actor, and `AT_ONCE` makes it due now.
 """
 
 from __future__ import annotations

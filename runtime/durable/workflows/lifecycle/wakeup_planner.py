@@ -8,8 +8,8 @@ Nodes poll the store for rows that are due. Nothing else resumes a run whose act
   its parent.
 * A row with a failed or blocked run stays due, so that each new owner of the actor learns of that run.
 
-To *stage* a change is to add it to the actor's open transaction. A run *is waiting* if none of its code runs, and is
-then saved as *suspended*. It *may leave* memory if it also needs nothing there, such as a timer of asyncio or a lock.
+A run *is waiting* if none of its code runs, and is then saved as *suspended*. It *may leave* memory if it also needs
+nothing there, such as a timer of asyncio or a lock.
 """
 
 from __future__ import annotations

@@ -2,10 +2,6 @@
 
 By default the engine infers what a deployment has changed, and carries on. Each inference is logged when it is made.
 A workflow with ``strict=True`` is blocked instead.
-
-A record's ``order`` is its place in the history. A step is *reached* when the handler calls it, and *open* while it has
-no outcome. The *outline* is a summary of the history as it was when this execution began. The run's *extras* are stored
-facts about it that outlast an execution.
 """
 
 from __future__ import annotations

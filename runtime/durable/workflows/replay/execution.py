@@ -5,10 +5,6 @@ This class has the state of that trip, and records the outcomes of its steps. `h
 
 An execution is no call of its actor, so a run that waits keeps the actor neither in memory nor from moving. When the
 activation ends, the execution is *evicted*: its tasks are cancelled, and nothing that they still do is recorded.
-
-A step's *phase* goes from `HELD` (it may not start yet) through `OPEN` (it runs or waits), perhaps `INTERRUPTED` (the
-run was cancelled), and `ENDING` (its outcome is being saved) to `SAVED`. To *stage* a change is to add it to the
-actor's open transaction. A record's ``order`` is its place in the history.
 """
 
 from __future__ import annotations

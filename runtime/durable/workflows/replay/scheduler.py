@@ -7,7 +7,6 @@ execution is no exception: a step's outcome is saved, and is then delivered from
 Timers of asyncio and cancellations of the run are outcomes too. If no task reaches the next outcome, the replay has
 stalled, and the rules in `stall` decide what happens.
 
-A step is *inserted* if a deployment has added it in front of recorded outcomes, so that it starts during the replay.
 ``order.position`` is the place in the history of the last outcome that was delivered or skipped. To *release* a step is
 to let its task continue, which starts the step or returns its outcome.
 """

@@ -8,10 +8,6 @@ Every kind of step goes the same way:
 
 Nothing else ends a step. Even when the handler cancels it, as a timeout does, that is first saved as the outcome
 ``ABANDONED``, and the `CancelledError` is raised in its turn. So a replay sees everything in the same order.
-
-A step's *phase* goes from `HELD` (it may not start yet) through `OPEN` (it runs or waits), perhaps `INTERRUPTED` (the
-run was cancelled), and `ENDING` (its outcome is being saved) to `SAVED`. A step is *inserted* if a deployment has added
-it in front of recorded outcomes, and *spared* if it is part of a compensation, which no cancellation interrupts.
 """
 
 from __future__ import annotations

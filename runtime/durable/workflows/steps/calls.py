@@ -9,9 +9,8 @@ How a try is made depends on what the step calls:
 With ``once=True``, the beginning of a try is saved first: here, or by the durable actor that is asked. A try that is
 cut short by an outage is repeated, and does not count; see `outages`.
 
-A record is *open* while its step has no outcome. A step is *abandoned* if the handler has cancelled its task, as a
-timeout does. `Execution.finish` saves an outcome and waits for the write. `Execution.check_open` raises if the run was
-cancelled or its execution was evicted.
+A step is *abandoned* if the handler has cancelled its task, as a timeout does. `Execution.finish` saves an outcome and
+waits for the write. `Execution.check_open` raises if the run was cancelled or its execution was evicted.
 """
 
 from __future__ import annotations
