@@ -1,7 +1,7 @@
 """``python make.py demo`` and ``python make.py test`` stand for those two targets on Windows, which has no make.
 
 Each installs what it needs into ``.venv``. Further arguments go to the demo or to pytest. The tests are those in
-``tests/windows/chosen.txt``, unless an argument names others.
+``tests/platforms/windows/chosen.txt``, unless an argument names others.
 """
 
 import os
@@ -43,7 +43,7 @@ def main(target: str = "", *arguments: str) -> None:
     elif target == "test":
         install("test")
         named = any(os.path.normpath(argument).startswith("tests") for argument in arguments)
-        chosen = [] if named else ["@tests/windows/chosen.txt"]
+        chosen = [] if named else ["@tests/platforms/windows/chosen.txt"]
         run("-m", "pytest", "-n", "3", "--dist", "worksteal", "-m", "not slow", *chosen, *arguments)
     else:
         sys.exit("usage: python make.py demo|test [ARGUMENTS...]")

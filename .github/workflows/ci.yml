@@ -52,6 +52,6 @@ jobs:
         run: |
           "$PGBIN/initdb" --pgdata "$RUNNER_TEMP/postgresql" --username ringcast --auth trust --encoding UTF8 --no-locale
           "$PGBIN/pg_ctl" start --pgdata "$RUNNER_TEMP/postgresql" --log "$RUNNER_TEMP/postgresql.log"
-      - run: python -m tests.windows.steps
+      - run: python -m tests.platforms.windows.steps
         env:
           TESTS_POSTGRESQL: postgresql://ringcast@127.0.0.1:5432/postgres

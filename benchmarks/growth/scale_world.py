@@ -12,7 +12,7 @@ from ringcast.discovery.messages.codec import MembershipCodec, Rejected
 from ringcast.discovery.messages.membership import Exchange, MembershipPacket
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.swim.gossip import GossipQueue
-from tests.properties.test_swim_cluster import Host, Network
+from tests.unit.properties.test_swim_cluster import Host, Network
 
 __all__ = ["Counted"]
 

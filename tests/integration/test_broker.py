@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.project.test_docs import DOCS, LIMIT, blocks, session
 from tests.servers import free_port, program
-from tests.test_docs import DOCS, LIMIT, blocks, session
 
 pytestmark = pytest.mark.slow
 

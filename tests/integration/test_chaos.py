@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 
 def chaos(*words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "tests.chaos", *words]
+    command = [sys.executable, "-m", "tests.faults.chaos", *words]
     return subprocess.run(command, capture_output=True, text=True, timeout=120)
 
 

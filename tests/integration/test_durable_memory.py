@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ringcast.runtime.routing import routes
-from tests.chaos.saves import left_by
+from tests.faults.chaos.saves import left_by
 
 pytestmark = pytest.mark.slow
 

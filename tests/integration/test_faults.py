@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.chaos.kills import killed
-from tests.chaos.moves import restarted
-from tests.chaos.stops import stopped, stopped_briefly
+from tests.faults.chaos.kills import killed
+from tests.faults.chaos.moves import restarted
+from tests.faults.chaos.stops import stopped, stopped_briefly
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import math
 
 import pytest
 
-from tests.hostile.client import KINDS, Plan, storm
+from tests.faults.hostile.client import KINDS, Plan, storm
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,4 @@
-"""Strangers at the UDP port and in multicast DNS, in small numbers; `tests.hostile.gossip` sends more."""
+"""Strangers at the UDP port and in multicast DNS, in small numbers; `tests.faults.hostile.gossip` sends more."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.sources.source import Seeds
-from tests.hostile.gossip import Victim, announcements, gossip
+from tests.faults.hostile.gossip import Victim, announcements, gossip
 
 pytestmark = pytest.mark.slow
 

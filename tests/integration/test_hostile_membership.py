@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.hostile.membership import ASKS_PER_SECOND, Load, StormFigures, storms
+from tests.faults.hostile.membership import ASKS_PER_SECOND, Load, StormFigures, storms
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.hostile.stored import queries
+from tests.faults.hostile.stored import queries
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")]
 

@@ -1,4 +1,4 @@
-"""A node refuses unauthorized peers; `tests.hostile.tls` prints the cases."""
+"""A node refuses unauthorized peers; `tests.faults.hostile.tls` prints the cases."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from ringcast import NodeConfig
 from ringcast.discovery.transport import link
-from tests.hostile.tls import LIMIT, WAIT_LIMIT, matrix
+from tests.faults.hostile.tls import LIMIT, WAIT_LIMIT, matrix
 
 pytestmark = pytest.mark.slow
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests import servers
-from tests.hostile.lan import measured
+from tests.faults.hostile.lan import measured
 from tests.namespaces import why_not
 
 pytestmark = pytest.mark.slow

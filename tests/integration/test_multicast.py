@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 from ringcast.discovery.sources import multicast
 from ringcast.discovery.sources.multicast import SERVICE_TYPE, Zeroconf
 from ringcast.discovery.sources.source import Announcement
-from tests.hostile.gossip import MDNS, announcement, multicaster, packet, record, wire_name
+from tests.faults.hostile.gossip import MDNS, announcement, multicaster, packet, record, wire_name
 from tests.unit.runtime.places import eventually
 
 LIMIT = 20.0

@@ -11,11 +11,11 @@ import pytest
 
 from ringcast.discovery.profile import LOCAL
 from tests import servers
-from tests.chaos import network
-from tests.chaos.cluster import Cluster, asked, cluster
-from tests.chaos.partitions import parted
-from tests.chaos.process import NodeProcess
-from tests.chaos.strain import evicted, warnings_each
+from tests.faults.chaos import network
+from tests.faults.chaos.cluster import Cluster, asked, cluster
+from tests.faults.chaos.partitions import parted
+from tests.faults.chaos.process import NodeProcess
+from tests.faults.chaos.strain import evicted, warnings_each
 from tests.namespaces import Host, lan
 
 pytestmark = pytest.mark.slow

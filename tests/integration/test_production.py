@@ -24,7 +24,7 @@ import pytest_asyncio
 
 from ringcast.security.secret import Secret, new_key
 from tests import servers
-from tests.test_docs import DOCS, ROOT, Session, blocks
+from tests.project.test_docs import DOCS, ROOT, Session, blocks
 
 pytestmark = pytest.mark.slow
 

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos import network
-from tests.chaos.process import ROOT
-from tests.chaos.replicas import CASES, tried
-from tests.chaos.service import Replica, service
+from tests.faults.chaos import network
+from tests.faults.chaos.process import ROOT
+from tests.faults.chaos.replicas import CASES, tried
+from tests.faults.chaos.service import Replica, service
 from tests.servers import program
 
 pytestmark = pytest.mark.slow

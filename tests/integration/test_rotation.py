@@ -11,7 +11,7 @@ import pytest
 from ringcast import HandshakeRefused, Node, Seeds
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
-from tests.hostile.rotation import ASKS_PER_SECOND, rotation
+from tests.faults.hostile.rotation import ASKS_PER_SECOND, rotation
 
 pytestmark = pytest.mark.slow
 

@@ -1,4 +1,4 @@
-"""The shell commands of the README and the tutorial print what their comments say; see also `tests/test_docs.py`."""
+"""The shell commands of the README and the tutorial print what their comments say."""
 
 import contextlib
 import json
@@ -18,8 +18,8 @@ import pytest
 
 from ringcast import start
 from ringcast.testing import cluster, simulated
+from tests.project.test_docs import DOCS, LIMIT, ROOT, Block, Session, blocks, fits
 from tests.servers import NoServer, free_port, postgresql_server, program
-from tests.test_docs import DOCS, LIMIT, ROOT, Block, Session, blocks, fits
 
 pytestmark = pytest.mark.slow
 

@@ -33,13 +33,15 @@ SET_UP = frozenset(
 )
 """Private names with which tests make secrets, credentials and stores, or run a command. They are not the subject."""
 
-MANUAL = "tests/test_docs.py"
+# These paths are looked up in every release. Up to 0.5, the contents of faults/ and project/ were directly in tests/.
+_MANUAL_TESTS = "tests/project/test_docs.py", "tests/test_docs.py"
 _NOT_ABOUT_BEHAVIOUR = re.compile(
-    r"tests/(fuzz|released|simulation|swarm|typing|unit/(benchmarks|chaos))/"
+    r"tests/(faults|fuzz|project|released|swarm|typing|unit/(benchmarks|chaos))/"
+    r"|tests/simulation/(?!jobs/|trees/)"
     r"|tests/test_"
     r"|tests/integration/test_benchmarks\.py"
 )
-_RIGS = "benchmarks/", "tests/chaos/", "tests/hostile/", "tests/upgrade/", "tests/namespaces.py"
+_RIGS = "benchmarks/", "tests/faults/", "tests/chaos/", "tests/hostile/", "tests/upgrade/", "tests/namespaces.py"
 """What measures, or injects faults into real processes. A test that uses it is not public."""
 _PRIVATE = re.compile(r"ringcast\.(actors|discovery|runtime|security)[\w.]*")
 _OWN_PACKAGES = "tests", "examples", "benchmarks", "docs"
@@ -176,15 +178,15 @@ class Sources:
     def test_files(self) -> list[str]:
         """The files whose tests may be about behaviour that applications see."""
         tests = [path for path in self._files if PurePosixPath(path).match("test_*.py") and path.startswith("tests/")]
-        return sorted(path for path in tests if path == MANUAL or not _NOT_ABOUT_BEHAVIOUR.match(path))
+        return sorted(path for path in tests if path in _MANUAL_TESTS or not _NOT_ABOUT_BEHAVIOUR.match(path))
 
     def tests(self, path: str) -> list[Test]:
         """Return the tests of a file. Of the tests of the manual, return only those that run its programs."""
         if path not in self._tests:
             names = [name for name in self._module(path).definitions if name.startswith("test_")]
-            if path == MANUAL:
+            if path in _MANUAL_TESTS:
                 self._tests[path] = [
-                    page for one in names if one.startswith("test_programs") for page in self._pages(one)
+                    page for one in names if one.startswith("test_programs") for page in self._pages(path, one)
                 ]
             else:
                 self._tests[path] = [self._test(path, name) for name in names]
@@ -211,15 +213,15 @@ class Sources:
             paths += [file for file in named if file and file.startswith("tests/") and file not in paths]
         return set(paths)
 
-    def _pages(self, name: str) -> Iterator[Test]:
-        [function] = self._module(MANUAL).definitions[name]
+    def _pages(self, path: str, name: str) -> Iterator[Test]:
+        [function] = self._module(path).definitions[name]
         if "page" not in function.parameters:
-            yield Test(f"{MANUAL}::{name}", function.digest, is_public=True)
+            yield Test(f"{path}::{name}", function.digest, is_public=True)
             return
         named = [self.root / text for text in sorted(function.texts) if text.endswith(".md")]
         for page in named or [*self.root.glob("*.md"), *sorted(self.root.glob("docs/**/*.md"))]:
             if "```python" in page.read_text("utf-8"):
-                yield Test(f"{MANUAL}::{name}[{page.relative_to(self.root)}]", _programs_of(page), is_public=True)
+                yield Test(f"{path}::{name}[{page.relative_to(self.root)}]", _programs_of(page), is_public=True)
 
     def _module(self, path: str) -> _Module:
         if path not in self._modules:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.properties import test_swim_cluster
+from tests.unit.properties import test_swim_cluster
 
 FIRST = int(os.environ.get("SEED", "0"))
 COUNT = int(os.environ.get("SEEDS", "5"))

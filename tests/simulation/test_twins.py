@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.properties.test_swim_cluster import address_of, cluster
 from tests.simulation.twin_stories import Twins, run_story
+from tests.unit.properties.test_swim_cluster import address_of, cluster
 
 
 @pytest.mark.parametrize("seed", [*range(16), 23, 30, 39, 95, 163, 254])

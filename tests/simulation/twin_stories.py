@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from ringcast.discovery.member import KEY_BYTES, View
 from ringcast.discovery.messages.effects import Effect, Excluded
 from ringcast.discovery.profile import LOCAL
-from tests.properties.test_swim_cluster import STARTED_MS, Disk, Host, Network
+from tests.unit.properties.test_swim_cluster import STARTED_MS, Disk, Host, Network
 
 LIMIT = 2 * LOCAL.redial
 """Seconds after the last fault within which one duplicate must stop, and the other nodes must be one cluster.

@@ -1,6 +1,7 @@
 """Plays a generated supervision tree, and records what its actors and their watcher have seen.
 
-The story is that of `tests.trees`, without the steps in which faults overlap, because a race decides their outcome.
+The story is that of `tests.simulation.trees`, without the steps in which faults overlap, because a race decides
+their outcome.
 """
 
 from __future__ import annotations
@@ -10,9 +11,9 @@ from random import Random
 
 from ringcast.testing import Cluster, Quality, cluster, run
 from tests.released.generated.comparison import Effects
-from tests.trees.actors import STAGES, Watcher
-from tests.trees.model import Tree
-from tests.trees.story import CALM, CONFIG, QUIET, Story
+from tests.simulation.trees.actors import STAGES, Watcher
+from tests.simulation.trees.model import Tree
+from tests.simulation.trees.story import CALM, CONFIG, QUIET, Story
 
 
 class RecordedStory(Story):

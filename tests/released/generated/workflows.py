@@ -21,11 +21,11 @@ from ringcast.testing import Cluster, Quality, cluster, run
 from tests.released.generated.comparison import Effects
 from tests.released.generated.corrections import CANCELLED, UNDO, WITH_CHILDREN
 from tests.released.generated.journal import Journal, restore
+from tests.simulation.trees.story import CALM
 from tests.simulation.workflows import actors
 from tests.simulation.workflows.actors import Flow, Log, Register, Saga, SharedRegister
 from tests.simulation.workflows.handles import followed
 from tests.simulation.workflows.programs import Node, draw, draw_saga
-from tests.trees.story import CALM
 
 SETTINGS = ("one node", "two nodes", "replay", "upgrade")
 """With "replay", each run is resumed after each step. With "upgrade", the runs begin on a node of the release, which

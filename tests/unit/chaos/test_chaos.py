@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from tests.chaos.figures import Ask, Move, Pauses, epochs_gone_back, quantile
-from tests.chaos.moves import Moved
+from tests.faults.chaos.figures import Ask, Move, Pauses, epochs_gone_back, quantile
+from tests.faults.chaos.moves import Moved
 
 
 def ask(key: int, sent: float, began: float, ended: float, epoch: int = 1) -> Ask:

@@ -6,8 +6,8 @@ import math
 
 import pytest
 
-from tests.chaos.history import Call, History, Turn
-from tests.chaos.replica import KEYS
+from tests.faults.chaos.history import Call, History, Turn
+from tests.faults.chaos.replica import KEYS
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from ringcast.runtime.node.cpu_limit import CpuLimit
 from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
 from ringcast.system.hardware import cpu_quota
 from ringcast.testing import cluster, simulated
-from tests.chaos.quota import Cgroup
+from tests.faults.chaos.quota import Cgroup
 
 
 class Mill(Actor):

@@ -25,7 +25,7 @@ from ringcast.runtime.stores import (
     with_listing,
 )
 from ringcast.runtime.stores.interfaces import COMMITTED, FENCED
-from tests.chaos.writes import stale_writes
+from tests.faults.chaos.writes import stale_writes
 
 STALE = 10_000
 """Writes of stale activations, none of which may commit."""

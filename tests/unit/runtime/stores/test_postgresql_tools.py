@@ -22,7 +22,7 @@ from ringcast.runtime.stores.postgresql.address import PostgreSQLAddress
 from ringcast.runtime.stores.postgresql.server import FAILURES, PostgreSQLServer
 from ringcast.security.secret import Secret, new_key
 from ringcast.stores import Claim, RemovingStore, Write, store_at
-from tests.chaos.poolers import failed_calls, refusing_proxy
+from tests.faults.chaos.poolers import failed_calls, refusing_proxy
 from tests.postgresql_pair import pgbouncer, said
 from tests.servers import Server, postgresql_server, wait_until_ready
 from tests.unit.runtime.stores.conftest import empty

@@ -18,8 +18,8 @@ from ringcast.runtime.stores import Claim, Outcome, Write, Written
 from ringcast.runtime.stores.interfaces import COMMITTED
 from ringcast.runtime.stores.sqlite.file import CHECKPOINT
 from ringcast.runtime.stores.sqlite.store import SQLiteStore
-from tests.chaos.writes import BLOCK, cut, numbers_in, on_disk, power_cuts, torn
-from tests.chaos.writes import numbered as write
+from tests.faults.chaos.writes import BLOCK, cut, numbers_in, on_disk, power_cuts, torn
+from tests.faults.chaos.writes import numbered as write
 
 CUTS = 1000
 """Total number of power cuts across the three kinds."""

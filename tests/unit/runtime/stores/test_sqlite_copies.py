@@ -19,7 +19,7 @@ from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write
 from ringcast.runtime.stores.sqlite.mark import Header, read_header
 from ringcast.runtime.stores.sqlite.store import SQLiteStore
-from tests.chaos.writes import on_disk
+from tests.faults.chaos.writes import on_disk
 
 
 @asynccontextmanager

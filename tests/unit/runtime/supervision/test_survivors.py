@@ -14,7 +14,7 @@ from ringcast.runtime.registry.claim_ids import new_claim_id
 from ringcast.runtime.supervision.spawning import spawner
 from ringcast.runtime.supervision.survivors import SurvivorRepair
 from ringcast.testing import cluster, run
-from tests.trees import mass_loss
+from tests.simulation.trees import mass_loss
 from tests.unit.runtime.registry_model import a_row
 
 

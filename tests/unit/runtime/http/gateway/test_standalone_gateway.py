@@ -13,7 +13,7 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from ringcast.runtime.cli.commands import cli
 from tests.integration.web.processes import Commands
-from tests.test_docs import DOCS, Session, blocks
+from tests.project.test_docs import DOCS, Session, blocks
 from tests.unit.runtime.codec.samples import ROOT
 from tests.unit.runtime.http.gateway import shop
 from tests.unit.runtime.places import Place, gates

@@ -1,4 +1,4 @@
-"""A tree follows its code, and a move changes nothing else. `tests.trees` mixes these rules; here are their edges."""
+"""A tree follows its code, and a move changes nothing else. These are edge cases of `tests.simulation.trees`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules of ``concurrency=`` that the generated test in tests/jobs does not reach."""
+"""The rules of ``concurrency=`` that the generated test in tests/simulation/jobs does not reach."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from ringcast import (
 )
 from ringcast.testing import Quality, cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
-from tests.jobs.operating import counts, deploy, retry, stored_entries
+from tests.simulation.jobs.operating import counts, deploy, retry, stored_entries
 from tests.unit.runtime.durable.workflows.jobs import actors, operate
 
 events: list[Any] = []

@@ -19,7 +19,7 @@ from ringcast.runtime.durable.workflows.run_queue.rules import (
     strictest,
     time_of,
 )
-from tests.jobs.model import ModelJob, QueueModel
+from tests.simulation.jobs.model import ModelJob, QueueModel
 
 
 class StoredQueue:

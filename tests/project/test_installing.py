@@ -1,0 +1,112 @@
+"""Each way to install gives a whole, working package, even if git made plain files of the links."""
+
+import os
+import subprocess
+import sys
+import sysconfig
+import venv
+from pathlib import Path
+
+import pytest
+
+from tests.platforms.windows import checkout
+
+pytestmark = pytest.mark.slow
+
+PARTS = ("ringcast", "actors", "discovery", "runtime", "security")
+PROGRAM = """
+import asyncio, ringcast
+
+class Counter(ringcast.Actor):
+    async def double(self, n: int) -> int:
+        return 2 * n
+
+async def main():
+    async with ringcast.Node(discovery=[]) as node:
+        print(await node.ref(Counter, "c").double(21), ringcast.__file__)
+
+asyncio.run(main())
+"""
+
+
+class Environment:
+    """A virtual environment that has this one's libraries, but not its ringcast."""
+
+    def __init__(self, folder: Path) -> None:
+        venv.create(folder, symlinks=True)
+        self.folder = folder
+        self.packages = next(folder.glob("lib/*/site-packages"))
+        (self.packages / "libraries.pth").write_text(sysconfig.get_path("purelib"))
+
+    def run(self, program: str, *arguments: str | Path, cwd: Path | None = None, **variables: str) -> str:
+        command = [self.folder / "bin" / program, *arguments]
+        given = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")} | variables
+        done = subprocess.run(command, cwd=cwd or self.folder, env=given, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def install(self, *arguments: str | Path, **variables: str) -> None:
+        offline = ("--no-index", "--no-deps", "--no-build-isolation", "--no-compile", "--ignore-installed")
+        self.run("python", "-m", "pip", "install", *offline, *arguments, cwd=None, **variables)
+
+    def check(self, package: Path) -> None:
+        """Check a call and both forms of the command, and that they use the package at that place."""
+        assert self.run("python", "-c", PROGRAM).splitlines()[-1] == f"42 {package / '__init__.py'}"
+        assert "ringcast" in self.run("ringcast", "--version")
+        assert "ringcast" in self.run("python", "-m", "ringcast", "--version")
+
+    def check_copy(self) -> None:
+        """Check that the installed package works, and has each file of the source, unchanged."""
+        package = self.packages / "ringcast"
+        self.check(package)
+        source = {
+            file.relative_to(checkout.ROOT / part if part == "ringcast" else checkout.ROOT): file.read_bytes()
+            for part in PARTS
+            for file in (checkout.ROOT / part).rglob("*.*")
+            if file.suffix in {".py", ".typed", ".html", ".css", ".js"}
+        }
+        assert [name for name, content in source.items() if (package / name).read_bytes() != content] == []
+
+
+@pytest.fixture(scope="module")
+def origin(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return checkout.repository(tmp_path_factory.mktemp("origin"))
+
+
+@pytest.fixture
+def plain(origin: Path, tmp_path: Path) -> Path:
+    return checkout.clone(origin, tmp_path / "a checkout")
+
+
+@pytest.fixture
+def environment(tmp_path: Path) -> Environment:
+    return Environment(tmp_path / "venv")
+
+
+def test_from_a_wheel(plain: Path, environment: Environment) -> None:
+    build = [sys.executable, "-m", "build", "--no-isolation"]  # by way of a source distribution
+    subprocess.run(build, cwd=plain, check=True)
+    environment.install(next(plain.glob("dist/*.whl")))
+    environment.check_copy()
+
+
+def test_from_a_git_url(origin: Path, environment: Environment) -> None:
+    as_on_windows = "'core.symlinks=false' 'core.autocrlf=true'"
+    environment.install(f"ringcast @ git+file://localhost{origin}", GIT_CONFIG_PARAMETERS=as_on_windows)
+    environment.check_copy()
+
+
+def test_from_a_checkout(plain: Path, environment: Environment) -> None:
+    environment.install(plain)
+    environment.check_copy()
+    assert "ringcast" in environment.run("python", "-m", "ringcast", "--version", cwd=plain)
+
+
+def test_from_a_checkout_that_stays_editable_and_runs_its_tests(plain: Path, environment: Environment) -> None:
+    environment.install("--editable", plain)
+    environment.check(plain / "ringcast")
+    tests = (
+        "tests/unit/ringcast/test_exports.py",
+        "tests/project/test_house.py::test_checkout_shows_the_same_names_as_the_wheel",
+    )
+    assert " passed" in environment.run("python", "-m", "pytest", *tests, cwd=plain)

@@ -1,0 +1,12 @@
+"""The first seeds of ``python -m tests.simulation.jobs``."""
+
+from __future__ import annotations
+
+import pytest
+
+from .story import play
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (*range(1, 20), 960051))])
+def test_exactly_the_runs_of_the_model_start(seed: int) -> None:
+    play(seed)

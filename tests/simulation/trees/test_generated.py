@@ -1,0 +1,20 @@
+"""The first seeds of generated trees. ``python -m tests.simulation.trees`` runs a thousand."""
+
+from __future__ import annotations
+
+import pytest
+
+from . import mass_loss
+from .story import check
+
+pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+
+
+@pytest.mark.parametrize("seed", [*range(10), 23, 38, 47, 146, 401])
+def test_a_tree_is_what_the_model_says_after_each_healing(seed: int) -> None:
+    check(seed)
+
+
+@pytest.mark.parametrize("seed", [4])
+def test_actors_run_once_after_three_or_more_hosts_are_lost_at_once(seed: int) -> None:
+    mass_loss.check(seed)
