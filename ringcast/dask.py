@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from .runtime.node.node import Node
-from .runtime.tasks.dask_pool import spare_process_wide_objects
+from .runtime.tasks.dispatch.dask_pool import spare_process_wide_objects
 
 try:
     import dask

@@ -47,7 +47,7 @@ from ..routing.router import Router
 from ..routing.timeout_errors import GATEWAY
 from ..tasks.api import TaskMethods
 from ..tasks.kept import Kept
-from ..tasks.relay import Relay, through_gateway
+from ..tasks.relaying.relay import Relay, through_gateway
 from ..transport import frames as wire
 from ..transport.connection import Connection
 from ..transport.peer_limits import PeerLimits

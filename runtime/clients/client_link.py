@@ -38,7 +38,7 @@ from ..links.calls import OutboundMessage
 from ..links.link import PeerLink
 from ..links.route import Route
 from ..links.sealed_calls import CLIENT_CALL, check_exposed, named_message, packed_caller
-from ..tasks.exposed import TASK_KEY
+from ..tasks.relaying.exposed import TASK_KEY
 from ..transport import frames as wire
 from ..transport.connection import Connection
 from .budget import ClientAccount

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from ..links.sealed_calls import SealedCodec
     from ..routing.incoming import IncomingMessages
     from ..routing.router import Router
-    from ..tasks.exposed import ExposedTasks
+    from ..tasks.relaying.exposed import ExposedTasks
     from .query_service import Queries
 
 ROUTES_MAX = 8192

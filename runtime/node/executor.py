@@ -15,9 +15,9 @@ from ringcast.clock import monotonic
 from ringcast.logger import get_logger
 
 from ..run import run_on_new_loop
-from ..tasks.dispatcher import Dispatcher, refuse_on_loop
+from ..tasks.dispatch.dispatcher import Dispatcher, refuse_on_loop
+from ..tasks.dispatch.groups import checked_workers
 from ..tasks.executor import TaskExecutor
-from ..tasks.groups import checked_workers
 from ..tasks.options import OPTIONS
 from .node import Node
 

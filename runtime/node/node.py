@@ -53,7 +53,7 @@ from ..logs.setup import set_up_logs
 from ..shared.shared import Shared
 from ..stores import Store
 from ..tasks.api import TaskMethods
-from ..tasks.dispatcher import Dispatcher
+from ..tasks.dispatch.dispatcher import Dispatcher
 from .assembly import Parts, new_router
 from .options import Options, options
 from .rerun import renewed

@@ -49,7 +49,7 @@ from ..reports import observer, reporter
 from ..shared import catalog
 from ..stores.sqlite import store as sqlite
 from ..tasks import engine
-from ..tasks.pool import WorkerPool
+from ..tasks.workers.pool import WorkerPool
 from .dates import date_classes
 from .disk import VirtualFolder
 from .late_imports import LateImports

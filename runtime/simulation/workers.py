@@ -11,7 +11,10 @@ import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from ..tasks.execution import (
+from ..tasks.packing import Packer
+from ..tasks.scheduling.jobs import ERROR_BYTES, Payload
+from ..tasks.storage.files import Files
+from ..tasks.workers.execution import (
     BEGUN,
     Death,
     Event,
@@ -23,9 +26,6 @@ from ..tasks.execution import (
     load_call,
     load_function,
 )
-from ..tasks.files import Files
-from ..tasks.jobs import ERROR_BYTES, Payload
-from ..tasks.packing import Packer
 
 if TYPE_CHECKING:
     from .world import World

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypedDict, TypeVar, U
 from ringcast.errors import NOT_SENT, MailboxFull
 from ringcast.interpreter.event_loop import running_loop
 
-from .dispatcher import Dispatcher
+from .dispatch.dispatcher import Dispatcher
+from .dispatch.groups import checked_workers
 from .executor import TaskExecutor
-from .groups import checked_workers
-from .jobs import Failed, TaskOptions
 from .kept import Kept
 from .options import TaskKeywords, check_function, checked_options, declaration_of
 from .results import Results
+from .scheduling.jobs import Failed, TaskOptions
 
 P = ParamSpec("P")
 R = TypeVar("R")

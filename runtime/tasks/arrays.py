@@ -8,8 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from .jobs import FILE_BYTES
 from .kept import Kept
+from .scheduling.jobs import FILE_BYTES
 
 SNAPSHOT_BYTES, SNAPSHOTS_MAX = 1 << 20, 32
 """The size below which a writable array is compared with its earlier content, and how many arrays are remembered."""

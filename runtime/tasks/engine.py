@@ -19,19 +19,19 @@ from typing import TYPE_CHECKING, Any
 from ringcast.clock import monotonic
 from ringcast.system.forks import notify_after_fork
 
-from .capacity import Hello
-from .channels import Channels
-from .dask_host import DaskHost
-from .installed_apps import installed_apps
+from .application.installed_apps import installed_apps
+from .dask_cluster.dask_host import DaskHost
 from .packing import Packer
-from .plain import Plain
-from .pool import WorkerPool
-from .programs import Programs
-from .roster import Roster
-from .runner import Runner
+from .peers.channels import Channels
+from .peers.plain import Plain
+from .peers.programs import Programs
+from .peers.roster import Roster
+from .peers.transfers import Transfers
+from .running.runner import Runner
+from .scheduling.capacity import Hello
 from .snapshots import SlotCounts, TaskRow, TasksWithoutNode, task_rows, tasks_without_node
-from .submitter import Submitter
-from .transfers import Transfers
+from .submitting.submitter import Submitter
+from .workers.pool import WorkerPool
 
 if TYPE_CHECKING:
     from ...discovery.member import View

@@ -14,11 +14,11 @@ from ringcast.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 from ringcast.interpreter.event_loop import running_loop
 
-from .blocking_map import BlockingMap
-from .dispatcher import Dispatcher, refuse_on_loop
-from .groups import Workers, make_group
-from .jobs import Failed, Span, TaskOptions
+from .dispatch.blocking_map import BlockingMap
+from .dispatch.dispatcher import Dispatcher, refuse_on_loop
+from .dispatch.groups import Workers, make_group
 from .kept import Kept
+from .scheduling.jobs import Failed, Span, TaskOptions
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -147,7 +147,7 @@ class TaskExecutor(concurrent.futures.Executor):
     @property
     def _max_workers(self) -> int:
         """How many tasks can run at once, under the name that Dask reads. With 0, Dask would wait for ever."""
-        from .dask_pool import spare_process_wide_objects  # late: it loads cloudpickle
+        from .dispatch.dask_pool import spare_process_wide_objects  # late: it loads cloudpickle
 
         spare_process_wide_objects()  # Dask reads this just before it pickles its tasks
         return max(self._width, 1)

@@ -15,9 +15,9 @@ import cloudpickle
 from ringcast.interpreter.code_objects import checksum_of, names_in
 
 from ...actors.naming import MAIN_MODULES
-from .jobs import NUMBERS
+from .application.sources import is_sourceless
 from .options import unwrapped
-from .sources import is_sourceless
+from .scheduling.jobs import NUMBERS
 
 _CONSTANT = NUMBERS | {str, bytes, ModuleType}
 

@@ -15,7 +15,7 @@ from ringcast.errors import ConfigError
 from ...actors.messages import TIMEOUT_MAX, is_timeout
 from ...actors.naming import MAIN_MODULES, main_module_name
 from ...actors.placement import Labels, Local, Ring
-from .jobs import TaskOptions
+from .scheduling.jobs import TaskOptions
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -37,13 +37,13 @@ from ..codec.error_parts import reduce_error
 from ..codec.exceptions import error_from_wire, error_to_wire
 from ..codec.pickles import refuse_detached
 from ..codec.tables import reduce_table
+from .application.sources import note_imports
 from .arrays import ArraySharing, reduce_writable
-from .files import Files
 from .functions import reduce_cached, reduce_sourceless
-from .jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload, Proxy
 from .kept import Kept, size_of
+from .scheduling.jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Payload, Proxy
 from .script_state import ScriptState, Stamper, restore_received
-from .sources import note_imports
+from .storage.files import Files
 
 _SERIALIZED = (bytes, list, bytearray)
 _SCALARS = NUMBERS | {str}

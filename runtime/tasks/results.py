@@ -8,10 +8,10 @@ from collections import deque
 from collections.abc import AsyncIterable, Generator, Iterable
 from typing import Any, Generic, Self, TypeVar, cast
 
-from .dispatcher import Dispatcher
-from .jobs import Failed, Job
-from .mapping import MapRun, length_of
-from .progress import Progress
+from .dispatch.dispatcher import Dispatcher
+from .dispatch.mapping import MapRun, length_of
+from .dispatch.progress import Progress
+from .scheduling.jobs import Failed, Job
 
 R = TypeVar("R")
 

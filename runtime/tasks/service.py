@@ -12,10 +12,10 @@ from ringcast.interpreter.event_loop import running_loop
 from ringcast.system.hardware import hardware
 
 from ..transport import rpc
-from .capacity import REVISION, Hello
-from .folders import remove_abandoned
 from .kept import fetchers
-from .relay import Relay, through_members
+from .relaying.relay import Relay, through_members
+from .scheduling.capacity import REVISION, Hello
+from .storage.folders import remove_abandoned
 
 if TYPE_CHECKING:
     from ...discovery.member import View
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ..codec.codec import Codec
     from ..config import NodeConfig
     from ..routing.node_calls import NodeCalls
-    from .dispatcher import Dispatcher
+    from .dispatch.dispatcher import Dispatcher
     from .engine import Engine
     from .snapshots import SlotCounts, TaskRow, TasksWithoutNode
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, TypedDict
 from ringcast.clock import monotonic
 
 if TYPE_CHECKING:
-    from .backlog import Backlog
-    from .runner import Runner
-    from .submitter import Submitter
+    from .running.runner import Runner
+    from .scheduling.backlog import Backlog
+    from .submitting.submitter import Submitter
 
 ITEMS_MAX = 2**53
 """More items are reported as this many. A map over ``range(sys.maxsize)`` must not overflow a report's integers."""

@@ -12,7 +12,7 @@ import numpy
 from ringcast import Node
 from ringcast.runtime.tasks.arrays import ArraySharing
 from ringcast.runtime.tasks.executor import TaskFuture, innermost_executor
-from ringcast.runtime.tasks.jobs import TaskOptions
+from ringcast.runtime.tasks.scheduling.jobs import TaskOptions
 from tests.unit.runtime.places import new_cluster
 
 

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import Node, NodeConfig
-from ringcast.runtime.tasks import dask_host
+from ringcast.runtime.tasks.dask_cluster import dask_host
 from tests.unit.runtime.places import eventually, new_cluster
 
 

@@ -17,7 +17,7 @@ import pytest_asyncio
 
 from ringcast import ActorName, Client, CodecError, Identity, Node, NodeConfig, NodeStopped, NotAllowed, Seeds
 from ringcast.runtime.links import revocation
-from ringcast.runtime.tasks import exposed
+from ringcast.runtime.tasks.relaying import exposed
 from ringcast.security import audit
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private

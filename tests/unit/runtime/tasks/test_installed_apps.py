@@ -14,8 +14,8 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from ringcast.runtime.tasks.capacity import Hello
-from ringcast.runtime.tasks.installed_apps import installed_apps
+from ringcast.runtime.tasks.application.installed_apps import installed_apps
+from ringcast.runtime.tasks.scheduling.capacity import Hello
 from tests.unit.runtime.tasks.machines import Machine, machine
 
 PRICING = """

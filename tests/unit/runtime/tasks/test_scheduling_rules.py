@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from ringcast.runtime.tasks.backlog import STALL_SECONDS, Backlog
-from ringcast.runtime.tasks.capacity import Capacity, Demand, Hello, Quota, Resources, divide
-from ringcast.runtime.tasks.files import Files
-from ringcast.runtime.tasks.jobs import Job, Span, TaskOptions
-from ringcast.runtime.tasks.mapping import length_of
-from ringcast.runtime.tasks.slots import Slots
+from ringcast.runtime.tasks.dispatch.mapping import length_of
+from ringcast.runtime.tasks.scheduling.backlog import STALL_SECONDS, Backlog
+from ringcast.runtime.tasks.scheduling.capacity import Capacity, Demand, Hello, Quota, Resources, divide
+from ringcast.runtime.tasks.scheduling.jobs import Job, Span, TaskOptions
+from ringcast.runtime.tasks.scheduling.slots import Slots
+from ringcast.runtime.tasks.storage.files import Files
 from ringcast.system.hardware import hardware
 
 ONE = Resources(1)

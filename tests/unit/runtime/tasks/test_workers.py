@@ -43,7 +43,8 @@ from ringcast import (
     WorkerLost,
 )
 from ringcast.runtime.cli.commands import cli
-from ringcast.runtime.tasks import pool, run
+from ringcast.runtime.tasks.running import run
+from ringcast.runtime.tasks.workers import pool
 from tests.unit.runtime.places import eventually, new_cluster
 from tests.unit.runtime.tasks import work
 from tests.unit.runtime.tasks.machines import both_ways

@@ -1,0 +1,4 @@
+"""Finds the code of the application that runs in this process.
+
+`sources` reads the modules that are sent with tasks. `installed_apps` finds the packages that are only compared.
+"""

@@ -1,0 +1,188 @@
+"""`BlockingMap`: an executor's map, whose reader is a thread.
+
+A generator is advanced only on the caller's thread: it may block, or use something that is bound to that thread.
+"""
+
+from __future__ import annotations
+
+import concurrent.futures
+import itertools
+import math
+import threading
+import weakref
+from collections.abc import Iterable, Iterator, Sized
+from typing import Any
+
+from ringcast.clock import monotonic
+from ringcast.logger import get_logger
+
+from ..scheduling.jobs import Failed, Job
+from .dispatcher import Dispatcher, refuse_on_loop
+from .mapping import MapRun, length_of
+
+READ_AHEAD = 64
+"""The least number of a generator's items to keep submitted, as more are read only when the caller returns."""
+
+UNREAD_TIMES = 16
+"""At a shutdown, the unread results of an input without a length may take this many times the usual limit."""
+
+_SEQUENCES = (list, tuple, range)
+
+
+class BlockingMap:
+    """One call of `TaskExecutor.map`."""
+
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        job: Job,
+        iterables: tuple[Iterable[Any], ...],
+        buffersize: int | None,
+        unfinished: dict[BlockingMap, None],
+    ) -> None:
+        """Start the map, which is listed in `unfinished` while it has tasks."""
+        self._is_finite = any(isinstance(one, Sized) for one in iterables)
+        self._is_read_on_loop = buffersize is None and all(type(one) in _SEQUENCES for one in iterables)
+        copies = [tuple(one) if one.__class__ is list else one for one in iterables]
+        self._items = zip(*copies, strict=False) if job.spreads else iter(copies[0])
+        self._buffersize = buffersize
+        self._yielded = 0
+        self._unfinished = unfinished
+        self._changed = threading.Condition()
+        self._reading = threading.Lock()
+        self._changes = 0
+        self._is_begun = self._is_dropped = False
+        self._cut: RuntimeError | None = None
+        self._run = run = MapRun(dispatcher, job, self._on_change, length_of(*iterables), is_ordered=True)
+        unfinished[self] = None
+        run.post(run.start, self._items if self._is_read_on_loop else None)
+        while run.count < READ_AHEAD and self._read():
+            pass
+
+    def results(self, deadline: float | None) -> Iterator[Any]:
+        """Return a generator of the results. If it is dropped after its first step, the rest is cancelled."""
+        results = self._results(deadline)
+        weakref.finalize(results, self._on_dropped).atexit = False
+        return results
+
+    def _results(self, deadline: float | None) -> Iterator[Any]:
+        run = self._run
+        self._is_begun = True
+        try:
+            while True:
+                changes, is_finished = self._changes, run.is_finished
+                has_read = self._read()
+                if (taken := run.take()) is not None:
+                    yield from self._checked(*taken)
+                elif is_finished:
+                    break
+                elif deadline is not None and monotonic() >= deadline:
+                    raise TimeoutError(f"the map of {run.job.name} did not finish within its timeout")
+                elif not has_read:
+                    refuse_on_loop(run.dispatcher, "reading an executor's map", "`node.map(…)`")
+                    self._wait(changes, None if deadline is None else deadline - monotonic())
+            if run.is_cancelled:
+                raise concurrent.futures.CancelledError
+            if run.input_error is not None:
+                raise run.input_error
+        finally:
+            self.cancel()
+            self._unfinished.pop(self, None)
+
+    def cancel(self) -> None:
+        """Cancel the remaining tasks."""
+        if not self._run.is_finished:
+            self._run.post(self._run.cancel)
+
+    def finish(self, *, is_in_background: bool) -> RuntimeError | None:
+        """Run the remaining items before a shutdown. Return an error if some did not run, and no reader has begun.
+
+        An input without a length may be endless. It is cut off if its reader has begun and then stopped, or when its
+        unread results become too large; the iterator raises at that point. In the background, it is left to its reader
+        as long as there is one.
+        """
+        run = self._run
+        run.limit = math.inf if self._is_finite else UNREAD_TIMES * run.dispatcher.task_bytes
+        run.post(run.wake)
+        while True:
+            changes = self._changes
+            is_cuttable = not (self._is_finite or self._is_dropped)
+            if self._buffersize is not None:
+                run.end_input(None)  # as the standard executors do
+            elif is_cuttable and not (is_in_background or run.is_read) and (self._yielded or run.is_held):
+                self._cut = RuntimeError(
+                    f"the executor was shut down before its map of {run.job.name} had read all items: "
+                    "take the results before the shutdown, or pass the items as a list"
+                )
+                run.end_input(self._cut)
+            if run.is_finished:
+                break
+            if (is_cuttable and is_in_background) or not self._read():
+                self._wait(changes, None)
+        self._unfinished.pop(self, None)
+        return self._untold()
+
+    def _untold(self) -> RuntimeError | None:
+        run = self._run
+        if run.input_error is None or run.is_cancelled:
+            return None
+        if self._is_dropped:
+            error = RuntimeError(f"the map of {run.job.name} ended after {run.count} items: {run.input_error!r}")
+            error.__cause__ = run.input_error
+            return error
+        if self._cut is not None and not self._is_begun:
+            return self._cut
+        fields = {"function": run.job.name, "items": run.count, "reason": str(run.input_error)}
+        get_logger("ringcast").warning("a map has ended before the end of its input", **fields)
+        return None
+
+    def _on_dropped(self) -> None:
+        if not self._is_begun:
+            self._is_dropped = True
+            self._run.post(self._run.drop_results)
+
+    def _checked(self, results: list[Any], has_failures: bool) -> Iterator[Any]:
+        results.reverse()  # each is popped, so that it is freed as soon as the reader drops it
+        if has_failures or self._buffersize is not None:
+            return self._one_by_one(results)
+        self._yielded += len(results)
+        return map(results.pop, itertools.repeat(-1, len(results)))
+
+    def _one_by_one(self, results: list[Any]) -> Iterator[Any]:
+        while results:
+            if type(results[-1]) is Failed:
+                from ..pool_errors import as_in_a_pool
+
+                raise as_in_a_pool(results[-1].error)
+            self._yielded += 1
+            self._read()
+            yield results.pop()
+
+    def _read(self) -> bool:
+        """Submit the items that are needed now, and return whether any were."""
+        if self._is_read_on_loop:
+            return False
+        run = self._run
+        with self._reading:
+            wanted = run.wanted(READ_AHEAD)
+            if self._buffersize is not None:
+                wanted = min(wanted, self._yielded + self._buffersize - run.count)
+            if wanted > 0:
+                try:
+                    run.post(run.add, run.read(self._items, wanted))
+                except BaseException:  # Ctrl-C: items have been counted that will never be queued
+                    self.cancel()
+                    raise
+        return wanted > 0
+
+    def _wait(self, changes: int, seconds: float | None) -> None:
+        with self._changed:
+            self._changed.wait_for(lambda: self._changes != changes, seconds)
+
+    def _on_change(self) -> None:
+        run = self._run
+        if run.is_finished and (run.input_error is None or self._is_begun):  # otherwise `finish` reports the error
+            self._unfinished.pop(self, None)
+        with self._changed:
+            self._changes += 1
+            self._changed.notify_all()

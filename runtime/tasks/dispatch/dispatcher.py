@@ -1,0 +1,96 @@
+"""`Dispatcher`: the interface through which `submit`, `map` and executors use a node or a client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Protocol
+
+from ringcast.interpreter.event_loop import running_loop
+
+from ..kept import Kept
+from ..scheduling.jobs import Classes, Group, Job, OutcomeSink, Payload, Span, TaskOptions
+
+if TYPE_CHECKING:
+    from .mapping import MapRun
+
+Argument = tuple[Payload, int, tuple[object, ...], str | None]
+"""A packed argument, with the `Span` fields `task_bytes`, `holds` and `prefers`."""
+
+
+class Packing(Protocol):
+    """Serializes for a dispatcher. The methods may be called from any thread, and raise `CodecError`."""
+
+    def call(
+        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
+    ) -> Span:
+        """Pack one `submit`."""
+        ...
+
+    def job(self, fn: Any, options: TaskOptions) -> Job:
+        """Pack the function of a `map`."""
+        ...
+
+    def argument(self, value: object, classes: Classes | None) -> Argument:
+        """Pack an item of a `map`."""
+        ...
+
+    def load(self, outcome: Any) -> Any:
+        """Return the value of an outcome that is not `Failed`."""
+        ...
+
+    def put(self, value: object) -> Kept[Any]:
+        """Keep a value on this node."""
+        ...
+
+
+class Dispatcher(Protocol):
+    """Gets tasks run. Only `packing`, `slots`, `most_slots` and `width` may be used outside of `loop`.
+
+    Attributes:
+        task_bytes: The limit for a map's unread results, and for the items that it reads ahead.
+        listeners: Called when the cluster's slots change, and when the dispatcher stops.
+        maps: The maps that have not finished.
+        stopped: Why no more tasks are accepted, or None.
+    """
+
+    loop: asyncio.AbstractEventLoop
+    packing: Packing
+    task_bytes: int
+    listeners: dict[Callable[[], None], None]
+    maps: set[MapRun]
+    stopped: str | None
+
+    @property
+    def waiting(self) -> int:
+        """The number of tasks from `submit` that wait to be sent."""
+        ...
+
+    @property
+    def slots(self) -> int:
+        """The number of slots in the cluster."""
+        ...
+
+    @property
+    def most_slots(self) -> int:
+        """The number of slots of the largest node."""
+        ...
+
+    def width(self, job: Job) -> int:
+        """Return how many of a job's tasks can run at once; at least 1."""
+        ...
+
+    def add(self, span: Span) -> None:
+        """Queue tasks. Unless it is cancelled, their sink gets exactly one outcome for each."""
+
+    def cancel(self, sink: OutcomeSink) -> None:
+        """Cancel the tasks of a sink."""
+
+    def disband(self, group: Group) -> None:
+        """End the workers that are kept for a group."""
+
+
+def refuse_on_loop(dispatcher: Dispatcher, what: str, instead: str) -> None:
+    """Raise `RuntimeError` if the caller, which is about to block, runs on the dispatcher's event loop."""
+    if running_loop() is dispatcher.loop:
+        raise RuntimeError(f"{what} would block the node's own event loop, and so wait for itself: use {instead}")

@@ -1,0 +1,85 @@
+"""`Plain`: converts chunks and results for a pair of nodes that do not exchange pickles.
+
+A node always talks to its own workers in pickles that it has made itself. Between such a pair, a function is only a
+name that the runner has declared with `task`, and values are encoded as in actors' messages.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import CodecError, RingcastError
+
+from ...codec.exceptions import error_from_wire, error_to_wire
+from ..options import declared, is_async, unwrapped
+from ..packing import Packer
+from ..scheduling.jobs import FILE_BYTES, Payload
+from ..workers.execution import Order, Refusal, Refused, load_call
+
+if TYPE_CHECKING:
+    from ...codec.codec import Codec
+
+
+class Plain:
+    """Converts between one node's payloads and plain values."""
+
+    def __init__(self, packer: Packer, codec: Codec) -> None:
+        """Use a `codec` without pickle."""
+        self._packer = packer
+        self._codec = codec
+
+    def encode_order(self, order: Order) -> Order:
+        """Convert an order for sending, up to the first task that needs pickle. Raise `Refused` if none is left."""
+        calls: list[bytes] = []
+        try:
+            function = self._packer.load(order.function)
+            for payload in order.payloads:
+                called, args, kwargs = load_call(self._packer, order, function, payload)
+                _, bound, keywords = unwrapped(called)
+                calls.append(self._codec.pack([[*bound, *args], keywords | kwargs]))
+        except RingcastError as error:
+            if not calls:
+                raise Refused(Refusal(1, str(error))) from None
+        return order._replace(function=None, payloads=calls)
+
+    def decode_order(self, order: Order, *, is_for_loop: bool) -> Order:
+        """Convert a received order, or raise `Refused`."""
+        function = declared(order.name)
+        count = len(order.payloads)
+        if function is None or is_async(function) != is_for_loop:
+            why = "without pickle it runs only functions declared with @task in modules that it has imported"
+            raise Refused(Refusal(count, why, is_forbidden=True))
+        payloads: list[bytes] = []
+        packed = None
+        try:
+            packed = self._packer.pack(function)
+            for call in order.payloads:
+                args, kwargs = self._codec.unpack(call)
+                payloads.append(self._packer.pack((None, args, kwargs)))
+        except CodecError as error:
+            if not payloads:
+                raise Refused(Refusal(1, str(error))) from None
+        return order._replace(function=packed, payloads=payloads, is_map=False, keep=False, initializer=None)
+
+    def encode_result(self, result: Payload) -> Payload:
+        """Convert a result for sending."""
+        try:
+            if result.__class__ is not dict:
+                return self._codec.pack(self._packer.load(result))
+        except RingcastError as error:
+            return {"error": error_to_wire(error, self._packer.node, self._codec)}
+        return _recoded(result, self._packer.load_error(result), self._codec)
+
+    def decode_result(self, result: Payload, *, keep: bool) -> Payload:
+        """Convert a received result. A kept one stays on this node, which could not fetch it later."""
+        if result.__class__ is dict:
+            return _recoded(result, error_from_wire(result["error"], self._codec), self._packer)
+        try:
+            return self._packer.dump(self._codec.unpack(result), file_bytes=0 if keep else FILE_BYTES).payload
+        except CodecError as error:
+            return self._packer.dump_error(error)
+
+
+def _recoded(failure: Payload, error: BaseException, codec: Any) -> Payload:
+    """Return a failure with its original description, and its exception serialized by `codec`."""
+    return {"error": [*failure["error"][:3], error_to_wire(error, "", codec, has_traceback=False)[3]]}

@@ -1,0 +1,164 @@
+"""`Programs`: sends what workers need to know of the submitting application, and keeps what others have sent.
+
+A program goes ahead of the first chunk for a node, and again when it has changed. Each source is named by its digest,
+and is sent once. Modules go only to nodes that exchange pickles with this one, and are taken only from those.
+"""
+
+from __future__ import annotations
+
+import inspect
+import operator
+import pickle
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any
+
+from .. import importer
+from ..application.installed_apps import InstalledApp
+from ..application.sources import Sources
+from ..importer import Modules
+from ..kept import Kept
+from ..packing import CallOnLoad, Packer, cached_load
+from ..scheduling.jobs import Payload, handles_in
+from ..workers.execution import Notice, Program
+from ..workers.output import log_levels
+from .channels import PIECE_BYTES, Channels
+from .roster import Roster
+from .transfers import Transfers
+
+
+class Programs:
+    """The programs that one node has sent and received. In a simulation there are none, and `is_real` is False."""
+
+    def __init__(
+        self,
+        channels: Channels,
+        roster: Roster,
+        packer: Packer,
+        transfers: Transfers,
+        apps: Mapping[str, InstalledApp],
+        *,
+        is_real: bool,
+    ) -> None:
+        self._channels = channels
+        self._roster = roster
+        self._packer = packer
+        self._transfers = transfers
+        self._apps = {name: app for name, app in apps.items() if app.modules}
+        self.is_real = is_real
+        self.on_received: Callable[[str], None] = lambda node: None
+        self._sources = Sources()
+        self._own = Program({}, {}, {})
+        self._sent: dict[str, Program] = {}
+        self._received: dict[str, Program] = {}
+        self._arriving: dict[str, dict[str, bytes]] = {}
+        self._on_loop: dict[str, Program] = {}
+        """The programs that have given modules to this process, the latest last."""
+        self._compared: dict[str, tuple[Program, Program]] = {}
+        self._installer: tuple[object, Kept[Any]] | None = None
+        channels.handlers.update(source=self._on_source, program=self._on_program)
+
+    def own(self) -> Program:
+        """Return this process's program. It is the same object while nothing changes."""
+        if self.is_real:
+            self._sources.refresh()
+            current = Program(self._sources.modules, self._sources.versions, log_levels())
+            if not all(map(operator.is_, current, self._own)):
+                self._own = current
+        return self._own
+
+    def nodes_with_other_apps(self) -> dict[str, list[str]]:
+        """Return the nodes that may have other content in an application that this process uses, with its names."""
+        if not self._apps:
+            return {}
+        self._sources.refresh()
+        is_used = self._sources.uses_installed
+        used = {name: app.digest for name, app in self._apps.items() if any(map(is_used, app.modules))}
+        others = {node: hello.other_apps(used) for node, hello in self._roster.hellos.items()}
+        return {node: names for node, names in others.items() if names}
+
+    def of(self, node: str) -> Program | None:
+        """Return the program in which a submitter's tasks run; None for a node of an earlier release."""
+        if node == self._roster.me:
+            return self.own()
+        received = self._received.get(node)
+        if self._roster.pickles_with(node):
+            return received
+        return self.own() if received is None else self.own()._replace(levels=received.levels)
+
+    def send(self, node: str) -> None:
+        """Bring a node's copy of this program up to date."""
+        if node == self._roster.me or not (self.is_real and self._roster.is_current(node)):
+            return
+        program = self.own()
+        before = self._sent.get(node)
+        if program is before:
+            return
+        self._sent[node] = program
+        modules: Modules = program.modules if self._roster.pickles_with(node) else {}
+        known = {digest for digest, *_ in before.modules.values()} if before else set[str]()
+        for digest, source in {digest: source for digest, _, _, source in modules.values()}.items():
+            for start in range(0, len(source), PIECE_BYTES) if digest not in known else ():
+                self._channels.send(node, "source", digest, source[start : start + PIECE_BYTES])
+        listed = {name: list(sent[:3]) for name, sent in modules.items()}
+        self._channels.send(node, "program", listed, program.versions, program.levels)
+
+    def lost(self, node: str) -> None:
+        """Forget a node that is gone."""
+        for table in (self._sent, self._received, self._arriving, self._compared):
+            table.pop(node, None)
+        if self._on_loop.pop(node, None) and not self._on_loop:
+            importer.stand_in().clear()  # the node's own imports must not find a former submitter's code
+
+    def stand_in(self, node: str) -> None:
+        """Let a submitter's async tasks, which run in this process, import the modules that it lacks."""
+        program = self._received.get(node)
+        if program is not None and program.modules and program is not next(reversed(self._on_loop.values()), None):
+            self._on_loop.pop(node, None)
+            self._on_loop[node] = program
+            importer.stand_in().update(program.modules)
+
+    def differences(self, node: str) -> Iterator[Notice]:
+        """Yield what is newly known to differ between this process and a submitter's."""
+        theirs = self._received.get(node)
+        if theirs is None:
+            return
+        pair = (self.own(), theirs)
+        before = self._compared.get(node)
+        if before is None or not all(map(operator.is_, pair, before)):
+            self._compared[node] = pair
+            for name, (digest, *_) in self._own.modules.items():
+                if name in theirs.modules and theirs.modules[name][0] != digest:
+                    what = "a node runs async tasks with its own copy of a module, which differs: restart it with yours"
+                    yield Notice(what, {"module": name})
+            yield from theirs.other_versions(self._own.versions)
+
+    def with_installer(self, function: Payload, serial: int, holds: list[object]) -> Payload:
+        """Return a function's payload for a node of an earlier release, which knows no programs.
+
+        Loading it first runs the source of `importer` with the modules, once for each `serial`.
+        """
+        modules = self.own().modules
+        if not modules:
+            return function
+        if self._installer is None or self._installer[0] is not modules:
+            text = f"{inspect.getsource(importer)}\nstand_in().update(modules)"
+            installer = CallOnLoad(exec, (text, {"__name__": "ringcast_importer", "modules": modules}))
+            self._installer = modules, self._transfers.own(self._packer.dump(installer, file_bytes=0).payload[0])
+        holds.append(kept := self._installer[1])
+        steps = cached_load([kept._handle], serial), function and cached_load(function, serial)
+        return [pickle.dumps(CallOnLoad(operator.getitem, (steps, 1)), 5), kept._handle, *handles_in(function)]
+
+    def _on_source(self, node: str, digest: str, piece: bytes) -> None:
+        if self._roster.pickles_with(node):
+            arriving = self._arriving.setdefault(node, {})
+            arriving[digest] = arriving.get(digest, b"") + piece
+
+    def _on_program(self, node: str, listed: dict[str, Any], versions: dict[str, str], levels: dict[str, int]) -> None:
+        before: Modules = self._received[node].modules if node in self._received else {}
+        sources = {digest: source for digest, _, _, source in before.values()} | self._arriving.pop(node, {})
+        modules: Modules = {
+            name: (digest, path, is_package, sources.get(digest, b""))
+            for name, (digest, path, is_package) in (listed.items() if self._roster.pickles_with(node) else ())
+        }
+        self._received[node] = Program(modules, versions, levels)
+        self.on_received(node)

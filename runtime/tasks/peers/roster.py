@@ -1,0 +1,135 @@
+"""`Roster`: which members take part in tasks, and with what resources.
+
+The view shows each member's machine and slots. The rest comes in a `Hello` on each new channel. A member is offered
+work, and its pickles are loaded, only after its hello. A limited node cannot send one, as it may make no node calls.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from ringcast.discovery.member import Member, View
+
+from ...transport.rpc import TASKS
+from ..scheduling.capacity import REVISION, Capacity, Hello, divide
+from .channels import PIECE_BYTES, Channel, Channels
+
+
+class Roster:
+    """The members as one node's engine knows them."""
+
+    def __init__(
+        self, me: str, hello: Hello, channels: Channels, on_lost: Callable[[str], None], on_changed: Callable[[], None]
+    ) -> None:
+        """Know only this node until the first `install`."""
+        self.me = me
+        self.hellos = {me: hello}
+        self.capacities: dict[str, Capacity] = {}
+        """The capacity of each member that takes tasks; an estimate until the member has answered."""
+        self.awaited: set[str] = set()
+        """The members that have not answered yet."""
+        self._members: dict[str, Member] = {}
+        self._channels = channels
+        self._on_lost = on_lost
+        self._on_changed = on_changed
+        self._changed = asyncio.Event()
+        channels.handlers["hello"] = self._on_hello
+
+    @property
+    def address(self) -> str:
+        """The address at which members reach this node."""
+        return self._members[self.me].address
+
+    def install(self, view: View) -> None:
+        """Open and close channels according to a view."""
+        self._members = members = {member.id: member for member in view.members}
+        channels = self._channels
+        mine = members[self.me].incarnation
+        sessions = {node: f"{view.lineage} {sorted((mine, it.incarnation))}" for node, it in members.items()}
+        for node in [node for node, channel in channels.open.items() if channel.session != sessions.get(node)]:
+            channels.close(node)
+            self.hellos.pop(node, None)
+            self.awaited.discard(node)
+            self._on_lost(node)
+        for node, session in sessions.items():
+            if node != self.me and node not in channels.open:
+                channels.open[node] = Channel(session)
+                self.awaited.add(node)
+                channels.send(node, "hello", *self.hellos[self.me])
+        self._update()
+
+    def reserve(self, change: int) -> None:
+        """Change the number of this node's slots that tasks cannot use."""
+        hello = self.hellos[self.me]
+        self._announce(hello._replace(reserved=hello.reserved + change))
+
+    def make_up(self, slots: int) -> None:
+        """Give this node the slots that the cluster lacks to have this many, unless its number is configured."""
+        hello = self.hellos[self.me]
+        missing = slots - sum(it.resources.slots for it in self.capacities.values())
+        if hello.slots is None and missing > 0:
+            self._announce(hello._replace(slots=self.capacities[self.me].resources.slots + missing))
+
+    def is_current(self, node: str) -> bool:
+        """Return whether a node is known to be of this release or a later one."""
+        return node in self.hellos and self.hellos[node].revision >= REVISION
+
+    def pickles_with(self, node: str) -> bool:
+        """Return whether this node and `node` may load each other's pickles."""
+        hellos = self.hellos
+        return node == self.me or (node in hellos and hellos[node].allows_pickle and hellos[self.me].allows_pickle)
+
+    def answered(self, node: str) -> None:
+        """Note that a member has sent its hello, or never will."""
+        self.awaited.discard(node)
+        self._update()
+
+    async def introduced(self, node: str) -> None:
+        """Wait until a member has answered or is gone."""
+        while node in self.awaited:
+            self._changed.clear()
+            await self._changed.wait()
+
+    def stop(self) -> None:
+        """Close all channels."""
+        for node in list(self._channels.open):
+            self._channels.close(node)
+        self.awaited.clear()
+        self._changed.set()
+
+    def _announce(self, hello: Hello) -> None:
+        self.hellos[self.me] = hello
+        for node in self._channels.open:
+            self._channels.send(node, "hello", *hello)
+        self._update()
+
+    def _on_hello(self, node: str, *fields: Any) -> None:
+        self.hellos[node] = hello = Hello(*fields[: len(Hello._fields)])
+        limit = min(hello.max_message_bytes, self.hellos[self.me].max_message_bytes)
+        self._channels.open[node].piece_bytes = min(2 * PIECE_BYTES, limit // 2)
+        self.answered(node)
+
+    def _update(self) -> None:
+        hellos = {
+            node: self.hellos.get(node) or self._guess(member)
+            for node, member in self._members.items()
+            if (node in self.hellos or node in self.awaited) and (node == self.me or not member.leaving)
+        }
+        self.capacities = {
+            node: Capacity(
+                resources,
+                self._members[node].labels,
+                node in self.awaited or self.pickles_with(node),
+                node in self.awaited or self.is_current(node),
+            )
+            for node, resources in divide(hellos).items()
+        }
+        self._changed.set()
+        self._on_changed()
+
+    def _guess(self, member: Member) -> Hello:
+        """Go by the view. A member without the secret may be a limited node, whose word is not taken."""
+        is_trusted = member.has_secret or not self._members[self.me].has_secret
+        return self.hellos[self.me].assumed(member.features.get(TASKS, "") if is_trusted else "")

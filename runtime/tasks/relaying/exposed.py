@@ -1,0 +1,137 @@
+"""`ExposedTasks`: submits tasks on behalf of clients and limited nodes.
+
+Such a caller only names a function. This node must have declared it with ``@task(expose=True)``, and the declaration
+sets the options. For credentials and `authorize`, the module takes the place of an actor's class, the function that of
+its method, and the key is `TASK_KEY`. Arguments and results are sealed, as those of a client's calls are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NotAllowed
+
+from ...links.link import PeerLink
+from ...links.revocation import PAUSE, reauthorize
+from ...transport import rpc
+from ..api import Tasks
+from ..dispatch.dispatcher import Dispatcher
+from ..options import declaration_of, declared
+
+if TYPE_CHECKING:
+    from ringcast.security.identity import Identity
+
+    from ...config import NodeConfig
+    from ...links.authorization import AuthorizationGuard
+    from ...links.calls import OutstandingCall
+    from ...links.sealed_calls import SealedCodec
+    from ...routing.node_calls import NodeCalls
+
+TASK_KEY = "ringcast:task"
+
+"""The RPC methods that limited nodes may use."""
+
+
+def not_exposed(name: str, where: str) -> NotAllowed:
+    """Return the error for a function that is unknown or not exposed. Callers cannot tell the two apart."""
+    return NotAllowed(
+        f"task {name:.300} is not exposed on {where}: declare it with @task(expose=True) in a module imported there"
+    )
+
+
+def exposed(name: str) -> Callable[..., Any] | None:
+    """Return the function of that name if this process exposes it."""
+    function = declared(name)
+    declaration = declaration_of(function)
+    return function if declaration is not None and declaration.is_exposed else None
+
+
+class ExposedTasks:
+    """The exposed tasks of one node."""
+
+    def __init__(
+        self,
+        dispatcher: Callable[[], Dispatcher],
+        calls: NodeCalls,
+        guard: AuthorizationGuard,
+        seals: SealedCodec,
+        config: NodeConfig,
+    ) -> None:
+        """Register the RPC methods for limited nodes. `dispatcher` must refuse if this node is limited itself."""
+        self._tasks = Tasks(dispatcher, {"keep": False})
+        self._guard = guard
+        self._seals = seals
+        self._config = config
+        self._pending: dict[PeerLink, dict[int, asyncio.Task[Any]]] = {}
+        self._bytes = 0
+        calls.serve_limited(rpc.RUN_TASK, self._run)
+        calls.serve_limited(rpc.CANCEL_TASK, self._cancel)
+        guard.open_rpc_methods.update((rpc.RUN_TASK.name, rpc.CANCEL_TASK.name))
+
+    def run_for_client(self, call: OutstandingCall, caller: Identity, name: str, sealed: bytes) -> None:
+        """Run a task for a call that the guard has allowed. The task is cancelled if the call ends first."""
+
+        def on_done(task: asyncio.Task[Any]) -> None:
+            try:
+                call.set_result(self._seals.seal(task.result()))
+            except BaseException as error:  # the task's outcome, not an interruption of this callback
+                call.fail(error)
+
+        try:
+            task = self._submit(name, sealed)
+        except Exception as error:
+            if isinstance(error, NotAllowed):
+                self._guard.record_refusal(caller, error)
+            call.fail(error)
+        else:
+            task.add_done_callback(on_done)
+            call.add_done_callback(lambda _: task.cancel())
+
+    def _submit(self, name: str, sealed: bytes) -> asyncio.Task[Any]:
+        function = exposed(name)
+        if function is None:
+            raise not_exposed(name, "the node to which the client is connected")
+        args, kwargs = self._seals.arguments(sealed)
+        return self._tasks.submit(function, *args, **kwargs)
+
+    async def _run(self, link: object, number: object, name: object, sealed: object) -> bytes | None:
+        """Run a task for a limited node, whose link the guard has inserted. Return None if it is not exposed here."""
+        if not (isinstance(link, PeerLink) and type(number) is int and type(name) is str and type(sealed) is bytes):
+            raise CodecError("malformed request to run a task")
+        caller = link.identity
+        connection = link.connection
+        config = self._config
+        if caller is None:
+            return None
+        if exposed(name) is None:
+            self._guard.record_refusal(caller, not_exposed(name, f"node {link.node_id}"))
+            return None
+        module, _, function = name.partition(":")
+        try:
+            self._guard.check(caller, module, TASK_KEY, function)
+        except NotAllowed as refused:
+            self._guard.record_refusal(caller, refused)
+            raise
+        pending = self._pending.get(link, {})
+        if number in pending or len(pending) >= config.client_calls or self._bytes > config.in_flight_bytes:
+            raise MailboxFull(f"node {link.node_id} holds too many tasks of limited nodes", certainty=NOT_SENT)
+        pending[number] = task = self._submit(name, sealed)
+        self._pending[link] = pending
+        self._bytes += len(sealed)
+        try:
+            while link.connection is connection and not (await asyncio.wait([task], timeout=PAUSE))[0]:
+                if (error := reauthorize(self._guard, caller, module, TASK_KEY, function)) is not None:
+                    raise error
+            return self._seals.seal(task.result()) if task.done() and not task.cancelled() else None
+        finally:
+            task.cancel()
+            self._bytes -= len(sealed)
+            del pending[number]
+            if not pending:
+                del self._pending[link]
+
+    async def _cancel(self, link: PeerLink, number: int) -> None:
+        if (task := self._pending.get(link, {}).get(number)) is not None:
+            task.cancel()

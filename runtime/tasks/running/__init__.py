@@ -1,0 +1,4 @@
+"""The side of a member that runs tasks.
+
+`runner` requests chunks and hands them to workers. `run` enforces the timeout and the cancellation of one chunk.
+"""

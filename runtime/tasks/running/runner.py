@@ -1,0 +1,322 @@
+"""`Runner`: takes chunks from submitters, runs them on this node, and sends back what becomes of them."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast.clock import monotonic
+from ringcast.errors import CallTimeout, Unreachable
+
+from ..packing import Packer
+from ..peers.channels import Channels
+from ..peers.plain import Plain
+from ..peers.programs import Programs
+from ..peers.roster import Roster
+from ..peers.transfers import Transfers
+from ..scheduling.capacity import Resources
+from ..scheduling.jobs import ERROR_BYTES, Payload, handles_in
+from ..scheduling.slots import HOLD_SECONDS, Slots, SlotTicket
+from ..workers.execution import BEGUN, Death, Notice, Order, Refusal, Refused, Report, Scope, Worker
+from ..workers.loop_output import captured
+from ..workers.loop_worker import LoopWorker
+from ..workers.output import OutputAllowance
+from ..workers.pool import WorkerPool
+from .run import RunningChunk
+
+if TYPE_CHECKING:
+    from ...activation.host import Host
+
+_ALL_BACK = Report([], 0, 0.0, 0)
+_OTHER_CODE = "a task's code differs from the submitter's; the node runs the version in its file"
+
+
+class Runner:
+    """The side of a node that runs tasks."""
+
+    def __init__(
+        self,
+        host: Host,
+        channels: Channels,
+        roster: Roster,
+        transfers: Transfers,
+        packer: Packer,
+        plain: Plain,
+        programs: Programs,
+        pool: WorkerPool,
+    ) -> None:
+        self._host = host
+        self._channels = channels
+        self._roster = roster
+        self._transfers = transfers
+        self._packer = packer
+        self._plain = plain
+        self._programs = programs
+        self._pool = pool
+        self.slots = Slots()
+        self.runs: dict[int, RunningChunk] = {}
+        self.tasks_run = self.workers_lost = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._changed = asyncio.Event()
+        self._is_leaving = False
+        self._allowance = OutputAllowance()
+        """Shared by the tasks that run on this node's event loop."""
+        channels.handlers.update(
+            offer=self._on_offer,
+            withdraw=self.slots.withdraw,
+            chunk=self._on_chunk,
+            nothing=self._on_nothing,
+            cancel=self._on_cancel,
+            disband=self._on_disband,
+        )
+
+    def advance(self) -> None:
+        """Start the chunks that can start, and request more for the resources that are free."""
+        if self._host.ended is not None:
+            return
+        now = monotonic()
+        for ticket in self.slots.starts(now):
+            run = self.runs[ticket.number]
+            run.task = self._host.background(self._run(run))
+        for ticket in self.slots.requests(now):
+            self._channels.send(ticket.offer.node, "request", ticket.number, ticket.offer.lane)
+        # This node answers its own requests at once, so they never expire.
+        if self._timer is None and any(ticket.offer.node != self._roster.me for ticket in self.slots.pending.values()):
+            self._timer = self._host.loop.call_later(HOLD_SECONDS / 2, self._expire)
+        self._changed.set()
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Wait until a condition on the runs or the slots is true."""
+        while not condition():
+            self._changed.clear()
+            await self._changed.wait()
+
+    def lost(self, node: str) -> None:
+        """End the tasks of a submitter that is gone."""
+        for run in self.runs.values():
+            if run.submitter == node:
+                run.is_orphaned = True
+                run.cancel()
+        for ticket in self.slots.forget(node):
+            self._finish(ticket)
+        self._on_disband(node, None)
+
+    def leave(self) -> None:
+        """Take no more tasks from other nodes, and give back those that have not begun."""
+        self._is_leaving = True
+        for node in self._channels.open:
+            for ticket in self.slots.forget(node):
+                if ticket.is_answered:
+                    self._give_back(ticket)
+        for run in self.runs.values():
+            run.check()
+
+    async def stop(self) -> None:
+        """End all runs at once."""
+        tasks = [run.task for run in self.runs.values() if run.task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self.slots.used = Resources()
+        self._changed.set()
+
+    def _is_unwelcome(self, node: str) -> bool:
+        return self._is_leaving and node != self._roster.me
+
+    def _on_offer(self, node: str, lane: int, *needs: int) -> None:
+        if not self._is_unwelcome(node):
+            self.slots.offer(node, lane, Resources(*needs))
+            self.advance()
+
+    def _on_nothing(self, node: str, number: int) -> None:
+        ticket = self.slots.pending[number]
+        self.slots.withdraw(node, ticket.offer.lane)
+        self._finish(ticket)
+        self.advance()
+
+    def _on_chunk(self, node: str, number: int, *fields: Any) -> None:
+        ticket = self.slots.pending[number]
+        order = Order(*fields)
+        if ticket.offer.node != node:  # the ticket's node decides whether the order may hold pickles
+            raise ValueError(f"chunk {number} was not requested from node {node}")
+        self.runs[number] = RunningChunk(ticket, order)
+        self.slots.answered(ticket, monotonic(), may_fetch_ahead=order.is_chunked and node != self._roster.me)
+        self.advance()
+
+    def _on_cancel(self, node: str, number: int, ranges: list[list[int]]) -> None:
+        if number in self.runs:
+            self.runs[number].cancel(ranges)
+
+    def _on_disband(self, node: str, group: str | None) -> None:
+        if self._pool.has_processes:
+            self._pool.disband(node, group)
+
+    def _expire(self) -> None:
+        self._timer = None
+        for ticket in self.slots.expire(monotonic()):
+            self._give_back(ticket)
+        self.advance()
+
+    def _give_back(self, ticket: SlotTicket) -> None:
+        self._send(self.runs[ticket.number], "report", *_ALL_BACK)
+        self._finish(ticket)
+
+    def _finish(self, ticket: SlotTicket) -> None:
+        self.runs.pop(ticket.number, None)
+        self.slots.finish(ticket, monotonic())
+
+    def _send(self, run: RunningChunk, kind: str, *fields: Any) -> None:
+        if not run.is_orphaned:
+            self._channels.send(run.submitter, kind, run.ticket.number, *fields)
+
+    async def _run(self, run: RunningChunk) -> None:
+        slots = run.ticket.offer.needs.slots
+        try:
+            if not self._roster.pickles_with(run.submitter):
+                run.order = self._plain.decode_order(run.order, is_for_loop=not slots)
+            await self._fetch(run)
+            worker: Worker
+            if slots:
+                is_for_dask = run.order.name.startswith("dask.")
+                most = self.slots.total.slots
+                scope = self._scope(run)
+                worker = await self._pool.acquire(slots, most, is_for_dask=is_for_dask, scope=scope)
+            else:
+                self._programs.stand_in(run.submitter)
+                worker = LoopWorker(self._packer, self._output_of(run))
+            is_usable = False
+            try:
+                is_usable = await self._follow(run, worker)
+            finally:
+                run.end()
+                if slots:
+                    self._pool.release(worker, is_usable=is_usable)
+                elif not is_usable:
+                    worker.kill()
+        except Refused as refused:
+            self._send(run, "refusal", *refused.args[0])
+        except Unreachable as error:
+            await self._report(run, self._failure(error))
+        except Exception as error:  # the submitter must hear of every chunk
+            self._host.log.error("a task could not be started", function=run.order.name, exc_info=error)
+            self._send(run, "death", 0, f"could not be started ({error})")
+        finally:
+            self._finish(run.ticket)
+            self.advance()
+
+    def _listener(self, run: RunningChunk) -> str:
+        """Return the node that shows a run's output and warnings. A submitter of an earlier release takes none."""
+        return run.submitter if self._roster.is_current(run.submitter) else self._roster.me
+
+    def _output_of(self, run: RunningChunk) -> AbstractContextManager[None]:
+        """Return what sends an ``async def`` task's output to its submitter, unless that is this node."""
+        if (listener := self._listener(run)) == self._roster.me:
+            return nullcontext()
+        return captured(partial(self._channels.send, listener, "output"), self._allowance)
+
+    def _scope(self, run: RunningChunk) -> Scope:
+        listener = self._listener(run)
+        is_remote = listener != self._roster.me
+        is_redirected = is_remote or sys.stdout is not sys.__stdout__  # as in a notebook
+        deliver = partial(self._channels.send, listener, "output")
+        return Scope(
+            run.submitter, self._programs.of(run.submitter), run.order.group, is_redirected, is_remote, deliver
+        )
+
+    async def _fetch(self, run: RunningChunk) -> None:
+        """Fetch the files of an order. If one is lost, shorten the order, or raise if the first task needs it."""
+        order = run.order
+        for handle in (*handles_in(order.initializer), *handles_in(order.function)):
+            await self._transfers.fetch(handle)
+        for position, payload in enumerate(order.payloads if list in map(type, order.payloads) else ()):
+            try:
+                for handle in handles_in(payload):
+                    await self._transfers.fetch(handle)
+            except Unreachable:
+                if position == 0:
+                    raise
+                run.order = order._replace(payloads=order.payloads[:position])
+                return
+
+    async def _follow(self, run: RunningChunk, worker: Worker) -> bool:
+        """Run an order to its end, and return whether the worker can take another."""
+        if run.cancelled or self._is_unwelcome(run.submitter):
+            self._send(run, "report", *_ALL_BACK)
+            return True
+        run.start(worker)
+        while run.remaining:
+            event = await worker.next_event()
+            for notice in self._programs.differences(run.submitter) if type(worker) is LoopWorker else ():
+                self._tell(run, notice)
+            match event:
+                case Report():
+                    run.done = run.done + len(event.results)
+                    run.remaining = event.remaining
+                    self.tasks_run += len(event.results)
+                    if not run.remaining:
+                        run.end()
+                    if run.is_late and not run.remaining:
+                        self._discard(event.results)
+                    await self._report(run, self._timed_out(run) if run.is_late and not run.remaining else event)
+                case Refusal():
+                    self._send(run, "refusal", *event)
+                    break
+                case Death():
+                    await self._died(run, worker.position, event.how)
+                    return False
+                case Notice():
+                    self._tell(run, event)
+                case _ if event == BEGUN:
+                    run.begun()
+                case _:
+                    self._tell(run, Notice(_OTHER_CODE, {"function": run.order.name}))
+        return run.killed_for is None
+
+    def _tell(self, run: RunningChunk, notice: Notice) -> None:
+        self._channels.send(self._listener(run), "notice", *notice)
+
+    async def _died(self, run: RunningChunk, position: int, how: str) -> None:
+        if run.killed_for is None:
+            self.workers_lost += 1
+            self._host.log.warning("a worker was lost", function=run.order.name, reason=f"the worker {how}")
+        if run.is_late:
+            await self._report(run, self._timed_out(run))
+        elif run.killed_for is not None or position < run.done:  # no task is to blame
+            self._send(run, "report", *_ALL_BACK)
+        else:
+            self._send(run, "death", position - run.done, how)
+
+    def _timed_out(self, run: RunningChunk) -> Report:
+        what = f"task {run.order.name} ran longer than timeout={run.order.timeout} s and was cancelled"
+        return self._failure(CallTimeout(what, method=run.order.name, node=self._roster.me))
+
+    def _failure(self, error: Exception) -> Report:
+        return Report([self._packer.dump_error(error)], ERROR_BYTES, 0.0, 0)
+
+    async def _report(self, run: RunningChunk, report: Report) -> None:
+        """Send results. Their files go first, so that a reported result no longer depends on this node."""
+        node = run.submitter
+        results = report.results
+        if not self._roster.pickles_with(node) or run.is_orphaned:
+            report = report._replace(results=[] if run.is_orphaned else list(map(self._plain.encode_result, results)))
+            self._discard(results)
+        elif node != self._roster.me:
+            for handle in _files_of(results):
+                if run.order.keep:
+                    self._transfers.keep_for(node, handle)
+                else:
+                    await self._transfers.upload(node, handle)
+                    self._transfers.remove(handle)
+        self._send(run, "report", *report)
+
+    def _discard(self, results: list[Payload]) -> None:
+        for handle in _files_of(results):
+            self._transfers.remove(handle)
+
+
+def _files_of(results: list[Payload]) -> list[str]:
+    return [handle for result in results for handle in handles_in(result)] if list in map(type, results) else []

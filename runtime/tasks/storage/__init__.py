@@ -1,0 +1,4 @@
+"""Stores large values where a node and its workers can both map them into memory.
+
+`files` reads and writes the values, and `folders` creates and removes their folders.
+"""

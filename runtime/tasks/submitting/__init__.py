@@ -1,0 +1,4 @@
+"""The side of a member that submits tasks.
+
+`submitter` follows each task from the queue to its outcome. `orders` packs functions and arguments for it.
+"""

@@ -1,0 +1,100 @@
+"""`Orders`: packs what a member submits, and turns a chunk into an order."""
+
+from __future__ import annotations
+
+import itertools
+import pickle
+from typing import Any
+
+from ..arrays import ArraySharing
+from ..dispatch.dask_pool import BATCH, DiskShuffles
+from ..dispatch.dispatcher import Argument
+from ..functions import captured, digest_of
+from ..kept import Kept
+from ..options import declaration_of, is_async, name_of, unwrapped
+from ..packing import Packer
+from ..peers.transfers import Transfers
+from ..scheduling.backlog import Chunk
+from ..scheduling.jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, OutcomeSink, Span, TaskOptions
+from ..workers.execution import Order
+
+JOBS_CACHED = 128
+
+FUNCTION_BYTES = 8192
+"""A larger function becomes a file, which travels once per node. A smaller one is part of each chunk."""
+
+
+class Orders:
+    """The `Packing` of a member."""
+
+    def __init__(self, packer: Packer, transfers: Transfers, shuffles: DiskShuffles) -> None:
+        """Store large values with `packer`, and release them through `transfers`."""
+        self._packer = packer
+        self._transfers = transfers
+        self._shuffles = shuffles
+        self._jobs: dict[tuple[object, ...], tuple[Job, object]] = {}
+
+    def call(
+        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
+    ) -> Span:
+        """Pack one `submit`. Calls of the same function share a job, and can therefore share a chunk."""
+        fn, bound, keywords = unwrapped(fn)
+        if bound or keywords:
+            args = (*bound, *args)
+            kwargs = keywords | kwargs
+        if args and args[0].__class__ is list and name_of(fn) == BATCH:
+            options = self._shuffles.options_for(args[0], options)
+        parts = captured(fn)
+        key = (options, *map(id, parts)) if parts else (options, name_of(fn), is_async(fn), not declaration_of(fn))
+        cached = self._jobs.get(key)
+        if cached is None:
+            if len(self._jobs) >= JOBS_CACHED:
+                self._jobs.clear()
+            cached = self._jobs[key] = self._job(fn, options, is_packed=bool(parts)), parts  # `parts` pins the ids
+        if parts and not kwargs and NUMBERS.issuperset(map(type, args)):
+            payload = pickle.dumps((None, args, kwargs), 5)
+            return Span(cached[0], sink, 0, [payload], PAYLOAD_BYTES + len(payload))
+        payload, size, holds, prefers = self.argument((None if parts else fn, args, kwargs))
+        if prefers == self._packer.node and args and type(args[0]) is ArraySharing:
+            prefers = None  # joblib's arrays are stored here for all nodes, which must not wait for their turn
+        return Span(cached[0], sink, 0, [payload], size, holds, prefers)
+
+    def job(self, fn: Any, options: TaskOptions) -> Job:
+        """Pack the function of a `map`."""
+        job = self._job(fn, options, is_packed=True)
+        job.is_map = True
+        return job
+
+    def argument(self, value: object, classes: Classes | None = None, file_bytes: int = FILE_BYTES) -> Argument:
+        """Pack a value, which arrives with its `Kept` handles replaced by their values."""
+        payload, size, holds, file = self._packer.dump(value, is_argument=True, file_bytes=file_bytes, classes=classes)
+        kept = [one for one in holds if isinstance(one, Kept)]
+        prefers = max(kept, key=lambda one: one.size).node if kept else None
+        return payload, size, holds if file is None else (*holds, self._transfers.own(file)), prefers
+
+    def load(self, outcome: Any) -> Any:
+        """Return the value of an outcome."""
+        return self._packer.load(outcome)
+
+    def put(self, value: object) -> Kept[Any]:
+        """Keep a value on this node."""
+        return self._transfers.own(self._packer.dump(value, file_bytes=0).payload[0])
+
+    def order(self, chunk: Chunk) -> Order:
+        """Return the order for a chunk."""
+        job = chunk.job
+        options = chunk.job.options
+        group = chunk.job.options.group
+        payloads = list(itertools.chain.from_iterable(span.payloads for span in chunk.spans))
+        flags = job.is_map, job.spreads, job.is_chunked, options.keep
+        order = Order(job.name, job.function, job.digest, *flags, options.timeout, payloads)
+        if group is None or job.is_async:
+            return order
+        return order._replace(group=group.name, initializer=group.initializer, tasks_per_worker=group.tasks_per_worker)
+
+    def _job(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Job:
+        job = Job(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)
+        if is_packed:
+            job.function, _, job.holds, _ = self.argument(fn, file_bytes=FUNCTION_BYTES)
+            job.digest = digest_of(fn)
+        return job

@@ -1,0 +1,194 @@
+"""The messages between a node and its workers, and the loading and packing steps that all workers share."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple, NoReturn, Protocol, cast
+
+from ringcast.actors.ref import UnknownRef
+from ringcast.errors import CodecError, Unreachable
+
+from ..importer import Modules
+from ..packing import MissingModule, Packed, Packer
+from ..scheduling.jobs import FILE_BYTES, Classes, Payload
+
+
+class Order(NamedTuple):
+    """A chunk as it is sent; see `Job` and `Group` for the fields."""
+
+    name: str
+    function: Payload
+    digest: str
+    is_map: bool
+    spreads: bool
+    is_chunked: bool
+    keep: bool
+    timeout: float | None
+    payloads: list[Payload]
+    group: str = ""
+    initializer: Payload = None
+    tasks_per_worker: int = 0
+
+
+EARLIER_FIELDS = Order._fields.index("group")
+"""How many fields of an order a node of an earlier release takes."""
+
+
+class Notice(NamedTuple):
+    """A warning for the submitter's log."""
+
+    what: str
+    fields: dict[str, str]
+
+
+REPLACED = (
+    "a task ran with your copy of a module in place of the node's, which differs: "
+    "if each machine is to keep its own, give the module the line `# ringcast: local`"
+)
+
+
+class Program(NamedTuple):
+    """The submitting application: its own modules, the versions of its packages, and the levels of its loggers."""
+
+    modules: Modules
+    versions: Mapping[str, str]
+    levels: Mapping[str, int] | None
+
+    def other_versions(self, versions: Mapping[str, str]) -> Iterator[Notice]:
+        """Yield a notice for each package that has another version here."""
+        for name, version in versions.items():
+            if self.versions.get(name, version) != version:
+                fields = {"package": name, "ours": self.versions[name], "theirs": version}
+                yield Notice("a node has another version of a package: install the same on all nodes", fields)
+
+
+class Scope(NamedTuple):
+    """Whom a worker process works for.
+
+    Attributes:
+        program: None for a submitter of an earlier release, whose modules the worker imports from its own machine.
+        group: If not empty, the worker serves no other group and no other submitter.
+        is_redirected: Whether standard output and error go to `deliver`, and not to those of the node.
+        is_remote: Whether what `deliver` is given goes to another node.
+        deliver: Takes the name of a stream, and text.
+    """
+
+    submitter: str
+    program: Program | None
+    group: str
+    is_redirected: bool
+    is_remote: bool
+    deliver: Callable[[str, str], None]
+
+
+class Report(NamedTuple):
+    """Results of a chunk's next tasks. The worker keeps `remaining` more tasks, and gives back those behind them."""
+
+    results: list[Payload]
+    size: int
+    seconds: float
+    remaining: int
+
+
+class Refusal(NamedTuple):
+    """The next `tasks` tasks cannot run on this node, perhaps for lack of `module`. The others are given back."""
+
+    tasks: int
+    why: str
+    module: str | None = None
+    is_forbidden: bool = False
+
+
+class Death(NamedTuple):
+    """The worker has ended. After a crash, the lines of `how` behind the first are its Python traceback."""
+
+    how: str
+
+
+BEGUN = "begun"
+"""The function of an order with a timeout is being called."""
+DIFFERS = "differs"
+"""The worker's code of the function is not the submitter's."""
+
+Event = Report | Refusal | Death | Notice | str
+
+
+class Worker(Protocol):
+    """Runs one order at a time: a process, the node's event loop, or a simulation of a process."""
+
+    @property
+    def position(self) -> int:
+        """The position in the order of the task that began last; -1 until the worker has the order."""
+        ...
+
+    def start(self, order: Order) -> None:
+        """Begin an order."""
+
+    async def next_event(self) -> Event:
+        """Wait for the next event. An order ends with a `Refusal`, a `Death`, or a `Report` with nothing remaining."""
+        ...
+
+    def cut(self) -> None:
+        """Ask for the results so far, and for the tasks that have not begun."""
+
+    def interrupt(self, position: int) -> None:
+        """Raise `CancelledError` in the task at `position`, if it is still running and has not had one."""
+
+    def kill(self) -> None:
+        """End the worker at once."""
+
+
+class Refused(Exception):
+    """Ends an order with the `Refusal` that is its argument."""
+
+
+def load_function(packer: Packer, order: Order) -> Any:
+    """Return an order's function, or raise `Refused`."""
+    try:
+        return packer.load(order.function)
+    except CodecError as error:
+        raise Refused(Refusal(len(order.payloads), str(error), error.path)) from None
+    except Unreachable as error:
+        return _raising(error)
+
+
+def _raising(error: Exception) -> Callable[..., NoReturn]:
+    def fail(*args: object, **kwargs: object) -> NoReturn:
+        raise error.with_traceback(None)
+
+    return fail
+
+
+def load_call(packer: Packer, order: Order, function: Any, payload: Payload) -> tuple[Any, Any, dict[str, Any]]:
+    """Return one task's function, arguments and keywords. Raises `Refused` if another node might be able to."""
+    try:
+        value = packer.load(payload)
+    except CodecError as error:
+        if isinstance(error, MissingModule) or error.__cause__ is None:  # the latter: code of another Python version
+            raise Refused(Refusal(1, str(error), error.path)) from None
+        raise
+    if order.is_map:
+        return function, value if order.spreads else (value,), {}
+    return (value[0] if function is None else function), value[1], value[2]
+
+
+def dump_result(packer: Packer, order: Order, result: object, classes: Classes | None = None) -> Packed:
+    """Pack a task's result."""
+    return packer.dump(result, is_result=True, file_bytes=0 if order.keep else FILE_BYTES, classes=classes)
+
+
+def completed(result: Any) -> Any:
+    """Return a plain function's result. A coroutine, as from ``lambda: fetch(url)``, is run to its end first."""
+    return asyncio.run(result) if inspect.iscoroutine(result) else result
+
+
+class _NoNode:
+    def __getattr__(self, name: str) -> NoReturn:
+        raise RuntimeError("a worker process cannot call actors: make the task an `async def`, which runs on a node")
+
+
+def detached_ref(type_name: str, key: Any, node: str | None) -> object:
+    """Return a ref that a worker can pass on, but not call."""
+    return UnknownRef(cast("Any", _NoNode()), type_name, key, node)

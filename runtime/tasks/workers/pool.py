@@ -1,0 +1,190 @@
+"""`WorkerPool`: a node's worker processes, their starters, and the folders that they share.
+
+A worker inherits the hash seed of its starter, so there is a starter for each seed in use. A simulation substitutes the
+pool as a whole.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import multiprocessing
+import os
+import sys
+import threading
+import zlib
+from collections.abc import Callable
+
+from ringcast.system.processes import WorkerEntry, WorkerStarter, new_starter
+from ringcast.system.shared_files import MEMORY_FOLDER
+
+from ..storage.files import Files
+from ..storage.folders import make_folder, remove_abandoned, remove_folder
+from .execution import Scope, Worker
+from .process_worker import ProcessWorker
+from .worker_main import Setup, work
+
+IDLE_SECONDS = 60.0
+EXIT_SECONDS = 2.0
+"""How long a worker may be idle, and how long it then has to exit before it is killed."""
+
+THREAD_VARIABLES = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "BLIS_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+    "LOKY_MAX_CPU_COUNT",
+)
+"""Set to a task's slots. Libraries read them once, so a worker only runs tasks with one number of slots."""
+
+
+class WorkerPool:
+    """Starts workers on demand, and keeps idle ones for a while."""
+
+    has_processes = True
+
+    def __init__(self, node: str, data_dir: str | None) -> None:
+        """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
+        self._node = node
+        self._data_dir = data_dir
+        self.generation = ""
+        """The cluster's generation id, used as the workers' hash seed: it is random, and equal on all members."""
+        self._folders: list[str] = []
+        self._folder_locks: list[int] = []
+        self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.generation)))
+        self._lock = threading.Lock()
+        self._servers: dict[int, WorkerStarter] = {}
+        self._workers: set[ProcessWorker] = set()
+        self._idle: dict[ProcessWorker, asyncio.TimerHandle] = {}
+        self._is_stopped = False
+
+    @property
+    def disk_folder(self) -> str:
+        """A private folder that is removed when the node ends. It exists from the first `acquire`."""
+        return self._folders[-1]
+
+    async def acquire(self, slots: int, most: int, *, is_for_dask: bool = False, scope: Scope) -> Worker:
+        """Return a worker for tasks of `slots` cores, keeping about `most` processes.
+
+        Up to as many again stay for other scopes, so that two submitters in turn do not replace each other's workers.
+
+        Dask's workers have a constant hash seed, as they have without ringcast: Dask groups by `hash`, and a
+        computation can outlast a generation.
+
+        Raises:
+            OSError: If no process can be started.
+        """
+        seed = _hash_seed("ringcast" if is_for_dask else self.generation)
+        for worker in reversed(self._idle):
+            if worker.slots == slots and worker.seed == seed and worker.suits(scope):
+                self._idle.pop(worker).cancel()
+                worker.enter(scope)
+                return worker
+        if len(self._workers) >= most:
+            unlike = [worker for worker in self._idle if (worker.slots, worker.seed) != (slots, seed)]
+            for worker in (unlike or (list(self._idle) if len(self._workers) >= 2 * most else []))[:1]:
+                self._retire(worker)
+        worker = ProcessWorker(self._serving(seed), self.disk_folder, slots, seed)
+        self._workers.add(worker)
+        self._end_unused_servers()
+        worker.ended.add_done_callback(lambda _: self._on_ended(worker))
+        environment = {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))}
+        try:
+            key = bytes(multiprocessing.current_process().authkey)
+            await worker.connect(Setup(self._node, self._folders, environment, sys.argv, key))
+        except BaseException:
+            worker.close()
+            raise
+        worker.enter(scope)
+        return worker
+
+    def release(self, worker: Worker, *, is_usable: bool) -> None:
+        """Take back a worker, and kill it unless it can run another order."""
+        assert isinstance(worker, ProcessWorker)
+        if is_usable and not worker.ended.done():
+            self._idle[worker] = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._retire, worker)
+            if worker.is_spent:
+                self._retire(worker)
+        else:
+            worker.kill()
+            worker.close()
+
+    def disband(self, submitter: str, group: str | None) -> None:
+        """End the idle workers that serve only this submitter; with `group`, only that group's."""
+        for worker in list(self._idle):
+            if worker.owner == submitter and group in (None, worker.group):
+                self._retire(worker)
+
+    async def stop(self) -> None:
+        """End all processes, and remove all files."""
+        with self._lock:
+            self._is_stopped = True
+        exits = [worker.ended for worker in self._workers]
+        for worker in list(self._idle):
+            self._retire(worker)
+        if exits:
+            await asyncio.wait(exits, timeout=EXIT_SECONDS)
+        for worker in list(self._workers):
+            worker.forget("was stopped")
+        for starter in self._servers.values():
+            await starter.stop()
+        for folder in self._folders:
+            remove_folder(folder)
+        while self._folder_locks:
+            os.close(self._folder_locks.pop())
+
+    def _retire(self, worker: ProcessWorker) -> None:
+        self._idle.pop(worker).cancel()
+        worker.close()
+        asyncio.get_running_loop().call_later(EXIT_SECONDS, worker.kill)
+
+    def _on_ended(self, worker: ProcessWorker) -> None:
+        self._workers.discard(worker)
+        if worker in self._idle:
+            self._retire(worker)
+        else:  # a process that escaped the worker's group may keep the socket open
+            asyncio.get_running_loop().call_later(EXIT_SECONDS, worker.close)
+
+    def _end_unused_servers(self) -> None:
+        """Kill the starters of former seeds. One that was stopped could remove the node's files."""
+        used = {_hash_seed(self.generation), *(worker.seed for worker in self._workers)}
+        with self._lock:
+            for seed in self._servers.keys() - used:
+                self._servers.pop(seed).kill()
+
+    def _serving(self, seed: int) -> WorkerStarter:
+        """Return the starter for a seed, creating it if need be. May be called from any thread."""
+        with self._lock:
+            if self._is_stopped:
+                raise ChildProcessError(f"node {self._node} has stopped")
+            if not self._folders:
+                self._make_folders()
+            if seed in self._servers and not self._servers[seed].is_alive():
+                self._servers.pop(seed).kill()
+            if seed not in self._servers:
+                entry = WorkerEntry(_name_of(work), _name_of(remove_folder), self._folders)
+                self._servers[seed] = new_starter(entry, {**os.environ, "PYTHONHASHSEED": str(seed)})
+            return self._servers[seed]
+
+    def _make_folders(self) -> None:
+        for parent in dict.fromkeys((MEMORY_FOLDER, self._data_dir)):
+            with contextlib.suppress(OSError):
+                remove_abandoned(parent)
+                folder, lock = make_folder(parent)
+                self._folders.append(folder)
+                self._folder_locks += [] if lock is None else [lock]
+        if not self._folders:
+            raise PermissionError("tasks need a writable folder: set TMPDIR, or give the node a data_dir")
+
+
+def _name_of(function: Callable[..., object]) -> str:
+    return f"{function.__module__}:{function.__name__}"
+
+
+def _hash_seed(default: str) -> int:
+    """Return a PYTHONHASHSEED. The node's own is not used, because Dask sets it in whichever process calls Dask."""
+    return zlib.crc32(os.fsencode(os.environ.get("RINGCAST_TASK_HASH_SEED") or default))
