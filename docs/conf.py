@@ -1,6 +1,7 @@
 """Sphinx settings. `make docs` runs build_site.py, which collects the sources."""
 
 import re
+from pathlib import Path
 from textwrap import indent
 
 from sphinx.application import Sphinx
@@ -25,6 +26,10 @@ maximum_signature_line_length = 100
 toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
+html_static_path = ["theme"]
+html_css_files = ["manual.css"]
+html_js_files = ["sidebar.js"]
+html_search_scorer = str(Path(__file__).parent / "theme/search_scorer.js")  # Sphinx does not resolve a relative path
 html_show_copyright = html_copy_source = False
 
 INTERNAL = {"forked"}
