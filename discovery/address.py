@@ -139,7 +139,10 @@ class ListenOn:
             host, first_port = split_address(first if is_range else text)
             last_port = int(last) if is_range else first_port
         except ValueError as error:
-            first_port, last_port, host, why = 1, 0, "", f"; {error}" if "IPv6" in str(error) else ""
+            first_port = 1
+            last_port = 0
+            host = ""
+            why = f"; {error}" if "IPv6" in str(error) else ""
         if last_port < first_port or last_port > 65535 or (is_range and first_port == 0):
             raise ConfigError(
                 f"listen={shown_address(text)!r}: takes 'host:port' (port 0: any free one) "

@@ -197,7 +197,8 @@ class Driver:
             if timer is not None:
                 timer.cancel()
         if self._participant is not None:
-            self._me, self._last_view = self._participant.me, self._participant.view
+            self._me = self._participant.me
+            self._last_view = self._participant.view
             self._perform(self._participant.leave(boot_time()))
             self._take_snapshot()
             self._participant = None
@@ -353,7 +354,8 @@ class Driver:
             self._perform(self._participant.move(address, now))
             if self._participant.me.address == address:
                 self._log.warning("this node advertises another address now", address=address, before=self._me.address)
-                self._me, self._own_address = self._participant.me, OwnAddress(host)
+                self._own_address = OwnAddress(host)
+                self._me = self._participant.me
                 self._sources.announce(self._announcement)
 
     def _choose_network(self, row: ClusterRowContents, now: float) -> None:
@@ -654,7 +656,8 @@ class Driver:
         assert self._participant is not None
         what = self._participant.sender, message, claims
         if any(new is not old for new, old in zip(what, self._last_encoded, strict=True)):
-            self._last_encoded, self._last_packed = what, self._codec.encode(MembershipPacket(*what))
+            self._last_packed = self._codec.encode(MembershipPacket(*what))
+            self._last_encoded = what
         return self._last_packed
 
     # Sources and tasks

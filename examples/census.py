@@ -173,13 +173,15 @@ class Census:
         report.messages += len(pauses)
         report.messages_per_second = int(report.messages / report.seconds)
         report.files_skipped = counts[SKIPPED]
-        report.identifiers, report.different = counts.total(), len(counts)
+        report.identifiers = counts.total()
+        report.different = len(counts)
         report.most_used = dict(counts.most_common(5))
         report.work = [
             {"node": child.node, "pid": pid, "files": child.files, "killed_after": child.killed_after}
             for pid, child in self._children.items()
         ]
-        report.claims, report.merges = sum(t.activations for t in tallies), sum(t.merges for t in tallies)
+        report.claims = sum(t.activations for t in tallies)
+        report.merges = sum(t.merges for t in tallies)
         report.restarts = report.claims - SHARDS
         report.replays = sum([await child.replays() for child in self._children.values()])
         report.view = self._node.view.number
@@ -223,7 +225,8 @@ async def watch(nodes: int, kill: int, limit: int | None, console: Console, log:
             tasks.create_task(count(node))
             while kill:
                 await asyncio.sleep(WATCH_STEP)
-                victim, shards = children[0], [node.ref(Shard, i) for i in range(SHARDS)]
+                victim = children[0]
+                shards = [node.ref(Shard, i) for i in range(SHARDS)]
                 hit = [ref for ref in shards if (await node.locate(ref)).id == victim.node]
                 victim.process.kill()
                 pauses = await asyncio.gather(*[pause_of(ref, time.perf_counter()) for ref in hit])

@@ -238,7 +238,8 @@ class Certificates:
             first = x509.load_pem_x509_certificates(chain)[0]
             keys = {fingerprint(load_pem_private_key(private, None).public_key()), fingerprint(first.public_key())}
         except (ValueError, TypeError):
-            first, keys = None, set[bytes]()
+            first = None
+            keys = set[bytes]()
         if first is None:  # outside the handler to avoid chaining: the parser's error may quote the private key
             raise ConfigError(f"{self}: the files do not hold PEM certificates and a private key")
         if len(keys) > 1:

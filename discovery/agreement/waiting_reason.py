@@ -64,7 +64,8 @@ class LogThrottle:
             self._logged = ""
             return ""
         if self._since is None or waiting_reason.view.lineage != self._generation:
-            self._since, self._generation = now, waiting_reason.view.lineage
+            self._since = now
+            self._generation = waiting_reason.view.lineage
         pause = _REPEATED_AFTER if what == self._logged else _CHANGED_AFTER if self._logged else 0.0
         if waiting_reason.is_for_path and not self._has_logged_path:
             pause = 0.0  # it takes about as long to find as the first line to appear, and says what to do

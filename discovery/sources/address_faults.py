@@ -77,7 +77,8 @@ class AddressFaults:
 
     def move(self, own_address: str) -> None:
         """Note that this node has another address."""
-        self._address, self._host = own_address, _host_of(own_address)
+        self._address = own_address
+        self._host = _host_of(own_address)
 
     def found(self, address: str, now: float) -> None:
         """Record an address that discovery shows."""

@@ -232,7 +232,8 @@ class Zeroconf:
         """Replace the current announcement, and restart browsing with its tags."""
         if self._announcement is not None:
             async with self._changing:
-                self._announcement, self._tags = announcement, announcement.tags
+                self._announcement = announcement
+                self._tags = announcement.tags
                 await asyncio.gather(*(self._announce(responder, announcement) for responder in self._responders))
 
     async def _announce(self, responder: _Responder, announcement: Announcement) -> None:

@@ -72,7 +72,8 @@ def hardware(root: Path = Path("/")) -> Hardware:
     for group in _groups(root):
         quota = _quota_of(group)
         if quota is not None and (limit := math.ceil(quota.cores)) < cores:
-            cores, machine = limit, f"{machine} {socket.gethostname()} {group}"  # containers have separate quotas
+            cores = limit
+            machine = f"{machine} {socket.gethostname()} {group}"  # containers have separate quotas
         limits = _words(group / "memory.max", group / "memory.high", group / "memory.limit_in_bytes")
         memory = min([memory, *(int(word) for word in limits if word.isdigit())])
     return Hardware(hashlib.sha256(machine.encode()).hexdigest()[:8], cores, memory)

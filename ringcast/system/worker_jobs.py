@@ -129,7 +129,8 @@ if sys.platform == "win32":
                     files = [_copy_into(handle, one) for one in (ends.shared, *ends.pipes[2:])]
                     process.stdin.write(pickle.dumps((sockets, files)))  # less than the pipe holds
                 on_error.pop_all()
-            self._job, self._timer = job, self._loop.call_later(POLL_SECONDS, self._look)
+            self._timer = self._loop.call_later(POLL_SECONDS, self._look)
+            self._job = job
 
         def is_ready_as(self, pid: int) -> None:
             self.handed_over()

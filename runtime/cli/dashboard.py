@@ -54,7 +54,8 @@ async def _serve(options: QueryOptions, address: str, token_file: str | None, op
     from ..http.settings import parse_address, read_token
     from ..reports.observer import ClusterObserver
 
-    (host, port), token = parse_address(address), read_token(token_file)
+    (host, port) = parse_address(address)
+    token = read_token(token_file)
     if token is None and not is_loopback(host):
         raise ConfigError(f"--http {address} is open to other machines, so it needs --http-token FILE")
     inquiry = options.inquiry()

@@ -319,7 +319,9 @@ def _about_clock(about: str, skew: float) -> Iterator[Finding]:
 
 
 def _about_cpu_limit(about: str, stats: Mapping[str, float]) -> Iterator[Finding]:
-    limit, throttled = stats.get("cpu_limit", 0.0), stats.get("cpu_throttled", 0.0)  # earlier releases have neither
+    # Earlier releases have neither.
+    limit = stats.get("cpu_limit", 0.0)
+    throttled = stats.get("cpu_throttled", 0.0)
     if throttled >= THROTTLED:
         yield Finding(Level.WARNING, about, f"it {throttling_text(limit, throttled)}", THROTTLING_ADVICE)
     elif limit:

@@ -136,7 +136,8 @@ def find(options: QueryOptions, /, wanted: str, limit: int | None, **query: Any)
                 click.echo(line)
             if answer.get("after") is None:
                 return
-            query["after"], left = answer["after"], left - len(answer["lines"])
+            query["after"] = answer["after"]
+            left = left - len(answer["lines"])
 
     run(ask())
 

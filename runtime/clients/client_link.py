@@ -198,7 +198,8 @@ class ClientLink(PeerLink):
     def _end_after(self, seconds: float, end: Callable[[str], None], why: str) -> None:
         if self._end is not None:
             self._end.cancel()
-        self._end, self._ends_at = self.loop.call_later(seconds, end, why), self.loop.time() + seconds
+        self._end = self.loop.call_later(seconds, end, why)
+        self._ends_at = self.loop.time() + seconds
 
     def extend_until(self, client: Identity, end: float) -> None:
         """Keep the connection open for pending replies until the client's new certificate expires at `end`."""
@@ -357,7 +358,8 @@ class ClientLink(PeerLink):
         """Pause reading until all queued frames are processed and the write buffer has drained."""
         connection = self.connection
         if not self._is_held and connection is not None and connection.transport is not None:
-            self._is_held, self._held_since = True, monotonic()
+            self._is_held = True
+            self._held_since = monotonic()
             connection.transport.pause_reading()
             if not self._pending and self._weighing is None:
                 self._resume()

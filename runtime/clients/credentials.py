@@ -56,7 +56,8 @@ class _File:
         except (OSError, ValueError):
             seen = None  # `Credential.read` reports the error
         if self._credential is None or seen != self._seen:
-            self._seen, self._credential = seen, Credential.read(self._path)
+            self._credential = Credential.read(self._path)
+            self._seen = seen
         return self._credential
 
 

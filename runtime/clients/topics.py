@@ -189,5 +189,8 @@ class ClientInbox(BufferedInbox[T]):
             before = dict.fromkeys(publishing, 0) | self._positions
             published = sum(max(positions.get(stream, 0) - position, 0) for stream, position in before.items())
             self.miss(max(published - self._ahead, 0))
-        self._positions, self._ahead, self._is_subscribed, self._heard_at = positions, 0, True, monotonic()
+        self._positions = positions
+        self._ahead = 0
+        self._is_subscribed = True
+        self._heard_at = monotonic()
         self.arrived()

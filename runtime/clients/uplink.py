@@ -379,7 +379,8 @@ class Uplink:
             link.peer = self.node
             link.address = address
             link.shown = shown
-            link.renewal_token, link.takes_carried = str(hello.get("pledge", "")), hello.get("carry") is True
+            link.renewal_token = str(hello.get("pledge", ""))
+            link.takes_carried = hello.get("carry") is True
             link.up(connection, link.codec, min(limit, self._max_message), has_receipts=hello.get("receipts") is True)
             self.log.debug("connected", node=self.node, address=address)
             assert identity is not None, "a connected node has presented a certificate"

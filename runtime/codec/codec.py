@@ -522,7 +522,8 @@ class Codec(Decoder):
         return encoder
 
     def _leaf_encoder(self, code: int, take_apart: Callable[[Any], object]) -> Callable[[Any], object]:
-        pack, markers = self._pack_leaf, int(code == Code.UUID)  # its parts are bytes
+        pack = self._pack_leaf
+        markers = int(code == Code.UUID)  # its parts are bytes
 
         def encode(value: object) -> object:
             self._markers += markers
@@ -581,7 +582,8 @@ class Codec(Decoder):
             except NeedsPickle as reason:
                 if not self._allow_pickle:
                     raise CodecError(str(reason)) from None
-                code, parts = Code.PICKLE, self._pickle(value)
+                code = Code.PICKLE
+                parts = self._pickle(value)
             if self._out_of_band is not None or self._is_slow:
                 if self._is_slow and code in RECORD_CODES:
                     name, content, *extras = cast("list[Any]", parts)

@@ -120,7 +120,8 @@ def weigh_slowly(data: bytes, limit: int) -> Generator[None, None, int]:
         if (length := _FIXED_EXTENSIONS.get(first, 0)) != 0 and position + 2 <= end:
             header = 2
         elif first in _LENGTHS and position + _LENGTHS[first].size <= end:
-            (length,), header = _LENGTHS[first].unpack_from(data, position), _LENGTHS[first].size
+            (length,) = _LENGTHS[first].unpack_from(data, position)
+            header = _LENGTHS[first].size
         else:
             raise ValueError("an extension ends in the middle of a value")
         position += header

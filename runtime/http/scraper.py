@@ -57,7 +57,9 @@ class Scraper:
             found, application = await on_loop(vitals, partial(self._gather, vitals, others))
             missing = 1 + len(others) - len(found)
         except NoAnswerError:
-            found, application, missing = {vitals.id: self._latest + self._health()}, {}, 1 + len(others)
+            found = {vitals.id: self._latest + self._health()}
+            application = {}
+            missing = 1 + len(others)
         found = {node: [*own, series("scrape_missing", missing)] for node, own in found.items()}
         return render(found, accept, {**application, vitals.id: await _application()})
 

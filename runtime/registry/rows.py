@@ -117,7 +117,8 @@ class RegistryRow:
         """A 64-bit hash of the id and version; 0 for an ended actor."""
         if self.ended is not None:
             return 0
-        (name, path), (view, count) = self.id, self.version
+        (name, path) = self.id
+        (view, count) = self.version
         text = f"(({name!r}, {path!r}), ({view}, {count}))".encode("utf-8", "surrogatepass")
         return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big")
 

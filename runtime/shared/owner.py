@@ -53,7 +53,8 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
 
     def __init__(self, service: type[OwnedService[Any]], rules: Callable[[int], R]) -> None:
         """Start the roll call."""
-        self._cell, self._shared = cell_of(self), shared_of(self)
+        self._cell = cell_of(self)
+        self._shared = shared_of(self)
         self._service = self._shared.service(service)
         self._rules = rules(self.context.epoch)
         self._view_number = 0

@@ -100,7 +100,8 @@ class Shared:
         self.host = host
         self.router = router
         self.node_calls = node_calls
-        self.durable, self.store = durable, durable.store
+        self.durable = durable
+        self.store = durable.store
         self._services = {}
         self._inventory: Inventory | None = None
         self._guarded: set[tuple[str, str]] = set()

@@ -89,7 +89,9 @@ class VirtualWorker:
 
     def start(self, order: Order) -> None:
         """Begin the first task."""
-        self._order, self._end, self._since = order, len(order.payloads), self._loop.time()
+        self._order = order
+        self._end = len(order.payloads)
+        self._since = self._loop.time()
         self._begin_next()
 
     async def next_event(self) -> Event:
@@ -177,7 +179,8 @@ class VirtualPool:
     def __init__(self, world: World, node: str, data_dir: str | None) -> None:
         self.files = VirtualFiles()
         self.busy: list[VirtualWorker] = []
-        self._world, self._packer = world, Packer(node, self.files, detached_ref)
+        self._packer = Packer(node, self.files, detached_ref)
+        self._world = world
 
     async def acquire(self, slots: int, most: int, *, is_for_dask: bool = False, scope: object = None) -> VirtualWorker:
         """Return a new worker."""

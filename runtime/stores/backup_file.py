@@ -164,7 +164,8 @@ def _bodies(file: IO[bytes], name: str) -> Iterator[bytes]:
         raise refusal(name, "is damaged, or was written by a newer ringcast: restore it with that release")
     so_far = 0
     while True:
-        at, header = file.tell(), take(_HEADER)
+        at = file.tell()
+        header = take(_HEADER)
         require(header[_FIELDS.size :] == _CRC.pack(crc32(header[: _FIELDS.size])), at)
         length, crc = _FIELDS.unpack_from(header)
         body = take(length)

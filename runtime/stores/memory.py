@@ -87,7 +87,8 @@ class MemoryStore:
         An id supplied by a simulation never changes, because simulated processes share one object.
         """
         if self._process is not None and self._process != os.getpid():
-            self._id, self._process = uuid.uuid4().hex, os.getpid()
+            self._id = uuid.uuid4().hex
+            self._process = os.getpid()
         return self._id
 
     async def claim(self, claim: Claim) -> Claimed | None:
@@ -102,7 +103,9 @@ class MemoryStore:
             row.replies = removed.replies
         self._rows[claim.id] = row
         row.ver += 1
-        row.generation, row.view, row.owner = claim.lineage, claim.view, claim.owner
+        row.generation = claim.lineage
+        row.view = claim.view
+        row.owner = claim.owner
         return Claimed(row.ver, row.schema, row.payload)
 
     def _new_row(self) -> _Row:
@@ -249,7 +252,8 @@ class MemoryStore:
             if row and row.ver == ver and row.payload is None and not self._items.get(id, _NO_ITEMS).page(None, 1):
                 floor = self._rows.setdefault(FLOOR, _Row())
                 floor.view = max(floor.view, row.view) if floor.generation == row.generation else row.view
-                floor.ver, floor.generation = max(floor.ver, ver), row.generation
+                floor.ver = max(floor.ver, ver)
+                floor.generation = row.generation
                 del self._rows[id]
                 self._items.pop(id, None)
                 if row.replies and not with_replies:

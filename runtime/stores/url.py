@@ -83,7 +83,8 @@ def keywords_as_url(address: str) -> str | None:
     address = address.strip()
     at = 0
     while found := _KEYWORD.match(address, at):
-        params[found[1]], at = re.sub(r"\\(.)", r"\1", found[2] or found[3] or ""), found.end()
+        params[found[1]] = re.sub(r"\\(.)", r"\1", found[2] or found[3] or "")
+        at = found.end()
     if at < len(address) or not params.keys() >= {"host", "dbname"}:
         return None
     return f"postgresql://?{urlencode(params, quote_via=quote)}"
@@ -122,11 +123,16 @@ def _parts(scheme: str, rest: str) -> tuple[str | None, str, str, str]:
     found = _QUERY.search(rest)
     before, query = (rest, "") if found is None else (rest[: found.start()], found[1])
     if "@" not in before and "@" in query and (not _is_place(before) or _continues_password(before, query)):
-        before, query = rest, ""  # the ? is part of the password
+        # The ? is part of the password.
+        before = rest
+        query = ""
     credentials, at, place = before.rpartition("@")
     if at and "/" in credentials:
         if credentials.startswith("/") or ":" not in credentials.partition("/")[0]:
-            credentials, at, place = "", "", before  # the @ is part of the path
+            # The @ is part of the path.
+            credentials = ""
+            at = ""
+            place = before
         elif _is_place(credentials):
             raise ConfigError(
                 f"{scheme}://…: it is unclear whether the @ ends a password or belongs to the path: write / in a "

@@ -48,7 +48,8 @@ class RowVersions:
         async with self._reading:
             if asked_at >= self._read_at + INTERVAL:
                 self._asked = {row: at for row, at in self._asked.items() if at > asked_at - FORGET}
-                self._found, self._read_at = dict[str, int](), monotonic()
+                self._found = dict[str, int]()
+                self._read_at = monotonic()
                 with contextlib.suppress(StoreError):  # the caller's own read reports it
                     self._found = await self._read(list(self._asked))
             return self._found.get(row)

@@ -54,4 +54,6 @@ class StoreFailures:
                 self._loss = loss, self._count_successes()
                 self.on_loss(loss, error)
             self.errors += 1
-            self.last, self.at, self.successes = str(error), monotonic(), self._count_successes()
+            self.last = str(error)
+            self.at = monotonic()
+            self.successes = self._count_successes()

@@ -129,7 +129,9 @@ class Alarms:
 
     def stop(self) -> None:
         """Drop everything, and never set the timer again."""
-        self._callbacks, self._idle, self._armed_for = Agenda(), Agenda(), -math.inf
+        self._callbacks = Agenda()
+        self._idle = Agenda()
+        self._armed_for = -math.inf
         self._held.clear()
         if self._timer is not None:
             self._timer.cancel()

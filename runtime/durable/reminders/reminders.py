@@ -271,7 +271,8 @@ class Reminders(TurnParticipant):
             causes = self._causes or {}
             if len(causes) > 2 * len(self.known):
                 causes = {known: cause for known, cause in causes.items() if known in self.known}
-            self._causes, causes[name] = causes, cell.host.tracer.cause_of_ticks()
+            causes[name] = cell.host.tracer.cause_of_ticks()
+            self._causes = causes
 
     def keep(self, reminder: Reminder) -> None:
         """Add or replace a reminder. An identical repeating one keeps its due time, even under a handler's alias."""

@@ -149,7 +149,9 @@ class Collector:
                     if failures == TRIES // 2:
                         self._host.log.warning("rows of deleted actors and receipts are kept", error=str(error))
                 else:
-                    pause, backoff, failures = max(ROUND, IDLE_SHARE * (monotonic() - began)), delays(1.0, 600.0), 0
+                    pause = max(ROUND, IDLE_SHARE * (monotonic() - began))
+                    backoff = delays(1.0, 600.0)
+                    failures = 0
                     pause = min(pause, PAUSE_MAX if self.store.guards_floor else 5 * PAUSE_MAX)
                 self._is_failing = failures > 0
         finally:

@@ -78,7 +78,8 @@ class Retention(DurableFeature):
 
         try:
             self.collector = Collector(self.host, self.store, with_removal(store))
-            self.store.collector, self._relay.sender_rows = self.collector, self.collector.sender_rows
+            self.store.collector = self.collector
+            self._relay.sender_rows = self.collector.sender_rows
         except ConfigError as error:
             is_withheld = hasattr(store, "remove_rows")  # an earlier release used it, wherever it came from
             log = self.host.log.warning if is_withheld else self.host.log.info

@@ -266,7 +266,8 @@ def _name(key: object) -> str:
 def _duration(span: timedelta) -> str:
     """Write a duration as in ISO 8601, with years of 365 days."""
     size = abs(span)
-    (years, days), (minutes, whole) = divmod(size.days, 365), divmod(size.seconds, 60)
+    (years, days) = divmod(size.days, 365)
+    (minutes, whole) = divmod(size.seconds, 60)
     seconds = f"{whole}.{size.microseconds:06}".rstrip("0").rstrip(".")
     long = "".join(f"{count}{unit}" for count, unit in zip((years, days), "YD", strict=True) if count)
     short = "".join(f"{count}{unit}" for count, unit in zip(divmod(minutes, 60), "HM", strict=True) if count)

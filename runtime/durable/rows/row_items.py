@@ -228,7 +228,8 @@ class RowItems:
     def restore(self, draft: Any) -> None:
         """Replace the changes since the last write by a `draft`, or by none."""
         changes, extents, self._garbage = draft or cast("Any", ({}, None, self._committed_garbage))
-        self.changes, self.extents = dict(changes), self.committed if extents is None else dict(extents)
+        self.changes = dict(changes)
+        self.extents = self.committed if extents is None else dict(extents)
 
     def subtract(self, draft: Any) -> None:
         """Forget the changes of a `draft`, which were written."""

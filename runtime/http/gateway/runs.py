@@ -151,7 +151,8 @@ class RunAddress:
                 elif is_outcome:
                     outcome = b', "error": ' + explain(error).body()
             else:
-                status, outcome = "done", b', "result": ' + encode(value)
+                status = "done"
+                outcome = b', "result": ' + encode(value)
         body = json.dumps({"id": run.id, "status": status}).encode()[:-1] + outcome + b"}"
         return Response(body, headers={"Cache-Control": "no-store"}, media_type="application/json")
 

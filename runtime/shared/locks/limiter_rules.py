@@ -207,7 +207,8 @@ class LimiterRules(Rules):
             row = rows.setdefault(when // (window.period / CHECKPOINT_ROWS), [when, 0])
             row[:] = when, row[1] + count
         self._version += 1
-        window.reserve, window.unconfirmed = reserve, set(self.channels)
+        window.reserve = reserve
+        window.unconfirmed = set(self.channels)
         undated = reserve + sum(window.shares.values())
         window.checkpoint = Checkpoint([self.epoch, self._version], window.period, undated, list(rows.values()))
         notice = ["checkpoint", name, *window.checkpoint.flipped(now)]

@@ -90,7 +90,8 @@ class LockRules(Rules):
         for node, (rank, is_held, number, name, count, is_durable, _) in reported:
             if rank:
                 places = self.locks.setdefault(name, Places())
-                places.count, self._rank = count, max(self._rank, rank)
+                places.count = count
+                self._rank = max(self._rank, rank)
                 if is_held:
                     places.holders.add((node, number))
                 else:
@@ -232,7 +233,8 @@ class LockState(MemberState):
         elif (ticket := self.tickets.get(notice[1])) is None:
             return  # it was released, and the owner will hear of that
         elif word == "granted":
-            ticket.fence, ticket.rank = notice[2], ticket.rank or notice[3]
+            ticket.fence = notice[2]
+            ticket.rank = ticket.rank or notice[3]
             ticket.on_decided()
         elif word == "queued":
             ticket.rank = notice[2]

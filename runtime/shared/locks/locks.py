@@ -95,7 +95,8 @@ class Hold:
     def lose(self, why: str) -> None:
         """Cancel the block. The place is kept until the block has ended."""
         if self.why_lost is None:
-            self.why_lost, self._cancelling = why, self._task.cancelling()
+            self.why_lost = why
+            self._cancelling = self._task.cancelling()
             self._task.cancel()
 
     def _task_ended(self, task: object) -> None:

@@ -259,7 +259,8 @@ class _Block(Generic[T]):
                 why = f"{queue._what}: node {host.node_id} is leaving its cluster"
                 raise NodeStopped(why, certainty=NOT_SENT, node=host.node_id)
             taking.session.service.blocks.add(taking)
-        self._taking, self._try = taking, queue._note_try(taking)
+        self._try = queue._note_try(taking)
+        self._taking = taking
         return item
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:

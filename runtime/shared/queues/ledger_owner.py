@@ -48,7 +48,8 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
 
     def __init__(self) -> None:
         """Start unloaded, so that a failure to load reaches a caller."""
-        self._cell, self._shared = cell_of(self), shared_of(self)
+        self._cell = cell_of(self)
+        self._shared = shared_of(self)
         self._shared.service(Sessions)  # reports the queues that are owned here
         self._ledger: Ledger | None = None
         self._waiting: dict[str, _Waiting] = {}

@@ -279,7 +279,8 @@ class QueueLedger(Ledger):
         if failure is None:
             self._offer(key, record)
             return
-        (tries, value), (error, backoff) = decode(record), failure
+        (tries, value) = decode(record)
+        (error, backoff) = failure
         if error.startswith(POSTPONED):
             self._move(key, value, tries, backoff, key[len(key.rstrip(_LOST)) :])
         elif tries + 1 >= lane:

@@ -63,7 +63,8 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
     """Publishes and subscribes for a client."""
 
     def __init__(self) -> None:
-        self._shared, self._cell = shared_of(self), cell_of(self)
+        self._shared = shared_of(self)
+        self._cell = cell_of(self)
         self._name: str = self.context.key[0]
         self._seal = self._shared.router.routes.incoming.seals.seal
         self._config = self._shared.node_calls.peers.config

@@ -58,7 +58,9 @@ class Hub:
         if not self.confirmed:
             for stream, position in positions.items():
                 self.positions[stream] = max(position, self.positions.get(stream, 0))
-        self.confirmed, self.publishing, self.error = number, list(positions), None
+        self.confirmed = number
+        self.publishing = list(positions)
+        self.error = None
         self.changed()
 
     @property

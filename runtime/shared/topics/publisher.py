@@ -74,7 +74,8 @@ class Outlet:
                 size += len(message) + OVERHEAD_BYTES
             self.bytes -= size
             self.has_room = await self._deliver(first, batch)
-            self.acknowledged, self.heard_at = first + len(batch), monotonic()
+            self.acknowledged = first + len(batch)
+            self.heard_at = monotonic()
             if self.has_room and not backlog:
                 self.task = None
             publisher.changed()
@@ -146,7 +147,9 @@ class Publisher:
         self.changed()
         if not self.has_copy:
             self.line.wake(None)
-        self.has_copy, self.error, self.may_wait = True, None, any(windows.values())
+        self.has_copy = True
+        self.error = None
+        self.may_wait = any(windows.values())
 
     def send(self, packed: bytes) -> None:
         """Queue a message for every subscribing node."""

@@ -118,8 +118,11 @@ class Topics(OwnedService[TopicState]):
                 await self.host.lease_watch.permit()
                 self.shared.require_member(f"topic {name!r}")
                 self.kept.check_plain(name)
-                publisher, hub = self.publishers.get(name) or self._begin_stream(name), self.hubs.get(name)
-                now, until, changed = monotonic(), publisher.blocked_until(), publisher.changed
+                publisher = self.publishers.get(name) or self._begin_stream(name)
+                hub = self.hubs.get(name)
+                now = monotonic()
+                until = publisher.blocked_until()
+                changed = publisher.changed
                 if hub is not None and not hub.has_room:
                     until = math.inf
                     changed = hub.changed
@@ -127,11 +130,13 @@ class Topics(OwnedService[TopicState]):
                     raise publisher.error.with_traceback(None)
                 if until == math.inf and end <= now:
                     raise self._full(name) if publisher.has_copy else self._unanswered(name)
-                inboxes, is_blocked = () if hub is None else hub.inboxes, min(until, end) > now
+                inboxes = () if hub is None else hub.inboxes
+                is_blocked = min(until, end) > now
                 if not is_blocked and room_in(inboxes) > 0:
                     followers += min(publisher.position - publisher.blocked_at, WAKE_MAX)  # doubles while there is room
                     return publisher, hub
-                line, publisher.blocked_at = line or publisher.line, publisher.position
+                line = line or publisher.line
+                publisher.blocked_at = publisher.position
                 if not line.join(me) and end > now:
                     await me.wait(end)
                 elif is_blocked:

@@ -179,7 +179,8 @@ class PostgreSQLStore:
                     raise
                 for warning in found:
                     self._log.warning(warning)
-                self._connections, self._loop = connections, asyncio.get_running_loop()
+                self._loop = asyncio.get_running_loop()
+                self._connections = connections
         return self._id
 
     def cluster_register(self, cluster: str) -> PostgreSQLRegister:
