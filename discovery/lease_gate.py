@@ -34,12 +34,12 @@ class Gate:
         suppressed: Number of effects withheld because the lease had expired. Written by the actors' loop.
     """
 
-    __slots__ = ("_granted", "_lock", "_runs_passed", "_runs_shut", "suppressed", "until")
+    __slots__ = ("_granted", "_incarnations_passed", "_incarnations_shut", "_lock", "suppressed", "until")
 
     def __init__(self) -> None:
         self.until = self._granted = NEVER
         self.suppressed = 0
-        self._runs_shut = self._runs_passed = 0
+        self._incarnations_shut = self._incarnations_passed = 0
         self._lock = threading.Lock()
 
     # On the membership's thread
@@ -50,14 +50,14 @@ class Gate:
         was_open = self.until > now
         with self._lock:
             self._granted = until
-            if self._runs_passed == self._runs_shut:
+            if self._incarnations_passed == self._incarnations_shut:
                 self.until = until
         return not was_open and self.until > now
 
     def shut(self) -> None:
         """Close the gate because the current incarnation has ended. Only `passed` allows it to reopen."""
         with self._lock:
-            self._runs_shut += 1
+            self._incarnations_shut += 1
             self.until = self._granted = NEVER
 
     # On the actors' loop
@@ -65,8 +65,8 @@ class Gate:
     def passed(self) -> None:
         """Confirm that all work of one ended incarnation has stopped. Call once for each `shut`."""
         with self._lock:
-            self._runs_passed += 1
-            if self._runs_passed == self._runs_shut:
+            self._incarnations_passed += 1
+            if self._incarnations_passed == self._incarnations_shut:
                 self.until = self._granted
 
     @property

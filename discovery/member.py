@@ -1,8 +1,9 @@
 """Value types of cluster membership: members, views and membership events.
 
-A member is one run of a node, identified by `(id, incarnation)`. The incarnation is the wall-clock time in milliseconds
-at which the run began, so it increases with each run. Incarnation and id order the members by seniority, oldest first.
-A live node that was declared lost rejoins with the same id and a higher incarnation, and counts as a new member.
+A member is one incarnation of a node, identified by `(id, incarnation)`. An incarnation's number is the wall-clock time
+in milliseconds at which it began, so each is higher than the last. Incarnation and id order the members by seniority,
+oldest first. A live node that was declared lost rejoins with the same id and a higher incarnation, and counts as a new
+member.
 
 A view is a numbered list of members. The router computes every ring from the view alone, so the member record holds all
 inputs of placement: labels, hosted classes, and whether the member is leaving.
@@ -63,9 +64,9 @@ MACHINE = "machine"
 """The feature that names the machine on which a member runs."""
 
 FORMER = "former"
-"""The feature that names the run in which a member's process had another address. Empty if it had none.
+"""The feature that names the incarnation in which a member's process had another address. Empty if it had none.
 
-Members that have it recognize such a process as the successor of its earlier run.
+Members that have it recognize such a process as the successor of its earlier incarnation.
 """
 
 INDEXES = "indexes"
@@ -84,20 +85,20 @@ KEY_BYTES = 32
 """The length of a public key's fingerprint, SHA-256."""
 
 Identity: TypeAlias = "tuple[str, int]"
-"""A run of a node: its id and its incarnation."""
+"""An incarnation of a node: the node's id and the incarnation's number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One run of a node, as the other nodes see it.
+    """One incarnation of a node, as the other nodes see it.
 
-    Members are equal if all their fields are equal. They hash by `identity`, which is constant during a run.
+    Members are equal if all their fields are equal. They hash by `identity`, which is constant during an incarnation.
 
     Attributes:
         id: The node's id, unique in the cluster.
         address: The ``"host:port"`` at which the node receives TCP and UDP.
         labels: The node's placement labels.
-        incarnation: Wall-clock time in milliseconds at the start of this run; increases with each run.
+        incarnation: Wall-clock time in milliseconds at the start of this incarnation; each is higher than the last.
         hosts: Names of the actor classes that the node hosts.
         hosts_by_value: Whether the node accepts classes that are shipped by value.
         leaving: Whether the node is handing its actors over and must get no new ones.
@@ -125,7 +126,7 @@ class Member:
 
     @property
     def identity(self) -> Identity:
-        """The pair `(id, incarnation)`, which uniquely identifies this run."""
+        """The pair `(id, incarnation)`, which uniquely identifies this incarnation."""
         return self.id, self.incarnation
 
     @property
@@ -135,11 +136,11 @@ class Member:
 
     @property
     def as_former(self) -> str:
-        """The value of `FORMER` that names this run at this address."""
+        """The value of `FORMER` that names this incarnation at this address."""
         return f"{self.incarnation}@{self.address}"
 
     def follows(self, earlier: Member) -> bool:
-        """Return whether this record has the same address as an earlier one, or names that run as its predecessor.
+        """Return whether this record has the same address as an earlier one, or names that one as its predecessor.
 
         A former address alone would prove nothing: another process with this id may have got it since.
         """
@@ -152,7 +153,7 @@ class Member:
 
     @property
     def started_ms(self) -> int:
-        """Wall clock in milliseconds when this run began, by the node's own clock."""
+        """Wall clock in milliseconds when this incarnation began, by the node's own clock."""
         return self.incarnation
 
     @property

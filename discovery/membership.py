@@ -481,7 +481,7 @@ class Membership:
             self._see_leaving(view)
 
     def _on_stand_by(self) -> None:
-        """Leave the runtime as it is between two runs: it has had a view, and its work waits for the next one."""
+        """Leave the runtime as it is between incarnations: it has had a view, and its work waits for the next one."""
         view = self._standby_view = View(f"standby-{self._record.id}", 0, (self.me,))
         self._on_view(view)
         self._callbacks.on_event(ViewChanged(view))

@@ -123,7 +123,7 @@ class Participant:
         """When the hand-off of the current view counts as stuck."""
         self._who = me.identity
         self._duplicate = DuplicateId(profile)
-        self._runs = {me.incarnation}
+        self._incarnations = {me.incarnation}
         self._addresses = {me.address}
         self._has_ended = False
         self._conflicts = IdConflicts(profile)
@@ -139,7 +139,7 @@ class Participant:
 
     @property
     def view(self) -> View | None:
-        """The current view. After a self-fence, the previous run's view remains until a new one is installed."""
+        """The current view. After a self-fence, the previous incarnation's view remains until the next is installed."""
         return self._agreement.view
 
     @property
@@ -216,8 +216,9 @@ class Participant:
         """Check whether a peer that authenticated with `key` may send as the envelope's sender.
 
         The view pins each member's key and address. The address matters because processes can share a key (a
-        certificate file, or no TLS). A different process is accepted only as a later run of the node, and only when
-        this node has no open connection to the run in the view, or it names that run as its former one.
+        certificate file, or no TLS). A different process is accepted only as a later incarnation of the node, and only
+        when this node has no open connection to the incarnation in the view, or it names that incarnation as its former
+        one.
 
         Returns:
             None if the message may be received, otherwise the effects of rejecting it.
@@ -246,7 +247,8 @@ class Participant:
         sender = envelope.sender
         message = envelope.message
         if isinstance(message, Seeking | Apply):
-            # The connection to an address that has gone stays open, so a process that has moved shows its former run.
+            # The connection to an address that has gone stays open, so a process that has moved shows its former
+            # incarnation.
             is_sender = (message.member.identity, message.member.address) == (sender.identity, sender.address)
             if is_sender and is_same_process(message.member, held):
                 return True
@@ -269,7 +271,7 @@ class Participant:
     # Connection events
 
     def connected(self, who: Identity, address: str, now: float) -> list[Effect]:
-        """Handle an outgoing connection that the run `who` has accepted."""
+        """Handle an outgoing connection that the incarnation `who` has accepted."""
         effects = self._agreement.answered(address, who, now)
         if who != self._who:
             self._agreement.death_proofs.connected(who, address)
@@ -285,7 +287,7 @@ class Participant:
         return self._route([*self._swim.refused(address, now), *self._agreement.refused(address, now)], now)
 
     def disconnected(self, identity: Identity, now: float) -> list[Effect]:
-        """Handle the loss of an authenticated connection with a run."""
+        """Handle the loss of an authenticated connection with an incarnation."""
         return self._route(self._swim.disconnected(identity, now), now)
 
     def accepted(self, address: str) -> list[Effect]:
@@ -336,9 +338,10 @@ class Participant:
         return self._route(self._publish(me, now), now)
 
     def move(self, address: str, now: float) -> list[Effect]:
-        """Advertise another address. Peers know a run by its address, so a node that has peers begins a new run.
+        """Advertise another address. Peers know an incarnation by its address, so a node with peers begins a new one.
 
-        Nothing changes while a member is of a release that would not know the new run as the successor of this one.
+        Nothing changes while a member is of a release that would not know the new incarnation as the successor of this
+        one.
         """
         me = self.me
         view = self.view
@@ -386,7 +389,7 @@ class Participant:
         """Run the timers that are due at `now`."""
         if self._has_ended:
             return []
-        effects = self._route([*self._supersede_reported_run(now), *self._duplicate.tick(now)], now)
+        effects = self._route([*self._supersede_reported_incarnation(now), *self._duplicate.tick(now)], now)
         effects += self._route(self._swim.tick(now), now)
         effects += self._check_entry(now)
         effects += self._route(self._agreement.tick(now), now)
@@ -520,8 +523,10 @@ class Participant:
     # Other processes with this node's id
 
     def _is_own(self, sender: MemberClaim) -> bool:
-        """Return whether the sender is this process, possibly as an earlier run."""
-        return sender.id == self.me.id and sender.address in self._addresses and sender.incarnation in self._runs
+        """Return whether the sender is this process, possibly as an earlier incarnation."""
+        return (
+            sender.id == self.me.id and sender.address in self._addresses and sender.incarnation in self._incarnations
+        )
 
     def _look_for_duplicates(self, claims: Iterable[MemberClaim], now: float) -> None:
         """Record claims that place this node's id at another address, usually that of its previous process."""
@@ -548,8 +553,8 @@ class Participant:
             effects.append(Send(sender.address, Exchange(False)))
         return effects
 
-    def _supersede_reported_run(self, now: float) -> list[Effect]:
-        """Move to a higher incarnation if peers report a later run of this node that does not reply."""
+    def _supersede_reported_incarnation(self, now: float) -> list[Effect]:
+        """Move to a higher incarnation if peers report a later incarnation of this node that does not reply."""
         past = self._duplicate.pop_unanswered(now)
         return self._supersede(past, now) if past is not None and past.incarnation > self.me.incarnation else []
 
@@ -573,7 +578,8 @@ class Participant:
 
     def _route(self, effects: Sequence[Effect | HandoffEffect], now: float) -> list[Effect]:
         """Route effects between the state machines; return the effects that the driver must carry out."""
-        # Update the dead and released runs first, because the hand-off opens partitions without waiting for them.
+        # Update the dead and released incarnations first, because the hand-off opens partitions without waiting for
+        # them.
         excused = self._handoff.excuse(self._agreement.excused)
         if not (effects or excused):
             return []
@@ -612,7 +618,7 @@ class Participant:
                     outward += self._as_sends(self._handoff.install(view, self._who, now))
                 case SelfFence(_, me):
                     self._who = me.identity
-                    self._runs.add(me.incarnation)
+                    self._incarnations.add(me.incarnation)
                     self._swim.set_incarnation(me.incarnation)
                     self._handoff.fence()
                     self._entry = self._new_entry_check(me)

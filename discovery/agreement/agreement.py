@@ -1,7 +1,7 @@
 """Entry point of view agreement: moves a node into and out of generations. No I/O.
 
 A *view* is a numbered list of members. A *generation* is a chain of views, each decided by the voters of the previous
-one. A *run* is one incarnation of a node, identified by `(id, incarnation)`.
+one.
 
 A node is either looking for a generation (`joining.py`) or takes part in one (`generation.py`). The transitions are:
 
@@ -189,7 +189,7 @@ class Agreement:
 
     @property
     def excused(self) -> frozenset[Identity]:
-        """Runs that need not be waited for, because they are proven dead or have released their lease."""
+        """Incarnations that need not be waited for, because they are proven dead or have released their lease."""
         released = self._state.released if self._state is not None else _NOBODY
         return released | self.death_proofs.proven.keys() if self.death_proofs.proven else released
 
@@ -240,7 +240,7 @@ class Agreement:
         return self._conclude(self._state.release(now), now)
 
     def dissolve(self, why: str, now: float) -> list[Effect]:
-        """Abandon the generation and start over as a new run.
+        """Abandon the generation and start over as a new incarnation.
 
         This is an operator's last resort after quorum loss: the other members may still be running and deciding views.
         A node that is still joining stops waiting for its target generation and for the expected nodes.
@@ -254,13 +254,13 @@ class Agreement:
         return self._conclude([], now)
 
     def start_over(self, why: str, now: float, *, after: int = 0) -> list[Effect]:
-        """End this run and continue with an incarnation higher than `after`.
+        """End this incarnation and continue with one higher than `after`.
 
-        The new run applies to the same generation. The other members see a proven crash.
+        The new incarnation applies to the same generation. The other members see a proven crash.
         """
         self._first_incarnation = max(self._first_incarnation, after + 1)
         if self._state is None:
-            return self._start_new_run(why, now, self.generation)
+            return self._start_new_incarnation(why, now, self.generation)
         self._state.ending = why
         return self._conclude([], now)
 
@@ -269,7 +269,7 @@ class Agreement:
         return self._accuse(self.death_proofs.refused(address, now))
 
     def answered(self, address: str, by: Identity, now: float) -> list[Effect]:
-        """Handle a new connection to `address` that the run `by` accepted."""
+        """Handle a new connection to `address` that the incarnation `by` accepted."""
         return self._accuse(self.death_proofs.answered(address, by, now))
 
     def row_answered(self, row: ClusterRowContents | None, now: float, *, is_swapped: bool) -> list[Effect]:
@@ -318,7 +318,7 @@ class Agreement:
             case Decided(_, (*_, view), True) if self._state is not None:
                 return self._on_other_view(view, sender)
             case Spent(generation, who) if self._joiner is not None and who == self.me.identity:
-                return self._start_new_run(
+                return self._start_new_incarnation(
                     "this run was admitted and removed again before it received a view", now, generation, ()
                 )
             case NotRenewed(generation, _, Denial.LEFT) if (
@@ -435,14 +435,16 @@ class Agreement:
         if self.me.leaving or (state is not None and (state.is_released or not is_decided_by_store(state.view))):
             return []
         effects = (
-            [] if state is None else self._start_new_run("this node takes over from a lineage that is silent", now)
+            []
+            if state is None
+            else self._start_new_incarnation("this node takes over from a lineage that is silent", now)
         )
         effects += self._found(taken.generation, taken.number, now)
         assert self._state is not None, "a founder is a member"
         return effects + self._state.anchor(taken.until)
 
     def _carry_on(self, view: View, now: float) -> list[Effect]:
-        """Install the view that this node's swap has decided, unless its run has ended meanwhile."""
+        """Install the view that this node's swap has decided, unless its incarnation has ended meanwhile."""
         state = self._state
         if state is None or (state.view.lineage, state.view.number + 1) != (view.lineage, view.number):
             return []
@@ -454,12 +456,14 @@ class Agreement:
         return effects
 
     def _on_decided(self, views: tuple[View, ...], now: float) -> list[Effect]:
-        """Enter the generation if the latest view contains this run."""
+        """Enter the generation if the latest view contains this incarnation."""
         held = views[-1].member(self.me.id) if views else None
         if held is None or held.identity != self.me.identity:
             return []
         if held.address != self.me.address:
-            return self._start_new_run("another process has this node's id, and started in the same millisecond", now)
+            return self._start_new_incarnation(
+                "another process has this node's id, and started in the same millisecond", now
+            )
         return self._enter(views, now)
 
     def _enter(self, views: tuple[View, ...], now: float) -> list[Effect]:
@@ -473,7 +477,7 @@ class Agreement:
     # Leaving a generation
 
     def _conclude(self, effects: list[Effect], now: float) -> list[Effect]:
-        """Add membership events for installed views, then depart or start over if this run has ended."""
+        """Add membership events for installed views, then depart or start over if this incarnation has ended."""
         outward: list[Effect] = []
         for effect in effects:
             outward.append(effect)
@@ -510,19 +514,19 @@ class Agreement:
         return effects
 
     def _start_over(self, why: str, now: float) -> list[Effect]:
-        """Fence this run and look for a generation as a new run, trying the previous generation first if allowed."""
+        """Fence this incarnation and look for a generation as a new one. If allowed, try the same generation first."""
         assert self._state is not None, "leaving requires a lineage"
         left = self._state.view
         if all_continue(left):  # `expect` is for the cluster's first start, and would now wait for the lost majority
             self._founding = replace(self._founding, expect=1)
         if self._state.may_rejoin:
-            return self._start_new_run(why, now, left.lineage, tuple(member.address for member in left.members))
-        return self._start_new_run(why, now)
+            return self._start_new_incarnation(why, now, left.lineage, tuple(member.address for member in left.members))
+        return self._start_new_incarnation(why, now)
 
-    def _start_new_run(
+    def _start_new_incarnation(
         self, why: str, now: float, generation: str | None = None, voters: tuple[str, ...] = ()
     ) -> list[Effect]:
-        """Fence this run and start a new one, which applies to `lineage` or, without one, searches."""
+        """Fence this incarnation and start a new one, which applies to `lineage` or, without one, searches."""
         age_ms = int((now - self._started_at) * 1000)
         incarnation = max(self.me.incarnation + 1, self._first_incarnation + age_ms)
         self.me = replace(self.me, incarnation=incarnation)
@@ -555,7 +559,7 @@ class Agreement:
             self._joiner.on_hello(hello, now)
             return []
         assert self._state is not None, "a node looks for a generation or has one"
-        self._state.note_new_run(hello.member, now)
+        self._state.note_new_incarnation(hello.member, now)
         answer = Send(sender.address, self._state.meet(now, is_reply=True))
         return [answer, *self._state.believe(self._claims, now)]
 

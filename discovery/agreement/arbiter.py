@@ -8,7 +8,8 @@ is a read too. With any row:
   stale (`RowWatch`) or its only member is known to have ended. The last member to leave empties the row.
 * *Stand by.* A node that sees a live row and reaches none of its addresses waits, and says why. So does one that must
   wait long for a row to go stale.
-* *Yield.* A member that sees a live row of another generation ends its run, and joins that generation or stands by.
+* *Yield.* A member that sees a live row of another generation ends its incarnation, and joins that generation or stands
+  by.
 * *Knock.* A node without a generation enters itself among the row's guests (`guests.py`), and leaves the nonce as it
   is.
 * *Count on.* A new generation's view numbers lie above all that the row has had.
@@ -18,8 +19,8 @@ While all members ask that the store decide:
 * *Anchor.* A member acts only within T of a time before the last write of its generation's row.
 * *Take over.* A node without a lease takes a stale row, and founds a generation. It waits longer if takers
   may be too slow to keep the row (`takeover_backoff.py`).
-* *Step aside.* A member whose anchor has expired while the others go on serving ends its run. It joins again when the
-  store answers.
+* *Step aside.* A member whose anchor has expired while the others go on serving ends its incarnation. It joins again
+  when the store answers.
 * *Open.* A voter accepts a view with a member that does not ask only after the row says that the store does not decide.
   Such a member has no anchor, so its generation must not be taken over.
 
@@ -116,8 +117,8 @@ class _Request:
 class Arbiter:
     """One node's requests for the cluster's row, and what follows from the answers.
 
-    Each method takes the node's standing: its `GenerationState`, or its `Joiner` while it has none. A run is ended by
-    setting `GenerationState.ending`.
+    Each method takes the node's standing: its `GenerationState`, or its `Joiner` while it has none. An incarnation is
+    ended by setting `GenerationState.ending`.
     """
 
     def __init__(
@@ -271,7 +272,7 @@ class Arbiter:
         return has_ended or watch.is_empty() or watch.is_stale(now)
 
     def _has_ended(self, row: ClusterRowContents) -> bool:
-        """Return whether the row's only member was an earlier run of this node, or a process that has ended.
+        """Return whether the row's only member was an earlier incarnation of this node, or a process that has ended.
 
         Members that have joined since act only after they have changed the row. A machine that was cloned can fake the
         end of a process, so that does not count where the store decides.

@@ -41,17 +41,17 @@ class DeathChecks:
         self._requests.clear()
 
     def ask(self, who: Identity, at: str, generation: str, accuser: str, now: float) -> list[Effect]:
-        """Probe the run `who` at address `at`, on behalf of the node at address `accuser`."""
+        """Probe the incarnation `who` at address `at`, on behalf of the node at address `accuser`."""
         self._accusers[who, accuser] = now + _REPLY_TIMEOUT
         return [Send(at, Proof(generation, who))]
 
     def hold(self, message: Prepare | Accept, address: str, asked: dict[Identity, str], now: float) -> list[Effect]:
-        """Hold a ballot's request and probe the runs in `asked`, which the ballot lists as dead."""
+        """Hold a ballot's request and probe the incarnations in `asked`, which the ballot lists as dead."""
         self._requests.append(_HeldRequest(message, address, now + self._profile.probe_timeout))
         return [Send(at, Proof(message.generation, who)) for who, at in sorted(asked.items())]
 
     def on_alive(self, message: Alive, now: float) -> list[Effect]:
-        """Forward a run's `Alive` to its accusers, and reject the ballots that list the run as dead."""
+        """Forward an incarnation's `Alive` to its accusers, and reject the ballots that list it as dead."""
         effects: list[Effect] = []
         for (who, accuser), until in sorted(self._accusers.items()):
             if who == message.who:

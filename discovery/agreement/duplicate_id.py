@@ -8,8 +8,9 @@ could decide two views, and two members with one id would own the same partition
   cluster choose the same side.
 * A process that is not serving yields, but only after a grace period. The other process may be its predecessor, which
   is shutting down or is just learning that it was removed. A properly restarted node is admitted during that period.
-* A run at another address that is known only from gossip is probed first, because it may have ended. If it never
-  replies and has a higher incarnation (this node's record was rolled back), this node moves to a still higher one.
+* An incarnation at another address that is known only from gossip is probed first, because it may have ended. If it
+  never replies and has a higher incarnation (this node's record was rolled back), this node moves to a still higher
+  one.
 
 Each process probes the other for as long as it replies. The reply is an `Exchange` plus a `Meet` that describes the
 generation. Older releases send only the `Exchange`.
@@ -28,7 +29,7 @@ from ..profile import Profile
 __all__ = ["DuplicateId"]
 
 _GRACE_LEASES = 3
-"""Grace period, in lease durations, for the duplicate to stop or for a reported run to reply."""
+"""Grace period, in lease durations, for the duplicate to stop or for a reported incarnation to reply."""
 
 
 def _rank(generation_status: Meet) -> tuple[int, tuple[str, ...]]:
@@ -68,7 +69,7 @@ class DuplicateId:
         return is_new
 
     def on_report(self, claim: MemberClaim, now: float) -> None:
-        """Record a third node's report of a run with this node's id at another address."""
+        """Record a third node's report of an incarnation with this node's id at another address."""
         if self._reported is None or self._reported[0].incarnation < claim.incarnation:
             self._reported = claim, now
             self._ask_at = now
@@ -79,7 +80,7 @@ class DuplicateId:
         Call this only right after a message from the duplicate. With stale information both processes might stop.
 
         Args:
-            me: This run.
+            me: This incarnation.
             mine: The state of this node's generation, if it has one.
             now: Current time in seconds.
         """
@@ -101,7 +102,7 @@ class DuplicateId:
         return theirs is not None or their_seniority < (me.incarnation, me.address)
 
     def pop_unanswered(self, now: float) -> MemberClaim | None:
-        """Remove and return the reported run if it has not replied within the grace period."""
+        """Remove and return the reported incarnation if it has not replied within the grace period."""
         if self._reported is None:
             return None
         claim, since = self._reported
@@ -112,7 +113,7 @@ class DuplicateId:
         return claim
 
     def tick(self, now: float) -> list[Effect]:
-        """Probe the duplicate and the reported run, and forget a duplicate that has gone silent."""
+        """Probe the duplicate and the reported incarnation, and forget a duplicate that has gone silent."""
         if now < self._ask_at:
             return []
         if self._other is not None and now >= self._other.heard_at + 2 * self._grace:

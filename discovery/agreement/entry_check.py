@@ -15,7 +15,8 @@ member too, as when it has founded the cluster from behind NAT. So after a while
 A node that all members have reached is not BLOCKED by the hosts that it cannot dial. It passes as `Paths.CALLED_BACK`.
 
 The requests are repeated until the state is PASSED, so a node gets in, and gets its keys, as soon as the path works.
-Each run of a node has its own check. A node that was removed for a broken path therefore stays out while that lasts.
+Each incarnation of a node has its own check. A node that was removed for a broken path therefore stays out while that
+lasts.
 
 The check decides only when the node asks for a view, and with which record. Safety does not depend on it.
 """
@@ -62,7 +63,7 @@ class EntryCheck:
         Args:
             me: This node.
             profile: The protocol's timing parameters.
-            is_alive: Returns whether SWIM, which also hears from third nodes, takes a run to be alive.
+            is_alive: Returns whether SWIM, which also hears from third nodes, takes an incarnation to be alive.
             pace: This node's pace, by which it asks less often and waits longer.
         """
         self._is_alive = is_alive
@@ -76,9 +77,9 @@ class EntryCheck:
         self._is_member = False
         self._asked_since: dict[Identity, float] = {}
         self._dialled: set[Identity] = set()
-        """The runs that have answered at their advertised address."""
+        """The incarnations that have answered at their advertised address."""
         self._dialled_by: set[Identity] = set()
-        """The runs that have connected to this node's advertised address."""
+        """The incarnations that have connected to this node's advertised address."""
         self._rounds = 0
         self._repeat_at = float("inf")
 
@@ -106,7 +107,7 @@ class EntryCheck:
             self._repeat_at = now
 
     def admitted(self, view: View, now: float) -> None:
-        """Record a view that contains this run. Only an UNREACHED member goes on checking."""
+        """Record a view that contains this incarnation. Only an UNREACHED member goes on checking."""
         self._is_member = True
         if self.state is Entry.UNREACHED:
             self.saw(view, now)
@@ -114,11 +115,11 @@ class EntryCheck:
             self._pass()
 
     def dialled(self, who: Identity) -> None:
-        """Record that a run has answered on a connection to its advertised address."""
+        """Record that an incarnation has answered on a connection to its advertised address."""
         self._dialled.add(who)
 
     def dialled_by(self, who: Identity) -> None:
-        """Record that a run has connected to this node's advertised address."""
+        """Record that an incarnation has connected to this node's advertised address."""
         self._dialled_by.add(who)
 
     def advance(self, me: Member, now: float) -> list[Effect]:
@@ -180,7 +181,7 @@ class EntryCheck:
         self._repeat_at = float("inf")
 
     def _others(self, me: Member) -> list[Member]:
-        """Return the members, without this node's earlier runs and the processes that had its address before."""
+        """Return the members, without this node's earlier incarnations and processes that had its address before."""
         assert self.view is not None, "there is nothing to check without a view"
         return [member for member in self.view.members if member.id != me.id and member.address != me.address]
 

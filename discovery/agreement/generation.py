@@ -5,11 +5,11 @@ the node's lease. It also installs decided views and detects a permanently lost 
 
 A *member* is in the view with its current incarnation. It holds a lease, and votes if it is a voter. A *restarted* node
 that kept its record is in the view with an older incarnation. It votes, and applies to become a member again. When a
-view removes the node, `ending` is set to the reason and `Agreement` starts a new run.
+view removes the node, `ending` is set to the reason and `Agreement` starts a new incarnation.
 
 Invariants:
     * A node with a data_dir writes each promise and vote to disk before sending it.
-    * A member installs every view in order. If the next view is no longer available, the run ends.
+    * A member installs every view in order. If the next view is no longer available, the incarnation ends.
     * A node neither renews nor acts under a view that does not include it.
     * Where the store decides, a member acts only until its anchor expires (`arbiter.py`). A member without a store is
       anchored by the voters that have one: they renew its lease only if their own anchor outlasts that lease.
@@ -94,10 +94,10 @@ class GenerationState:
         self.has_departed = False
         self.forks = 0
         self.anchored_until = float("-inf")
-        """Until when the cluster's row lets this run act, if the store decides."""
+        """Until when the cluster's row lets this incarnation act, if the store decides."""
         self.entered_at = now
         self.member_since = float("inf")
-        """The number of the first view that this run has installed."""
+        """The number of the first view that this incarnation has installed."""
         self.is_announced = False
         """Whether this node has seen the next view announced in the cluster's row."""
         self._spared_until = float("-inf")
@@ -128,7 +128,7 @@ class GenerationState:
 
     @property
     def is_member(self) -> bool:
-        """Whether the view contains this run at this address, rather than another process with the same id."""
+        """Whether the view contains this incarnation at this address, rather than another process with the same id."""
         held = self.view.member(self.me.id)
         return held is not None and held.identity == self.me.identity and self.me.follows(held)
 
@@ -211,13 +211,13 @@ class GenerationState:
         return self._start_as_member(now)
 
     def anchor(self, until: float) -> list[Effect]:
-        """Let this run act until the given time, as far as the cluster's row is concerned."""
+        """Let this incarnation act until the given time, as far as the cluster's row is concerned."""
         before = self._until
         self.anchored_until = max(self.anchored_until, until)
         return [LeaseUntil(self._until)] if self._until > before else []
 
     def spare(self, sent: float) -> list[Effect]:
-        """Let this run act for a lease from `sent`, at which time the row had announced no next view."""
+        """Let this incarnation act for a lease from `sent`, at which time the row had announced no next view."""
         if not self.is_member or self.is_released or self.has_departed:
             return []
         before = self._until
@@ -275,8 +275,8 @@ class GenerationState:
             effects += self.voting.consider(now)
         return effects
 
-    def note_new_run(self, newer: Member, now: float) -> None:
-        """Take a later run in a member's process as proof that the member is fenced."""
+    def note_new_incarnation(self, newer: Member, now: float) -> None:
+        """Take a later incarnation in a member's process as proof that the member is fenced."""
         held = self.view.member(newer.id)
         if held is not None and is_same_process(newer, held):
             self._death_proofs.prove(held.identity, now)
@@ -373,7 +373,7 @@ class GenerationState:
         return held is not None and held.identity == sender.identity and has_store(held)
 
     def _on_renewed(self, number: int, round_: int, sender: MemberClaim) -> list[Effect]:
-        if not self._is_voter_run(sender.identity):
+        if not self._is_voter_incarnation(sender.identity):
             return []
         if number != self.view.number or self._depart_by is not None:
             return []
@@ -390,7 +390,7 @@ class GenerationState:
         return []
 
     def _on_answer(self, message: Promised | Accepted | Nack, sender: MemberClaim, now: float) -> list[Effect]:
-        if message.number != self.view.number + 1 or not self._is_voter_run(sender.identity):
+        if message.number != self.view.number + 1 or not self._is_voter_incarnation(sender.identity):
             return []
         effects = self.voting.on_answer(message, sender, now)
         decided = self.voting.decided
@@ -408,7 +408,7 @@ class GenerationState:
             is_sure = self._planner.is_in_view(self.me.identity) or not fits_store(applicant, [self.me])
             if is_sure and not fits_store(applicant, others):
                 return [Send(sender.address, Unfit(other_store(applicant.store, store_of(others))))]
-        self.note_new_run(applicant, now)
+        self.note_new_incarnation(applicant, now)
         if applicant.features.get(PATHS) == Paths.UNCHECKED and not self._planner.is_in_view(applicant.identity):
             if checks_paths(self.view) and not self.log.was_member(applicant.identity):
                 return self._show_view(message, sender, now)
@@ -524,7 +524,7 @@ class GenerationState:
         self._planner.install(now)
         self._death_proofs.forget({member.identity for member in view.members}, now)
         self._apply_at = now
-        # A node that has left and is in this view as a new run can vote again.
+        # A node that has left and is in this view as a new incarnation can vote again.
         self._left &= {node_id for node_id, _ in staying}
         self._moved &= staying
         if self.is_member:
@@ -586,7 +586,8 @@ class GenerationState:
             return []
         effects: list[Effect] = []
         for voter, request in asked:
-            # The view shows the features of the voter's former run. The new run may be of an earlier release.
+            # The view shows the features of the voter's former incarnation. The new incarnation may be of an earlier
+            # release.
             is_unreadable = isinstance(request, RenewByDigest) and self._planner.has_restarted(voter)
             readable = Renew(request.generation, request.number, request.round, (self.view,))
             effects.append(Send(self._planner.address_of(voter), readable if is_unreadable else request))
@@ -628,7 +629,7 @@ class GenerationState:
         at = tuple(self._planner.address_of(voter) for voter in voters_of(view))
         return Meet(view.lineage, view.number, weight_of(view), self.is_serving(now), is_reply, at)
 
-    def _is_voter_run(self, run: Identity) -> bool:
-        """Return whether the run is a voter of the current view, or a later run of one."""
-        node_id, incarnation = run
+    def _is_voter_incarnation(self, who: Identity) -> bool:
+        """Return whether the incarnation is a voter of the current view, or a later incarnation of one."""
+        node_id, incarnation = who
         return any(voter.id == node_id and voter.incarnation <= incarnation for voter in voters_of(self.view))

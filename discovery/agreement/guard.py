@@ -10,8 +10,8 @@ A view is guarded if the store decides, and every quorum has a voter that keeps 
   have expired too. A voter then decides the next view by swapping the row, and keeps the members that it still hears.
   They go on in the same generation, with their activations.
 * *Fall behind.* A row with a later view anchors nobody, and nobody beats it or votes beside it. A member that is not in
-  that view ends its run. One that installs a view without an anchor gives up its lease, which the voters that were left
-  out may have renewed in ignorance.
+  that view ends its incarnation. One that installs a view without an anchor gives up its lease, which the voters that
+  were left out may have renewed in ignorance.
 
 References:
     Lamport, Malkhi, Zhou. "Vertical Paxos and Primary-Backup Replication". 2009 (a master that orders configurations).

@@ -1,7 +1,7 @@
 """Handles a second process that claims another member's id. No I/O.
 
-A process that claims to be a later run of a member may be right: the member may have died unnoticed. This node
-therefore reconnects to the member. If the member is gone, its connection closes and the later run is accepted.
+A process that claims to be a later incarnation of a member may be right: the member may have died unnoticed. This node
+therefore reconnects to the member. If the member is gone, its connection closes and the later incarnation is accepted.
 
 Until then the refused process is sent the member's address, so that it can check for itself (`duplicate_id.py`). If the
 member keeps sending, there are certainly two processes. The refused one then gets an `Unfit` message, which every
@@ -45,21 +45,21 @@ class IdConflicts:
         self._conflicts: dict[str, _Conflict] = {}
 
     def heard(self, who: Identity, now: float) -> None:
-        """Record a message from the run."""
+        """Record a message from the incarnation."""
         node_id, _ = who
         conflict = self._conflicts.get(node_id)
         if conflict is not None and conflict.held == who:
             conflict.heard_at = now
 
     def resolve(self, who: Identity) -> None:
-        """End the conflict in which the run was refused, now that the run is accepted."""
+        """End the conflict in which the incarnation was refused, now that the incarnation is accepted."""
         node_id, _ = who
         conflict = self._conflicts.get(node_id)
         if conflict is not None and conflict.refused == who:
             del self._conflicts[node_id]
 
     def is_refused(self, who: Identity, now: float) -> bool:
-        """Return whether the run was refused recently. Its datagrams, which carry no key, must be dropped too."""
+        """Return whether the incarnation was refused recently. Its datagrams, which carry no key, must be dropped."""
         node_id, _ = who
         conflict = self._conflicts.get(node_id)
         return conflict is not None and conflict.refused == who and now < conflict.checked_at + 2 * self._lease

@@ -3,8 +3,8 @@
 The inputs are SWIM claims, applications (to join, to change a member record, or to leave), lease releases, proofs of
 death, reports of broken paths, and the members that this voter has frozen. Four rules apply:
 
-* A removed run is never readmitted, and neither is a run older than another run of its node. Applications can arrive
-  very late.
+* A removed incarnation is never readmitted, and neither is an incarnation older than another incarnation of its node.
+  Applications can arrive very late.
 * A newcomer is not admitted if a member has spoken from its address since it last applied, because it has ended.
 * A recent message from a member overrides suspicion of that member. Otherwise a node returning from a network partition
   would propose to remove every member that it could not reach.
@@ -73,7 +73,7 @@ class NextViewPlanner:
         self._gone: frozenset[str] = frozenset()
         self._heard: dict[Identity, float] = {}
         self._heard_though_gone: set[Identity] = set()
-        """The runs in `_heard` whose node SWIM reports as gone."""
+        """The incarnations in `_heard` whose node SWIM reports as gone."""
         self._addresses: dict[str, tuple[int, str]] = {}
 
     @property
@@ -103,10 +103,12 @@ class NextViewPlanner:
         """Replace the known SWIM claims."""
         self._claims = {claim.id: claim for claim in claims}
         self._gone = frozenset(claim.id for claim in self._claims.values() if claim.status.is_final)
-        self._heard_though_gone = {(node_id, run) for node_id, run in self._heard if node_id in self._gone}
+        self._heard_though_gone = {
+            (node_id, incarnation) for node_id, incarnation in self._heard if node_id in self._gone
+        }
 
     def heard(self, sender: MemberClaim, now: float) -> bool:
-        """Record a message from a run; return False if a later run of its node has been seen."""
+        """Record a message from an incarnation; return False if a later incarnation of its node has been seen."""
         incarnation, _ = self._addresses.get(sender.id, (0, ""))
         if sender.incarnation < incarnation:
             return False
@@ -117,10 +119,10 @@ class NextViewPlanner:
         return True
 
     def address_of(self, member: Member) -> str:
-        """Return the current address of a member, or of a later run of its node.
+        """Return the current address of a member, or of a later incarnation of its node.
 
-        The address comes from the node's own messages, or from SWIM if SWIM knows a later run. When all members restart
-        with new addresses, the view has only the old ones and SWIM is the only source.
+        The address comes from the node's own messages, or from SWIM if SWIM knows a later incarnation. When all members
+        restart with new addresses, the view has only the old ones and SWIM is the only source.
         """
         if member.id == self.me.id:
             return self.me.address
@@ -136,23 +138,23 @@ class NextViewPlanner:
         return replace(member, address=self.address_of(member))
 
     def has_restarted(self, member: Member) -> bool:
-        """Return whether a later run of a member's node has sent a message."""
+        """Return whether a later incarnation of a member's node has sent a message."""
         incarnation, _ = self._addresses.get(member.id, (0, ""))
         return incarnation > member.incarnation
 
-    def address_of_run(self, who: Identity) -> str:
-        """Return the current address of the run's node, or "" if the node is not in the view."""
+    def address_of_incarnation(self, who: Identity) -> str:
+        """Return the current address of the incarnation's node, or "" if the node is not in the view."""
         node_id, _ = who
         held = self.view.member(node_id)
         return self.address_of(held) if held is not None else ""
 
     def has_heard(self, node_id: str, now: float) -> bool:
-        """Return whether any run of the node has sent a message recently."""
+        """Return whether any incarnation of the node has sent a message recently."""
         since = now - _UNKNOWN_LEASES * self._profile.lease
         return any(sender == node_id and at >= since for (sender, _), at in self._heard.items())
 
     def is_heard(self, member: Member, now: float) -> bool:
-        """Return whether this very run has sent a message within a lease."""
+        """Return whether this very incarnation has sent a message within a lease."""
         return now < self._heard.get(member.identity, float("-inf")) + self._profile.lease
 
     def apply(self, member: Member, now: float) -> bool:
@@ -173,7 +175,7 @@ class NextViewPlanner:
         return True
 
     def has_applied(self, who: Identity, now: float) -> bool:
-        """Return whether the run has an unexpired application."""
+        """Return whether the incarnation has an unexpired application."""
         node_id, _ = who
         pending = self._applications.get(node_id)
         return pending is not None and pending.member.identity == who and now < pending.until
@@ -181,7 +183,7 @@ class NextViewPlanner:
     # Derived state
 
     def is_in_view(self, who: Identity) -> bool:
-        """Return whether the view contains exactly this run."""
+        """Return whether the view contains exactly this incarnation."""
         node_id, _ = who
         held = self.view.member(node_id)
         return held is not None and held.identity == who
@@ -213,7 +215,7 @@ class NextViewPlanner:
         """Return the members that the next view should have, in order of seniority.
 
         Args:
-            gone: Runs to exclude because they are proven dead or frozen.
+            gone: Incarnations to exclude because they are proven dead or frozen.
             now: Current time in seconds.
         """
         view = self._log.last
@@ -233,7 +235,7 @@ class NextViewPlanner:
                 member, (held for held in view.members if held.id != member.id and held.identity not in out)
             ):
                 # This voter has restarted on another store. Either the members on the old one refuse it, or they
-                # turn out to be gone. A view proposed before that could consist of dead runs alone.
+                # turn out to be gone. A view proposed before that could consist of dead incarnations alone.
                 return view.members
         kept = [member for member in members.values() if member.identity not in out]
         kept.sort(key=lambda member: member.seniority)
@@ -269,8 +271,8 @@ class NextViewPlanner:
         draining takes over, because it needs a lease to finish. If there is none, one voter stays alone and departs.
         """
         voters = voters_of(self.view)
-        runs = {voter.identity for voter in voters}
-        candidates = [member for member in kept if member.identity in runs]
+        incarnations = {voter.identity for voter in voters}
+        candidates = [member for member in kept if member.identity in incarnations]
         if not candidates:
             released = [voter for voter in voters if voter.identity in self.released]
             if not released:

@@ -75,7 +75,7 @@ class PathWatch:
         self._check_at = float("inf")
 
     def state_of(self, who: Identity) -> PathState | None:
-        """Return the state of the path to a run; None if nothing speaks against it."""
+        """Return the state of the path to an incarnation; None if nothing speaks against it."""
         path = self._paths.get(who)
         return path.state if path is not None else None
 
@@ -88,8 +88,8 @@ class PathWatch:
         hosts = [member for member in view.members if member.id != node_id and is_reached_host(member)]
         hosts = [host for host in hosts if host.identity not in calling_back]
         self._hosts = {host.address: host for host in hosts}
-        runs = {host.identity for host in hosts}
-        self._paths = {who: path for who, path in self._paths.items() if who in runs}
+        incarnations = {host.identity for host in hosts}
+        self._paths = {who: path for who, path in self._paths.items() if who in incarnations}
 
     def asked(self, address: str, now: float) -> None:
         """Record that a message which needs an answer has gone to an address over TCP."""
@@ -99,7 +99,7 @@ class PathWatch:
             self._check_at = min(self._check_at, now + _AWAITED_LEASES * self._profile.lease)
 
     def heard(self, who: Identity) -> None:
-        """Record a message that has come from a run over TCP."""
+        """Record a message that has come from an incarnation over TCP."""
         if self.state_of(who) is PathState.AWAITED:
             self._forget(who)
 

@@ -27,7 +27,8 @@ class Proposal:
         view: The current view.
         desired: The members that the next view should have, in order of seniority.
         needs_view: Whether a next view is required even if the members stay the same.
-        is_departure: Whether the change adds no run and removes only dead or released ones, so it is proposed quickly.
+        is_departure: Whether the change adds no incarnation and removes only dead or released ones, so it is proposed
+            quickly.
         dead: The voters that are proven dead, sorted.
         rank: This node's position among the live voters; None if it must not propose now.
     """
@@ -58,21 +59,22 @@ def make_proposal(
 
     Args:
         planner: The known members and applicants.
-        proven: The runs that are proven dead.
+        proven: The incarnations that are proven dead.
         frozen: The members whose leases this voter no longer renews.
         now: Current time in seconds.
         needs_view: Whether a next view is required even if the members stay the same.
-        me: The voter's own run, which may be later than the run in the view; None if this node does not propose.
+        me: The voter's own incarnation, which may be later than the incarnation in the view; None if this node does not
+            propose.
     """
     view = planner.view
     desired = planner.desired({*proven, *frozen}, now)
     known = {member.identity for member in view.members}
-    desired_runs = {member.identity for member in desired}
+    desired_incarnations = {member.identity for member in desired}
     return Proposal(
         view,
         desired,
         needs_view,
-        is_departure=known - desired_runs <= {*proven, *planner.released} and desired_runs <= known,
+        is_departure=known - desired_incarnations <= {*proven, *planner.released} and desired_incarnations <= known,
         dead=tuple(sorted(voter.identity for voter in voters_of(view) if voter.identity in proven)),
         rank=None if me is None else _rank(planner, proven, now, me),
     )
@@ -99,7 +101,7 @@ def can_ever_decide(view: View, proven: Collection[Identity], left: Collection[s
 
     Args:
         view: The current view.
-        proven: The runs that are proven dead. A node with a stored record may still restart and vote.
+        proven: The incarnations that are proven dead. A node with a stored record may still restart and vote.
         left: The ids of voters that reported leaving the generation.
     """
     possible: list[Identity] = []

@@ -5,9 +5,9 @@ accepted under the highest ballot, if any, and otherwise this node's desired mem
 stable for a quiet period, so that one view batches many changes. The most senior live voter then starts at once. The
 others wait by rank, with jitter, so that ballots rarely collide. If they keep colliding, the others wait longer.
 
-A ballot lists the runs that were proven dead when it started. These proofs can make half of the voters a quorum, and
-cancel the lease promises made to the dead runs. A later proof starts a new ballot, because a voter's answer must not be
-older than the proof that makes it count.
+A ballot lists the incarnations that were proven dead when it started. These proofs can make half of the voters a
+quorum, and cancel the lease promises made to the dead incarnations. A later proof starts a new ballot, because a
+voter's answer must not be older than the proof that makes it count.
 
 References:
     Lamport. "Paxos Made Simple". 2001, section 2.2 (the proposer).

@@ -6,12 +6,12 @@ two quorums:
 
 * *full*: more than half of the voters, counted by node id. A restarted voter that kept its record is the same voter.
 * *small*: exactly half of an even number of voters, if some voter was proven dead before the ballot started. Only
-  answers from the exact runs in the view count, excluding the dead runs.
+  answers from the exact incarnations in the view count, excluding the dead incarnations.
 
 A full quorum intersects any other quorum, by counting. If two small quorums were disjoint, each would contain a voter
 that the other had proven dead before answering. Each of these two voters would have answered after the other died,
-which is impossible. A restarted run would break this argument, and so would a proof obtained after the answers; hence
-both conditions.
+which is impossible. A restarted incarnation would break this argument, and so would a proof obtained after the answers;
+hence both conditions.
 
 A lease always needs more than half of the voters, so its majority intersects both kinds of quorum.
 
@@ -88,20 +88,20 @@ def lease_quorum(view: View) -> int:
 
 
 def is_quorum(view: View, answers: Collection[Identity], dead: Collection[Identity]) -> bool:
-    """Return whether the runs in `answers` form a quorum for deciding the next view.
+    """Return whether the incarnations in `answers` form a quorum for deciding the next view.
 
     Args:
         view: The current view.
-        answers: The runs that answered. Non-voters are ignored.
-        dead: The runs that were proven dead before the ballot started.
+        answers: The incarnations that answered. Non-voters are ignored.
+        dead: The incarnations that were proven dead before the ballot started.
     """
     return is_full(view, answers) or is_small(view, answers, dead)
 
 
 def is_full(view: View, answers: Collection[Identity]) -> bool:
     """Return whether more than half of the voters answered, restarted ones included."""
-    runs = {voter.id: voter.incarnation for voter in voters_of(view)}
-    ids = {node_id for node_id, incarnation in answers if incarnation >= runs.get(node_id, incarnation + 1)}
+    incarnations = {voter.id: voter.incarnation for voter in voters_of(view)}
+    ids = {node_id for node_id, incarnation in answers if incarnation >= incarnations.get(node_id, incarnation + 1)}
     return len(ids) >= lease_quorum(view)
 
 

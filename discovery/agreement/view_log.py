@@ -1,8 +1,8 @@
 """The recent views of one generation, in order. No I/O.
 
 A generation's views are numbered without gaps. A member installs each in turn, so that it notices if an intermediate
-view removed it: a removed run may have been replaced and must not continue. The last 128 views are kept, to update
-lagging nodes and to recognise former members, which are never readmitted.
+view removed it: a removed incarnation may have been replaced and must not continue. The last 128 views are kept, to
+update lagging nodes and to recognise former members, which are never readmitted.
 
 Two different views with the same number are a *fork*, which breaks the protocol's main invariant. The cause is a voter
 record that was rolled back or copied, or a false proof of death. The log detects forks by comparing views.
@@ -78,7 +78,7 @@ class ViewLog:
         return known is not None and known != view
 
     def was_member(self, identity: Identity) -> bool:
-        """Return whether this run, or a later one of the node, has been a member before."""
+        """Return whether this incarnation, or a later one of the node, has been a member before."""
         node_id, incarnation = identity
         held = (view.member(node_id) for view in self._views.values())
         return any(member is not None and member.incarnation >= incarnation for member in held)

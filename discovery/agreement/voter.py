@@ -105,8 +105,8 @@ class Voter:
         """Promise to keep a member in the view for one lease; return None, or the reason for refusing.
 
         Args:
-            who: The requesting run, a member of the current view.
-            excused: Runs that are proven dead or have released their lease.
+            who: The requesting incarnation, a member of the current view.
+            excused: Incarnations that are proven dead or have released their lease.
             now: Current time in seconds, at which the promise starts.
         """
         if self.is_sealed:
@@ -135,7 +135,7 @@ class Voter:
         Args:
             message: The request.
             address: The reply address, kept if the request is held.
-            excused: Runs that this node knows to be proven dead or to have released their lease.
+            excused: Incarnations that this node knows to be proven dead or to have released their lease.
             now: Current time in seconds.
         """
         if self.promised is not None and message.ballot < self.promised:

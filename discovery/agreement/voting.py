@@ -2,7 +2,7 @@
 
 Invariants:
     * A node with a data_dir writes each promise and vote to disk before sending it.
-    * A run that is reachable and answers a probe is never treated as dead.
+    * An incarnation that is reachable and answers a probe is never treated as dead.
 """
 
 from __future__ import annotations
@@ -78,12 +78,12 @@ class Voting:
     # Ballots
 
     def on_request(self, message: Prepare | Accept, sender: MemberClaim, now: float) -> list[Effect]:
-        """Handle a `Prepare` or `Accept`, first probing any connected run that it lists as dead."""
+        """Handle a `Prepare` or `Accept`, first probing any connected incarnation that it lists as dead."""
         self.proposer.saw(message.ballot)
         if self._planner.me.identity in message.dead:
             nack = Nack(message.generation, message.number, message.ballot, None, (self._planner.me.identity,))
             return [Send(sender.address, nack)]
-        asked = {who: self._planner.address_of_run(who) for who in message.dead if self._is_doubtful(who)}
+        asked = {who: self._planner.address_of_incarnation(who) for who in message.dead if self._is_doubtful(who)}
         if asked:
             return self._death_checks.hold(message, sender.address, asked, now)
         return self._answer(message, sender.address, now)
@@ -114,17 +114,17 @@ class Voting:
     # Death reports
 
     def on_accusation(self, who: Identity, sender: MemberClaim, now: float) -> list[Effect]:
-        """Handle a report that a run is dead: object if it is this run, or probe it if it is still connected."""
+        """Handle a report that an incarnation is dead: object if it is this one, or probe it if still connected."""
         if who == self._planner.me.identity:
             return [Send(sender.address, Alive(self._planner.view.lineage, who))]
         if self._is_doubtful(who):
             return self._death_checks.ask(
-                who, self._planner.address_of_run(who), self._planner.view.lineage, sender.address, now
+                who, self._planner.address_of_incarnation(who), self._planner.view.lineage, sender.address, now
             )
         return []
 
     def on_alive(self, message: Alive, now: float) -> list[Effect]:
-        """Handle a report that an accused run is alive."""
+        """Handle a report that an accused incarnation is alive."""
         self._death_proofs.withdraw(message.who, now)
         return self._death_checks.on_alive(message, now)
 
@@ -180,7 +180,7 @@ class Voting:
         return [send] if isinstance(answer, Nack) else self.persist((send,))
 
     def _is_doubtful(self, who: Identity) -> bool:
-        """Return whether the run is still connected to this node and not proven dead."""
+        """Return whether the incarnation is still connected to this node and not proven dead."""
         return self._death_proofs.is_connected(who) and who not in self._death_proofs.proven
 
     def _excused(self) -> set[Identity]:

@@ -159,7 +159,7 @@ class Unfit:
 
 @dataclass(frozen=True, slots=True)
 class Spent:
-    """Tells an applicant that its run was already removed from a view, and must rejoin as a new run."""
+    """Tells an applicant that its incarnation was already removed from a view, and must rejoin as a new incarnation."""
 
     generation: str
     who: Identity
@@ -175,7 +175,7 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """Reports the run `who` as dead so that voters can object. Sent to that run itself, it is a probe."""
+    """Reports the incarnation `who` as dead so that voters can object. Sent to `who` itself, it is a probe."""
 
     generation: str
     who: Identity
@@ -183,7 +183,7 @@ class Proof:
 
 @dataclass(frozen=True, slots=True)
 class Alive:
-    """Reports that the run `who` is alive: it is the sender, or has just answered the sender."""
+    """Reports that the incarnation `who` is alive: it is the sender, or has just answered the sender."""
 
     generation: str
     who: Identity
@@ -226,7 +226,7 @@ class NotRenewed:
 
 @dataclass(frozen=True, slots=True)
 class Prepare:
-    """Paxos phase 1a: requests a promise to reject lower ballots. `dead` lists runs already proven dead."""
+    """Paxos phase 1a: requests a promise to reject lower ballots. `dead` lists incarnations already proven dead."""
 
     generation: str
     number: int
@@ -266,7 +266,7 @@ class Accepted:
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """Rejects a ballot: the voter has promised a higher one, or a run listed as dead is alive."""
+    """Rejects a ballot: the voter has promised a higher one, or an incarnation listed as dead is alive."""
 
     generation: str
     number: int

@@ -1,8 +1,9 @@
 """SWIM claims: statements about a node's status, ordered so that the newest wins.
 
-A claim says that a run, `(id, incarnation)`, is alive, suspect, dead or has left. A run refutes suspicion by raising
-its *refutation* counter, which no other node may raise. Claims about one node are totally ordered. Members that have
-seen the same claims therefore agree regardless of arrival order, and an old claim cannot revive a node.
+A claim says that an incarnation, `(id, incarnation)`, is alive, suspect, dead or has left. An incarnation refutes
+suspicion by raising its *refutation* counter, which no other node may raise. Claims about one node are totally ordered.
+Members that have seen the same claims therefore agree regardless of arrival order, and an old claim cannot revive a
+node.
 
 DEAD can be refuted like SUSPECT, because views decide membership, not claims. A member that a view has removed returns
 as a new incarnation. Only LEFT cannot be refuted.
@@ -35,13 +36,13 @@ class Status(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class MemberClaim:
-    """One statement about one run of a node.
+    """One statement about one incarnation of a node.
 
     Attributes:
         id: The node's id.
         address: The node's address, ``"host:port"``.
-        incarnation: The run of the node; see `Member.incarnation`.
-        refutation: How often the run has refuted suspicion. Only the run itself raises this.
+        incarnation: The incarnation's number; see `Member.incarnation`.
+        refutation: How often the incarnation has refuted suspicion. Only the incarnation itself raises this.
         status: The claimed status.
         accuser: The id of the suspecting node, used to count independent accusers; otherwise empty.
     """
@@ -55,7 +56,7 @@ class MemberClaim:
 
     @property
     def identity(self) -> tuple[str, int]:
-        """The run that the claim is about."""
+        """The incarnation that the claim is about."""
         return self.id, self.incarnation
 
     @property

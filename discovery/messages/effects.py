@@ -37,7 +37,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class SendUdp:
-    """Send one datagram, which only `recipient`, the `(id, incarnation)` of one run of a node, can open."""
+    """Send one datagram, which only `recipient`, the `(id, incarnation)` of a node, can open."""
 
     address: str
     recipient: tuple[str, int]
@@ -134,7 +134,7 @@ class LeaseUntil:
 
 @dataclass(frozen=True, slots=True)
 class SelfFence:
-    """Stop all actors immediately, because this run has ended. The node continues as the new run `me`."""
+    """Stop all actors immediately, because this incarnation has ended. The node continues as the new one, `me`."""
 
     why: str
     me: Member
@@ -142,7 +142,7 @@ class SelfFence:
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """Open a new connection to the address, and report a refusal or the run that accepted."""
+    """Open a new connection to the address, and report a refusal or the incarnation that accepted."""
 
     address: str
 

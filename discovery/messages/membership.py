@@ -53,7 +53,7 @@ class ProbeNack:
 
 @dataclass(frozen=True, slots=True)
 class PingRequest:
-    """Asks the recipient to ping a run of `target` on the sender's behalf, and to reply with `seq`."""
+    """Asks the recipient to ping an incarnation of `target` on the sender's behalf, and to reply with `seq`."""
 
     seq: int
     target: str
@@ -126,7 +126,7 @@ class MembershipPacket:
     """The content of one datagram or TCP frame.
 
     Attributes:
-        sender: The sending run, as a claim that it is alive.
+        sender: The sending incarnation, as a claim that it is alive.
         message: The message.
         claims: Piggybacked claims about other nodes, possibly including the recipient.
     """

@@ -61,7 +61,7 @@ class Drained:
     Attributes:
         generation: The view's generation.
         number: The view's number.
-        seq: Increases with each new report of the sending run. The highest wins.
+        seq: Increases with each new report of the sending incarnation. The highest wins.
         held: A bitmask in which bit p stands for partition p.
     """
 
@@ -73,9 +73,10 @@ class Drained:
 
 @dataclass(frozen=True, slots=True)
 class DrainedSeen:
-    """Acknowledges the `Drained` report `seq` of the run `who`.
+    """Acknowledges the `Drained` report `seq` of the incarnation `who`.
 
-    The run is named so that a later run at the same address does not mistake the acknowledgement for its own.
+    The incarnation is named so that a later incarnation at the same address does not mistake the acknowledgement for
+    its own.
     """
 
     who: Identity
@@ -189,7 +190,7 @@ class Handoff:
         share.opening = (share.opening | (_ALL & ~known)) & mine
 
     def fence(self) -> None:
-        """Close all partitions without a hand-off, because this run has ended."""
+        """Close all partitions without a hand-off, because this incarnation has ended."""
         for share in self.shares.values():  # clear in place: other objects hold references
             share.open = share.opening = share.draining = 0
         self._me = self._view = None
@@ -199,7 +200,7 @@ class Handoff:
         self._repeat_at = float("inf")
 
     def excuse(self, who: Collection[Identity]) -> list[HandoffEffect]:
-        """Set the runs that need not report, because they are proven dead or have released their lease."""
+        """Set the incarnations that need not report, because they are proven dead or have released their lease."""
         excused = frozenset(who)
         if excused == self._excused:  # fast path: this method is called for every message
             return []

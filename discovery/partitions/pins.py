@@ -90,7 +90,7 @@ class Pins:
         return _Peer(dict.fromkeys(self._mine, True))
 
     def fence(self) -> None:
-        """Forget everything, because this run has ended."""
+        """Forget everything, because this incarnation has ended."""
         self.me = None
         self.holders.clear()
         self._peers = {}

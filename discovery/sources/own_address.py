@@ -1,6 +1,6 @@
 """Decides when a node that has detected its address must advertise another one. No I/O.
 
-A change costs a member its run, so it needs one of two proofs, each of which must have lasted for a while:
+A change costs a member its incarnation, so it needs one of two proofs, each of which must have lasted for a while:
 
 * The machine no longer has the address, and has another.
 * Nodes on other machines have connected at another of its addresses, and none at this one. Voters connect to the

@@ -5,7 +5,8 @@ because two voters with the same id could cause conflicting decisions.
 
 The record is in the file ``votes``. Older releases keep theirs in ``voter``, and would derive other voters from a view
 that spreads them. That file therefore holds only the incarnation: after a rollback the node has no view, and joins as
-a new run without voting. If ``voter`` has a view or a higher incarnation, an older release has run last, and it counts.
+a new incarnation without voting. If ``voter`` has a view or a higher incarnation, an older release has run last, and it
+counts.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ class Archive:
         """Load the voter record, persist it with an incarnation higher than all earlier ones, and return it.
 
         Args:
-            now_ms: The wall-clock time, which may have been set back since the last run.
+            now_ms: The wall-clock time, which may have been set back since the last incarnation.
 
         Raises:
             ConfigError: If the record is corrupt or cannot be written.

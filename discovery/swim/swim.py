@@ -124,7 +124,7 @@ class Swim:
         return [claim for claim in self.claims()[1:] if not claim.status.is_final]
 
     def is_alive(self, who: tuple[str, int]) -> bool:
-        """Return whether a run is known, and neither suspected nor gone."""
+        """Return whether an incarnation is known, and neither suspected nor gone."""
         peer = self._peers.get(who[0])
         return peer is not None and peer.claim.identity == who and peer.claim.status is Status.ALIVE
 

@@ -125,7 +125,7 @@ class Seal:
             sender.keys.clear()
 
     def seal(self, data: bytes, member_id: str, incarnation: int) -> bytes:
-        """Return `data` sealed for one run of a node, `OVERHEAD_BYTES_MAX` longer.
+        """Return `data` sealed for one incarnation of a node, `OVERHEAD_BYTES_MAX` longer.
 
         Raises:
             OverflowError: After 2^64 datagrams, before a counter would be used again.

@@ -50,7 +50,7 @@ NOT_NOW = object()
 """Returned by `Cell.run_now` if the turn was not started, so that the message must be queued."""
 
 SUSPENDED = object()
-"""Returned by `Cell.run_now` if the turn continues in its runner, which will answer the message's sink."""
+"""Returned by `Cell.run_now` if the turn continues in its runner, which will answer the message's reply target."""
 
 
 class Cell(CellState):
@@ -73,7 +73,7 @@ class Cell(CellState):
 
         Returns:
             The handler's result, if it has returned. `SUSPENDED` if it has suspended or raised: the runner then answers
-            the message's sink. `NOT_NOW` if the turn was not started.
+            the message's reply target. `NOT_NOW` if the turn was not started.
         """
         host = self.host
         runners = host.runners

@@ -252,7 +252,7 @@ class Host(HostServices):
                 return
             await self.wait_for_view(seconds_left)
 
-    # ---- streams, each identified by its reader's sink and its call number -----------------------
+    # ---- streams, each identified by its reader's reply target and its call number ---------------
 
     def stream_window(self, reply_to: ReplyTarget, number: int) -> StreamWindow | None:
         """Return the flow control window of a stream, if it is open."""

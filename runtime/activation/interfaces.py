@@ -99,8 +99,8 @@ class TransactionPort(Protocol):
         """Try to save a turn whose handler has returned inline, without waking its runner.
 
         Returns:
-            The handler's result, or `SUSPENDED` if the sink gets it after the save. `NOT_NOW` if the runner must do
-            the save, through `finish`.
+            The handler's result, or `SUSPENDED` if the reply target gets it after the save. `NOT_NOW` if the runner
+            must do the save, through `finish`.
         """
         ...
 

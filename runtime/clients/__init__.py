@@ -1,1 +1,1 @@
-"""Calls from processes outside the cluster: the client, and the gateway that serves it on a node."""
+"""Calls from processes outside the cluster: the client, and the listener that serves it on a node."""

@@ -131,7 +131,7 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
             ref_from_wire=lambda parts: self._classes.ref_by_name(*parts),
             actor_type=Actor,
         )
-        self._classes: _Kinds = _Kinds(me, router)
+        self._classes: _ClientClasses = _ClientClasses(me, router)
         serve_unpickled_refs(router, credentials.credential().identity.cluster, self._classes)
         self.dead_letters = DeadLetters(DEAD_LETTERS_KEPT, me)
         self._host = host = HostServices(me, self._classes, self._make_codec(), self.dead_letters)
@@ -340,7 +340,7 @@ def _raise_refusal(uplink: Uplink) -> None:
         raise HandshakeRefused(f"no node accepts this client: {uplink.explain()}")
 
 
-class _Kinds(HostedClasses):
+class _ClientClasses(HostedClasses):
     """A client's table of actor classes, in which the gateway owns every actor."""
 
     def __init__(self, me: str, router: Router) -> None:

@@ -305,7 +305,7 @@ class ClientLink(PeerLink):
     # ---- receiving -----------------------------------------------------------------------------------
 
     def receive(self, frames: Iterable[list[Any]]) -> None:
-        """Queue frames to be processed at the gateway's pace."""
+        """Queue frames to be processed at the client listener's pace."""
         was_idle = not self._pending and self._weighing is None
         for count, frame in enumerate(frames):
             if count == wire.BATCH_FRAMES:
@@ -518,7 +518,7 @@ class ClientLink(PeerLink):
             return False
         call.receipt.set_result(None)
         if value is not SUSPENDED:
-            assert envelope.reply_to is not None, "also a client's tell has a sink"
+            assert envelope.reply_to is not None, "also a client's tell has a reply target"
             envelope.reply_to.reply(envelope.number, value)
         pace.exempt(monotonic() - now)
         return True

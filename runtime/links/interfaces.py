@@ -46,7 +46,7 @@ class RouteSenderPort(Protocol):
         """Give a link's routes their whole credit, because it has dropped messages that the peer will never grant."""
         ...
 
-    def granted(self, kind_name: str, key: Any, node: str | None, link: PeerLink, count: int) -> None:
+    def granted(self, class_name: str, key: Any, node: str | None, link: PeerLink, count: int) -> None:
         """Take the credit for `count` messages that a peer has returned. `node` is the node of a spawned actor."""
         ...
 
@@ -113,7 +113,7 @@ class IncomingPort(Protocol):
         """Deliver or forward a call that a gateway makes for a client. `link` is None on the gateway itself."""
         ...
 
-    def system(self, link: PeerLink, number: int, method: str, args: list[Any]) -> None:
+    def node_call(self, link: PeerLink, number: int, method: str, args: list[Any]) -> None:
         """Run a peer's RPC and send its reply."""
         ...
 

@@ -133,7 +133,7 @@ def review_peer_calls(host: Host, guard: AuthorizationGuard) -> Iterator[bool]:
 
 
 def _remote_caller(guard: AuthorizationGuard, asker: ReplyTarget) -> Identity | None:
-    """Return who waits behind a sink: another node, or a client of another node's gateway.
+    """Return who waits behind a reply target: another node, or a client of another node's gateway.
 
     None stands for this node and for its own clients, whose calls the gateway's scan checks.
     """

@@ -200,10 +200,10 @@ class SealedReplies(ClientReplyTarget):
     def __init__(
         self, inner: ErrorReplyTarget, message: Message, packed: bytes, is_told: bool, seals: SealedCodec
     ) -> None:
-        """Wrap the sink that leads to the gateway.
+        """Wrap the reply target that leads to the gateway.
 
         Args:
-            inner: The link to the gateway, or the local sink if this node is the gateway.
+            inner: The link to the gateway, or the local reply target if this node is the gateway.
             message: The handler that is called.
             packed: The client's packed identity.
             is_told: Whether the message is a tell, so that only the gateway waits for its completion.
@@ -227,11 +227,11 @@ class SealedReplies(ClientReplyTarget):
         self.caller = caller
 
     def __eq__(self, other: object) -> bool:
-        """Compare equal to the inner sink, so that a CANCEL or PULL from the gateway finds this call."""
+        """Compare equal to the inner reply target, so that a CANCEL or PULL from the gateway finds this call."""
         return other is self.inner or (isinstance(other, SealedReplies) and other.inner is self.inner)
 
     def __hash__(self) -> int:
-        """Hash as the inner sink."""
+        """Hash as the inner reply target."""
         return hash(self.inner)
 
     def reply(self, number: int, value: Any) -> None:

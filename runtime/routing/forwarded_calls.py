@@ -61,7 +61,7 @@ class ForwardedCalls:
         Args:
             host: This node's services.
             calls: Its outstanding calls, by number.
-            system: Makes RPCs to other nodes.
+            node_calls: Makes RPCs to other nodes.
             give_up: Fails or resends a call that was not found.
         """
         self._host = host
@@ -69,7 +69,7 @@ class ForwardedCalls:
         self._node_calls = node_calls
         self._give_up = give_up
         self._client_tells: WeakValueDictionary[tuple[str, int], SealedReplies] = WeakValueDictionary()
-        """The sinks of forwarded tells, by gateway and call number. An entry goes when no queue has its message."""
+        """The reply targets of forwarded tells, by gateway and call number. Each goes when no queue has its message."""
         self._watched: set[int] = set()
         """The numbers of this node's calls that are searched for."""
         self._is_searching = False

@@ -55,7 +55,7 @@ class GoneReaders:
 
     async def _check_periodically(self, node: str) -> None:
         """Ask a node every few seconds about its streams that are still running, until all have been checked."""
-        # The open streams of this node, by sink and call number.
+        # The open streams of this node, by reply target and call number.
         running = self._host.outflows
         while self._unchecked[node]:
             await asyncio.sleep(SEARCH_EVERY)

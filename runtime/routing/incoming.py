@@ -460,7 +460,7 @@ class IncomingMessages:
 
     # ---- RPCs --------------------------------------------------------------------------------------
 
-    def system(self, link: PeerLink, number: int, method: str, args: list[Any]) -> None:
+    def node_call(self, link: PeerLink, number: int, method: str, args: list[Any]) -> None:
         """Run a peer's RPC in a task of its own, and send its result or its error."""
         handler = self.rpc_handlers.get(method)
         if handler is None:

@@ -28,14 +28,14 @@ class _HeldReply(NamedTuple):
 
 
 class LocalReplyTarget:
-    """The sink for replies to local callers. Each method takes the number of the call that it answers.
+    """The reply target for replies to local callers. Each method takes the number of the call that it answers.
 
     Attributes:
         peer: The id of the caller's node, which is this one.
     """
 
     def __init__(self, router: Router, peer: str) -> None:
-        """Create the sink for the calls of `router`."""
+        """Create the reply target for the calls of `router`."""
         self.peer = peer
         self._router = router
         self._calls = router.calls

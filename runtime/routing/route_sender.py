@@ -287,9 +287,9 @@ class RouteSender:
             route.hidden_credit = 0
             link.open_routes[route] = None
 
-    def granted(self, kind_name: str, key: Any, node: str | None, link: PeerLink, count: int) -> None:
+    def granted(self, class_name: str, key: Any, node: str | None, link: PeerLink, count: int) -> None:
         """Take the credit for `count` messages that a peer has returned. `node` is the node of a spawned actor."""
-        route = self._routes.route_for_credit(kind_name, key, node, link)
+        route = self._routes.route_for_credit(class_name, key, node, link)
         if route is None or route.link is not link:
             return  # the route was dropped or has moved, and its successor began with a whole window
         if link.is_held:

@@ -13,7 +13,7 @@ To *halt* an actor is to end its activation and keep its cell and mailbox, for a
 *held* gets a cell, and starts only when its supervisor says so. `runtime.activation` explains cells, and
 `runtime.links` explains limited nodes.
 
-`lifecycle.Supervision` holds the parts on one node, and is the only door for the rest of the runtime.
+`supervision.Supervision` holds the parts on one node, and is the only door for the rest of the runtime.
 
 * `rules` decides which children to stop and start. It does no I/O.
 * `spawning` creates actors, stops them, and reports their ends to the registry.

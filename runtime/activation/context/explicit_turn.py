@@ -42,7 +42,7 @@ class TurnRequest(Protocol):
     """An exclusive turn that goes ahead of the mailbox, and is served even while the activation ends.
 
     Attributes:
-        envelope: Has the turn's handler, and the request as its sink.
+        envelope: Has the turn's handler, and the request as its reply target.
     """
 
     envelope: Envelope
@@ -81,7 +81,7 @@ class _BlockRaised(Exception):
 
 
 class ExplicitTurn:
-    """One block. It is the cell's `TurnRequest`, and the sink of the stand-in, which tells it how the save went.
+    """One block. It is the cell's `TurnRequest`, and the stand-in's reply target, which learns how the save went.
 
     Attributes:
         task: The task that runs the block.
@@ -315,7 +315,7 @@ class ExplicitTurn:
         if not self._turn_ended.done():
             self.fail(0, self._too_late_error())
 
-    # ---- as the sink of the stand-in -------------------------------------------------------------
+    # ---- as the reply target of the stand-in -----------------------------------------------------
 
     def reply(self, number: int, value: Any) -> None:
         """Tell the block that its turn was saved or rolled back."""

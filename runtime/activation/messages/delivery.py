@@ -1,4 +1,4 @@
-"""The sinks of work that has an id instead of a waiting caller: the code of workflows, and durable messages.
+"""The reply targets of work that has an id instead of a waiting caller: the code of workflows, and durable messages.
 
 A *sent* message is one of `Context.send`. It stays in its sender's outbox until a delivery has taken effect.
 """
@@ -19,7 +19,7 @@ DeliveryFailure = tuple[str, bool]
 
 @dataclass(slots=True, eq=False)
 class WorkflowReplyTarget:
-    """The sink of a workflow's run or step. It drops all answers, because the outcome goes into the run's history.
+    """The reply target of a workflow's run or step. It drops all answers, because the outcome goes into the history.
 
     It exists to tell the running code, through its envelope, on whose behalf it runs.
 
@@ -50,7 +50,7 @@ class WorkflowReplyTarget:
 
 
 class DeliveryAttempt:
-    """One attempt to run a sent message on this node, and the sink of its turn.
+    """One attempt to run a sent message on this node, and the reply target of its turn.
 
     It is never forwarded: if the actor moves, the attempt fails, and the sender repeats the message.
 
@@ -145,7 +145,7 @@ class DeliveryAttempt:
             if not waiter.done():
                 waiter.set_result(None)
 
-    # ---- as a sink -------------------------------------------------------------------------------
+    # ---- as a reply target -----------------------------------------------------------------------
 
     def reply(self, number: int, value: Any) -> None:
         """End the attempt as a success. The handler's result is dropped."""

@@ -1,7 +1,7 @@
-"""Envelopes, which carry messages through a mailbox, and sinks, which receive their replies.
+"""Envelopes, which carry messages through a mailbox, and reply targets, which receive their replies.
 
-A message is *asked* if its sender waits for a reply, and *told* if not. An ask is identified by its sink together with
-its number, which the caller has chosen.
+A message is *asked* if its sender waits for a reply, and *told* if not. An ask is identified by its reply target
+together with its number, which the caller has chosen.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class ReplyTarget(Protocol):
 
 
 class ErrorReplyTarget(ReplyTarget, Protocol):
-    """A sink that also accepts errors that are encoded already."""
+    """A reply target that also accepts errors that are encoded already."""
 
     def refuse(self, number: int, error: list[Any]) -> None:
         """Answer a call with an error in its wire form."""
@@ -68,13 +68,13 @@ class Sealer(Protocol):
 
 
 class ClientReplyTarget:
-    """Base class of the sinks of calls that a gateway node makes on behalf of a client.
+    """Base class of the reply targets of calls that a gateway node makes on behalf of a client.
 
     Attributes:
         caller: The client.
         is_told: Whether the client has sent a tell, and so expects no result.
         arguments: The digest of the arguments as the client sent them, if the call has an idempotency key.
-        inner: The sink that leads to the gateway.
+        inner: The reply target that leads to the gateway.
         seals: Encodes the replies for the client.
     """
 
@@ -142,5 +142,5 @@ _field_values = attrgetter(*Envelope.__slots__)
 
 
 def key_of(envelope: Envelope) -> object:
-    """Return the key by which a message is found: ``(sink, number)`` for an ask, the envelope itself for a tell."""
+    """Return the key by which a message is found: ``(reply_to, number)`` for an ask, the envelope itself for a tell."""
     return envelope if envelope.reply_to is None else (envelope.reply_to, envelope.number)

@@ -1,8 +1,8 @@
 """Idempotency keys: a retried call gets the first reply, and the handler does not run again.
 
 Each activation caches its last `REMEMBERED_MAX` replies; a durable actor also stores them with its state. The first
-call runs with an `IdempotentCall` as its sink, and duplicates that arrive meanwhile wait for it. Exceptions are not
-cached.
+call runs with an `IdempotentCall` as its reply target, and duplicates that arrive meanwhile wait for it. Exceptions are
+not cached.
 
 Clients choose both keys and actors, so their replies have a second limit. These replies are cached in encoded form and
 counted in bytes per credential and node. Above `CLIENT_BYTES_MAX` that credential's oldest reply is evicted, whichever
@@ -57,7 +57,8 @@ ReplyCache: TypeAlias = "OrderedDict[tuple[str, str], IdempotentCall]"
 def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) -> bool:
     """Look up an ask's idempotency key `once` in its actor's cache, before the ask is queued.
 
-    For the first call with a key, the envelope's sink is replaced by an `IdempotentCall`, which caches the reply.
+    For the first call with a key, the envelope's reply target is replaced by an `IdempotentCall`, which caches the
+    reply.
 
     Returns:
         Whether the ask is a duplicate. It then gets its answer from the first call, and must not be queued.
@@ -68,7 +69,7 @@ def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) ->
     if cell.remembered is None:
         cell.remembered = OrderedDict()
     cache = cell.remembered
-    if once is None:  # the call got its sink in the mailbox of an earlier cell, and is being redelivered
+    if once is None:  # the call got its reply target in the mailbox of an earlier cell, and is being redelivered
         cast("IdempotentCall", reply_to).move_to(cache)
         return False
 
@@ -105,7 +106,7 @@ def forget_replies(cache: ReplyCache | None) -> None:
 
 
 def callers_of(envelope: Envelope) -> list[tuple[ReplyTarget, int]]:
-    """Return the sink and the number of each call that waits for a message's reply, duplicates included."""
+    """Return the reply target and the number of each call that waits for a message's reply, duplicates included."""
     reply_to = envelope.reply_to
     if isinstance(reply_to, IdempotentCall):
         return reply_to.waiting()
@@ -122,7 +123,7 @@ def is_step_ask(envelope: Envelope) -> bool:
 
 
 class IdempotentCall:
-    """The single execution of a call with an idempotency key. It is the turn's sink, and answers all duplicates.
+    """The single execution of a call with an idempotency key. As the turn's reply target, it answers all duplicates.
 
     Attributes:
         key: The idempotency key.
@@ -162,7 +163,7 @@ class IdempotentCall:
             cache: The cache of the activation.
             cache_key: The handler's name and the idempotency key.
             arguments: The digest of the call's arguments, which tells a retry from a reused key.
-            reply_to: The first caller's sink.
+            reply_to: The first caller's reply target.
             number: The first caller's call number.
             copy: Copies the reply, so that the actor cannot change it afterwards.
         """
@@ -218,21 +219,21 @@ class IdempotentCall:
 
     @property
     def first(self) -> ReplyTarget | None:
-        """The sink of the first caller; None once the call has finished."""
+        """The reply target of the first caller; None once the call has finished."""
         if not self._waiting:
             return None
         reply_to, _ = self._waiting[0]
         return reply_to
 
     def waiting(self) -> list[tuple[ReplyTarget, int]]:
-        """Return the sink and the call number of each caller that still wants the reply."""
+        """Return the reply target and the call number of each caller that still wants the reply."""
         return [caller for caller in self._waiting if caller not in self._dismissed]
 
     def dismiss(self, reply_to: ReplyTarget, number: int) -> None:
         """Exclude a waiting caller from the reply. `first` is not affected."""
         self._dismissed.append((reply_to, number))
 
-    # ---- as a sink -------------------------------------------------------------------------------
+    # ---- as a reply target -----------------------------------------------------------------------
 
     def reply(self, number: int, value: Any) -> None:
         """Cache the reply and send it to all waiting callers."""
@@ -248,7 +249,7 @@ class IdempotentCall:
             else:
                 self._value = self._copy(value)
         except CodecError:
-            self.forget()  # the reply cannot be encoded; each sink reports that below
+            self.forget()  # the reply cannot be encoded; each reply target reports that below
         callers = self.waiting()
         self._waiting = []
         for reply_to, call_number in callers:

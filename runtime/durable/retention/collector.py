@@ -263,7 +263,7 @@ class Collector:
         try:
             async for row in self._leftovers():
                 name, key = actor_of_row(row) or ("", "")
-                if (actor_class := self._node_store.kind_of_rows(name)) is None or is_spawned(key):
+                if (actor_class := self._node_store.class_of_rows(name)) is None or is_spawned(key):
                     continue
                 if self._owns(actor_class, key):
                     async for receipt in receipts_of(self.store, row):

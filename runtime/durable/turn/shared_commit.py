@@ -311,8 +311,8 @@ class SharedCommit:
             combined.roll_back()
             self._fail_held(self._write_error)
         elif combined is not None:
-            # The write is a turn of its own, which belongs to all callers. Its sink is none of theirs, so that none of
-            # them can cancel it.
+            # The write is a turn of its own, which belongs to all callers. Its reply target is none of theirs, so that
+            # none of them can cancel it.
             envelope = Envelope(
                 first.message, reply_to=WorkflowReplyTarget(cell.host.node_id, "", None), cause=first.cause
             )

@@ -76,7 +76,7 @@ def key_prefix_of(envelope: Envelope) -> str | None:
     client = caller_of(envelope)
     if client is not None:
         return None if client.signed_by == HTTP_SIGNER else f"client {client.name}: "
-    # The sink is where the reply goes. If the message has an idempotency key, a `IdempotentCall` wraps that.
+    # If the message has an idempotency key, an `IdempotentCall` wraps its reply target.
     reply_to = envelope.reply_to.first if isinstance(envelope.reply_to, IdempotentCall) else envelope.reply_to
     node = getattr(reply_to, "identity", None)  # Only the link to another node has one.
     # The certificate of a limited node lists what it may call. That of a full member has no such list.

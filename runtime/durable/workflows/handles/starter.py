@@ -43,8 +43,9 @@ JOINED_MAX = 100
 class RunStarter:
     """Starts the runs of one activation.
 
-    Throughout, a message has an idempotency key if its sink is a `IdempotentCall`, which holds the key and the digest
-    of the arguments. A message from ``context.send`` has a `DeliveryAttempt` as its sink, and a tell has none.
+    Throughout, a message has an idempotency key if its reply target is an `IdempotentCall`, which holds the key and the
+    digest of the arguments. A message from ``context.send`` has a `DeliveryAttempt` as its reply target, and a tell has
+    none.
     """
 
     def __init__(self, runner: WorkflowRunner) -> None:
@@ -332,6 +333,5 @@ def _waits_for_result(envelope: Envelope) -> bool:
     # Every ask has a deadline. A message from `context.send` has none, nor has a request whose caller has hung up.
     if reply_to is None or envelope.deadline == math.inf:
         return False
-    return not (
-        isinstance(reply_to, ClientReplyTarget) and reply_to.is_told
-    )  # A client's tell has a sink too, for its gateway.
+    # A client's tell has a reply target too, for its gateway.
+    return not (isinstance(reply_to, ClientReplyTarget) and reply_to.is_told)

@@ -274,7 +274,7 @@ def _fail(envelope: Envelope, error: BaseException) -> None:
 
 
 class _ResultWaiter:
-    """The sink of a ``result`` stream among its run's callers. It keeps the outcome, and wakes the stream.
+    """The reply target of a ``result`` stream among its run's callers. It keeps the outcome, and wakes the stream.
 
     Attributes:
         peer: The node of the stream's reader.
@@ -300,4 +300,4 @@ class _ResultWaiter:
         self.outcome = (None, error)
         self._wake()
 
-    item = end = reply  # Each sink must have these, but a run's callers get no items.
+    item = end = reply  # Each reply target must have these, but a run's callers get no items.

@@ -26,8 +26,8 @@ def save_items_now(cell: TransactionalCell, envelope: Envelope, table: RunTable,
     """If the actor is idle, open a transaction, call `stage` to fill it, and start its write at once.
 
     Returns:
-        ``NOT_NOW`` if the caller must queue an ordinary turn instead. ``SUSPENDED`` if the write is under way; the sink
-        of `envelope` then hears how it has ended. Anything else if the turn is over and saved.
+        ``NOT_NOW`` if the caller must queue an ordinary turn instead. ``SUSPENDED`` if the write is under way; the
+        reply target of `envelope` then hears how it has ended. Anything else if the turn is over and saved.
     """
     begin_write = cell.store.begin  # None if the store cannot start a write without a task
     if begin_write is None or not _may_take_fast_path(cell):

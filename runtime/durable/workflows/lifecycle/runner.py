@@ -523,8 +523,8 @@ def decode_call(run: WorkflowRun | StoredRun, handler: Message | None, codec: Co
         identity = caller and Identity(*caller)
     except Exception as error:  # whatever is wrong with this call must not affect the other runs
         raise CallMismatch(f"its arguments do not fit its handler: {error}") from error
-    # The handler's return sends no reply, since the finisher answers the callers. This sink only carries the ids and
-    # the caller's identity, which the handler can read from its context.
+    # The handler's return sends no reply, since the finisher answers the callers. This reply target only carries the
+    # ids and the caller's identity, which the handler can read from its context.
     reply_to = WorkflowReplyTarget(
         peer=node_id, message_id=run.id, caller=identity, run_id=id_of(run.id, run.header.key)
     )

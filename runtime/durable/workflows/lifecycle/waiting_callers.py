@@ -32,8 +32,8 @@ CallId = tuple[ReplyTarget, int]
 class WaitingCallers:
     """The asks that wait for the runs of one activation. Only this class changes `WorkflowRun.callers`.
 
-    An ask is an `Envelope`. If it has an idempotency key, its sink is a `IdempotentCall`, which may stand for several
-    calls with that key.
+    An ask is an `Envelope`. If it has an idempotency key, its reply target is an `IdempotentCall`, which may stand for
+    several calls with that key.
     """
 
     def __init__(self, cell: TransactionalCell) -> None:
@@ -94,7 +94,7 @@ class WaitingCallers:
         """Return whether an answer would reach somebody now: a caller waits for the run, and its connection is up."""
         for envelope in self.waiting(run):
             for reply_to, _ in callers_of(envelope):
-                # A sink is where a reply goes. That of a client wraps the connection over which its call has come.
+                # A client's reply target wraps the connection over which its call has come.
                 link = reply_to.inner if isinstance(reply_to, ClientReplyTarget) else reply_to
                 if getattr(link, "is_up", True):  # A caller on this node has no connection that could be down.
                     return True

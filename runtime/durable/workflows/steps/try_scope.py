@@ -44,9 +44,8 @@ class TryScope(AsTurn):
         actor = execution.actor
         run_call = execution.envelope
         assert isinstance(run_call.reply_to, WorkflowReplyTarget)
-        # A *turn* is the scope in which an actor's code runs, and its *sink* is where the reply would go. Nobody waits
-        # for a reply here, so the sink is an `WorkflowReplyTarget`, which only describes the call. `context` and
-        # `current_run()` read the caller, the step's id and the number of the try from it.
+        # Nobody waits for a reply here, so the reply target is a `WorkflowReplyTarget`, which only describes the call.
+        # `context` and `current_run()` read the caller, the step's id and the number of the try from it.
         reply_to = WorkflowReplyTarget(
             run_call.reply_to.peer,
             execution.run.step_id(step.record.name),
@@ -92,5 +91,6 @@ class TryScope(AsTurn):
         # The ask of a durable actor has another class of turn, and was never counted as a call for which a move waits.
         if type(self._turn) is Turn:
             self._actor.end_background_call(self._turn)
-        # The turn's sink refers back to this object. Only the garbage collector would free that cycle, and the step.
+        # The turn's reply target refers back to this object. Only the garbage collector would free that cycle, and the
+        # step.
         del self._turn

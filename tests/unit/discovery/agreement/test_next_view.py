@@ -157,8 +157,8 @@ def test_the_latest_address_of_each_node_is_tracked() -> None:
     assert made.heard(claim(moved), NOW)
     assert not made.heard(claim(B), NOW)
     assert made.address_of(B) == "b:2"
-    assert made.address_of_run(B.identity) == "b:2"
-    assert made.address_of_run(("nobody", 1)) == ""
+    assert made.address_of_incarnation(B.identity) == "b:2"
+    assert made.address_of_incarnation(("nobody", 1)) == ""
     made.me = replace(A, address="a:2")
     assert made.address_of(A) == "a:2"
 
