@@ -1,6 +1,6 @@
 """The calls that a gateway makes to an actor's owner on behalf of a client.
 
-A client is not a member, so the owner cannot reply to it directly. The client's node, its *gateway*, makes the call and
+A client is not a member, so the owner cannot reply to it directly. The client's gateway makes the call and
 names the client. Arguments and replies are *sealed*: packed separately, so they pass through the gateway as opaque
 bytes. The gateway therefore needs no application classes, and a client's data is not decoded until the owner has
 authorized the call.

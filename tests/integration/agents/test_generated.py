@@ -136,8 +136,8 @@ async def test_a_deployment_makes_no_agent_forget(library: str, change: str, is_
 
 
 async def why_blocked(node: Any) -> str:
-    [(kind, key)] = node._parts.durable.runs.failed
-    [run] = node._parts.durable.runs.find(kind.cells[key]).table
+    [(actor_class, key)] = node._parts.durable.runs.failed
+    [run] = node._parts.durable.runs.find(actor_class.cells[key]).table
     return str(run.blocked_reason)
 
 

@@ -136,7 +136,7 @@ def withdraw_early(cell: TransactionalCell, reply_to: ReplyTarget, number: int) 
     That is so for the message that the actor is handling, and for a queued one with an idempotency key. Such an ask
     must not count as a waiting caller later, or a failure of its run would be sent to nobody, and then deleted.
 
-    `cell` is the actor's activation. `reply_to`, where the reply would go, and `number` identify the cancelled call.
+    `reply_to` and `number` identify the cancelled call.
     """
     for envelope in (cell.current, *islice(cell.queue or (), SEARCHED)):
         if envelope is None or not envelope.message.options.resumable or (reply_to, number) not in callers_of(envelope):

@@ -44,7 +44,7 @@ class Counting(Actor):
         return self._count
 
 
-def kind_of(node: Node) -> tuple[HostedClass, Share]:
+def class_and_share(node: Node) -> tuple[HostedClass, Share]:
     name = f"{__name__}:Guest"
     return node._host.classes.named(name), node._membership.shares[name]
 
@@ -69,7 +69,7 @@ def partition(key: object) -> int:
 
 async def test_a_key_waits_until_its_partition_is_open(here: Place) -> None:
     guest = here.node.ref(Guest, "g")
-    _, share = kind_of(here.node)
+    _, share = class_and_share(here.node)
     share.open &= ~(1 << partition("g"))
     waiting = [submit(guest.hello) for _ in range(3)]
     await tell(guest.hello)
@@ -84,7 +84,7 @@ async def test_a_sole_host_counts_activations_as_one_until_another_joins() -> No
     async with Node(cluster=new_cluster(), discovery=[], config=cluster_config()) as one:
         refs = [one.ref(Guest, key) for key in range(50)]
         await asyncio.gather(*[ref.hello() for ref in refs])
-        actor_class, share = kind_of(one)
+        actor_class, share = class_and_share(one)
         assert actor_class.is_bulk_counted
         assert set(share.running) == {1}
         assert {cell.partition for cell in actor_class.cells.values()} == {UNCOUNTED}
@@ -96,7 +96,7 @@ async def test_a_sole_host_counts_activations_as_one_until_another_joins() -> No
             assert Counter(cell.partition for cell in actor_class.cells.values()) == mine
             assert {p: count for p, count in enumerate(share.running) if count} == mine
             assert await asyncio.gather(*[ref.hello() for ref in refs]) == ["hello"] * 50
-            assert len(kind_of(two)[0].cells) == 50 - mine.total()
+            assert len(class_and_share(two)[0].cells) == 50 - mine.total()
         await eventually(lambda: share.open == ALL)
         assert await asyncio.gather(*[ref.hello() for ref in refs]) == ["hello"] * 50
 
@@ -104,7 +104,7 @@ async def test_a_sole_host_counts_activations_as_one_until_another_joins() -> No
 async def test_a_deactivation_decrements_the_count(here: Place) -> None:
     node = here.node
     guest = node.ref(Guest, "g")
-    actor_class, share = kind_of(node)
+    actor_class, share = class_and_share(node)
     share.open &= ~1  # activations are counted as one only while all partitions are open
     assert partition("g") != 0
     await guest.hello()
@@ -129,13 +129,15 @@ async def test_a_partition_is_handed_over_when_its_turn_has_ended() -> None:
             assert moved
             queued = [submit(refs[key].hello) for key in moved]
             new = [submit(two.ref(Guest, key).hello) for key in moved]
-            await eventually(lambda: kind_of(two)[1].opening != 0 and kind_of(two)[1].open != 0)
+            await eventually(lambda: class_and_share(two)[1].opening != 0 and kind_of(two)[1].open != 0)
             assert not any(asked.done() for asked in (*queued, *new)), "no actor twice"
-            assert not {partition(key) for key in moved} & {p for p in range(1024) if kind_of(two)[1].open >> p & 1}
+            assert not {partition(key) for key in moved} & {
+                p for p in range(1024) if class_and_share(two)[1].open >> p & 1
+            }
             gates.let_go("gate")
             assert await asyncio.gather(*slow) == ["gate"] * 60
             assert await asyncio.gather(*queued, *new) == ["hello"] * 2 * len(moved)
-            assert kind_of(two)[1].opening == 0
+            assert class_and_share(two)[1].opening == 0
 
 
 async def test_a_long_turn_is_cancelled_for_a_handoff() -> None:
