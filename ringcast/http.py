@@ -55,4 +55,4 @@ def operations(node: Node, *, token_file: str | os.PathLike[str] | None = None) 
     from .runtime.http.operations import MOUNTED_STREAM, operations_app
 
     access = DashboardAccess(read_token(token_file), is_public=False, node=lambda: node.id)
-    return operations_app(lambda: vitals_of(node._run), access, stream_seconds=MOUNTED_STREAM)
+    return operations_app(lambda: vitals_of(node._instance), access, stream_seconds=MOUNTED_STREAM)

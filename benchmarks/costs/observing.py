@@ -42,8 +42,10 @@ async def timed(work: Callable[[], Awaitable[object]], meanwhile: Callable[[], A
 
 
 async def rate(node: Node, call: Operation, is_observed: bool) -> float:
-    node._run.reports.stop()
-    return await relative_rate(call, node._run.reports.report if is_observed else partial(asyncio.sleep, 0), batch=500)
+    node._instance.reports.stop()
+    return await relative_rate(
+        call, node._instance.reports.report if is_observed else partial(asyncio.sleep, 0), batch=500
+    )
 
 
 async def measure(rounds: int, actors: int) -> bool:
@@ -59,7 +61,7 @@ async def measure(rounds: int, actors: int) -> bool:
             await node.ref(Counter, key).add()
 
     async def longest_queue() -> None:
-        found = await node._run.reports.answer("actors", {"sort": "waiting", "limit": 10})
+        found = await node._instance.reports.answer("actors", {"sort": "waiting", "limit": 10})
         assert max(row["mailbox"] for row in found["actors"]) == 4
 
     async with Node(cluster="observing", discovery=[], config=NodeConfig(drain_timeout=0.1)) as node:
@@ -69,7 +71,7 @@ async def measure(rounds: int, actors: int) -> bool:
             say(f"local {name} lost to a report each second (±{error:.1f})", lost, 2, "%")
         gc.disable()  # its pauses depend on the number of actors, not on reports
         for name, size, work, goals in (
-            ("report", actors // 10, node._run.reports.report, (500, 2)),
+            ("report", actors // 10, node._instance.reports.report, (500, 2)),
             ("longest queue", actors, longest_queue, (3000, 5)),
         ):
             await activate(size - int(node.stats()["actors"]))

@@ -99,7 +99,7 @@ class Bench:
             await scraper.stdout.readexactly(1)
 
         async def rate(call: Operation, batch: int, is_scraped: bool) -> float:
-            self.node._run.reports.stop()
+            self.node._instance.reports.stop()
             return await relative_rate(call, partial(scrape, is_scraped), batch=batch)
 
         command = [sys.executable, "-c", SCRAPER, str(self.node.http_address)]

@@ -379,7 +379,7 @@ class Host(HostServices):
 
         still_running: list[Cell] = []
         yield from self.retire_each(cells, "moved", has_moved, still_running)
-        me = self.classes.members.get(self.node_id)
+        me = self.members.get(self.node_id)
         is_leaving = me is not None and me.leaving
         if still_running and not is_leaving:  # on a leaving node, `drain` enforces the timeout
             self.loop.call_later(self.move_seconds, self.run_in_slices, self._cancel_overdue(still_running))

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from ringcast.cancellation import wait_for_cancelled
@@ -21,6 +21,7 @@ from ..flow.scheduler import Scheduler
 from ..flow.slices import Job, run_slice
 
 if TYPE_CHECKING:
+    from ...discovery.member import Member, View
     from ..codec.codec import Codec
     from ..flow.dead_letters import DeadLetters
     from .interfaces import Instrument
@@ -60,7 +61,7 @@ class HostServices:
 
     def timeout_for_peer(self, peer: str) -> float:
         """Return the seconds that a peer may stall mid-message; 0 unless it is a member or this client's gateway."""
-        is_trusted = self.classes.view is None or peer in self.classes.members  # a client has no view
+        is_trusted = self.view is None or peer in self.members  # a client has no view
         return self.busy_seconds if is_trusted else 0.0
 
     def refuse(self, envelope: Envelope, key: Any, error: BaseException) -> None:
@@ -71,6 +72,16 @@ class HostServices:
             envelope.reply_to.fail(envelope.number, error)
 
     # ---- views -----------------------------------------------------------------------------------
+
+    @property
+    def view(self) -> View | None:
+        """The installed view. None before the first one, and always on a client."""
+        return self.classes.view
+
+    @property
+    def members(self) -> Mapping[str, Member]:
+        """The members of the installed view, by id."""
+        return self.classes.members
 
     def view_installed(self) -> None:
         """Wake the present callers of `wait_for_view`. Later ones wait for the next view."""

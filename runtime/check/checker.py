@@ -90,7 +90,7 @@ class DeploymentChecker:
 
     def __init__(self, node: Node, snapshot: StoreSnapshot, options: CheckOptions, report: CheckReport) -> None:
         """Raise `ConfigError` if the node has been started, since its refs would then reach real actors."""
-        self._instance = node._run
+        self._instance = node._instance
         if self._instance.state != "new":
             raise ConfigError("the node is started when its module is imported: start it in a lifespan or in main()")
         parts = self._instance.parts

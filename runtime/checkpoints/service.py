@@ -164,7 +164,7 @@ class CheckpointService:
         name = use.name
         table = self._table
         replica = self._replica
-        view = self._host.classes.view
+        view = self._host.view
         assert view is not None, "an actor is running"
         is_exclusive = not all_continue(view)
         holders = self._holders.others.keys()

@@ -47,7 +47,7 @@ def application_node(up: Up, load: Callable[[], object]) -> Node:
         log.warning("an option has no effect, because the node's code sets it: remove one of the two", option=option)
     if missing := [one for one in sources_named(discovery or "none") if not _is_among(one, options.discovery)]:
         log.warning("the node's code sets its discovery, so --seed or --dns is used in addition", added=repr(missing))
-        node._replace_run(options.with_sources(missing))
+        node._replace_instance(options.with_sources(missing))
     return node
 
 

@@ -160,7 +160,7 @@ def _scraper(backend: object, caller: Node | Client) -> Scrape:
     from ..http.series import response_series
 
     if isinstance(caller, Node):
-        return Scraper(lambda: vitals_of(caller._run)).scrape
+        return Scraper(lambda: vitals_of(caller._instance)).scrape
     assert isinstance(backend, ClientBackend)
 
     async def scrape(accept: str) -> tuple[bytes, str]:

@@ -80,7 +80,7 @@ class Systemd:
 
 
 def _status(node: Node) -> str:
-    if not node._run.is_running:
+    if not node._instance.is_running:
         return "STATUS=leaving the cluster"
     state = "serving" if node.ready else "cut off from the majority or the store"
     return f"STATUS={state}; members: {len(node.members)}, actors: {node.stats()['actors']}"

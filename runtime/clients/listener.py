@@ -92,7 +92,7 @@ class ClientListener:
         self._budgets: dict[str, Budget] = {}
         self._routes: dict[Route, None] = {}
         self._authorities = trust.node_authorities
-        self._handshakes = PendingHandshakes(config, lambda: host.classes.members)
+        self._handshakes = PendingHandshakes(config, lambda: host.members)
         self._worker = HandshakeWorker()
         self._is_leaving = False
         self._gone = asyncio.Event()

@@ -49,7 +49,7 @@ class Scraper:
     async def scrape(self, accept: str) -> tuple[bytes, str]:
         """Return the metrics and their content type. A blocked node repeats its last ones, with its present health."""
         vitals = self._vitals()
-        members = list(self.reports.host.classes.members.values())
+        members = list(self.reports.host.members.values())
         others = [
             one.id for one in members if one.id != vitals.id and one.features.get(FEATURE, "") == self._port_identity
         ]

@@ -119,7 +119,7 @@ class HookFilter:
         if verified is not None:
             return verified
         # That node has not connected yet. Its id is its certificate's name plus a suffix, and the view has its key.
-        member = self._link.incoming.host.classes.members.get(asker.peer)
+        member = self._link.incoming.host.members.get(asker.peer)
         if member is None or self._peer.name == "*":  # with the name "*", certificates do not tell nodes apart
             return self._peer
         certificate_name = member.id.rpartition(".")[0] or member.id

@@ -121,8 +121,8 @@ class ClusterEvents:
         """Keep new calls from the members on a machine that may have vanished, where calls wait out a takeover."""
         parts = self._parts
         where = split_address(suspect.address)[0]
-        if parts.host.ended is None and (view := parts.host.classes.view) is not None and is_decided_by_store(view):
-            for member in parts.host.classes.members.values():
+        if parts.host.ended is None and (view := parts.host.view) is not None and is_decided_by_store(view):
+            for member in parts.host.members.values():
                 if split_address(member.address)[0] == where and (link := parts.peers.links.get(member.id)):
                     link.doubt()
 

@@ -145,7 +145,7 @@ class Executor(TaskExecutor):
         """Fail the tasks and leave, once they have waited long on a node without a lease."""
         node = self.node
         if (
-            not node._run.is_running
+            not node._instance.is_running
             or node._parts.gate.is_open
             or not self._has_started
             or not (self._futures or self._maps)

@@ -72,7 +72,7 @@ def gateway(
     if isinstance(node, Client):
         backend: ClientBackend | NodeBackend = ClientBackend(node)
     else:
-        backend = NodeBackend(lambda: node._parts.client_listener, lambda: node._run.reports.responses)
+        backend = NodeBackend(lambda: node._parts.client_listener, lambda: node._instance.reports.responses)
     access = GatewayAccess(authenticate, authorize, backend.name, authorize_once=authorize_once)
     endpoints = read_endpoints(classes, keys or {})
     security = security_scheme if callable(authenticate) else None

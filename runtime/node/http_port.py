@@ -16,7 +16,7 @@ from ..http.vitals import Vitals
 
 if TYPE_CHECKING:
     from ..http.server import Server
-    from .run import NodeInstance
+    from .instance import NodeInstance
 
 _NOT_RUNNING = {
     "new": "the node has not started",
@@ -30,21 +30,21 @@ _FOR_PATH = "the node stands by, because it cannot connect to a member: `ringcas
 _FOR_STORE = "the node waits until its store lets it serve: `ringcast status` says why"
 
 
-def vitals_of(run: NodeInstance) -> Vitals:
-    """Read the state of a node's run. Thread-safe."""
-    state = run.state
-    is_alive = run.has_membership and not run.watchdog.has_given_up
+def vitals_of(instance: NodeInstance) -> Vitals:
+    """Read the state of a node's instance. Thread-safe."""
+    state = instance.state
+    is_alive = instance.has_membership and not instance.watchdog.has_given_up
     reasons = [] if is_alive else ["the node has given itself up"]
     if state != "running":
         reasons.append(_NOT_RUNNING[state])
-    elif (loss := run.parts.store.failures.loss) is not None:
+    elif (loss := instance.parts.store.failures.loss) is not None:
         reasons.append(f"the node's store was {loss}, so it can save nothing")
-    elif not run.is_ready and run.membership.waiting_reason.is_for_path:
+    elif not instance.is_ready and instance.membership.waiting_reason.is_for_path:
         reasons.append(_FOR_PATH)
-    elif not run.is_ready:
-        reasons.append(_FOR_STORE if run.membership.waiting_reason.is_for_row else _FOR_MAJORITY)
-    loop = run.loop if state in ("running", "leaving") else None
-    return Vitals(is_alive, reasons, run.watchdog.stall, loop, run.reports, run.parts.node_calls)
+    elif not instance.is_ready:
+        reasons.append(_FOR_STORE if instance.membership.waiting_reason.is_for_row else _FOR_MAJORITY)
+    loop = instance.loop if state in ("running", "leaving") else None
+    return Vitals(is_alive, reasons, instance.watchdog.stall, loop, instance.reports, instance.parts.node_calls)
 
 
 class HttpOption:
@@ -58,12 +58,12 @@ class HttpOption:
         self.features = {FEATURE: port_identity(self.host, self.port)} if self.port else {}
 
     def new_port(self) -> HttpPort:
-        """Return the port for one run, not yet open."""
+        """Return the port for one instance, not yet open."""
         return HttpPort(self)
 
 
 class HttpPort:
-    """The HTTP port of one run. It is open from before the node joins until it has left."""
+    """The HTTP port of one instance. It is open from before the node joins until it has left."""
 
     def __init__(self, option: HttpOption) -> None:
         self._option = option
@@ -75,27 +75,27 @@ class HttpPort:
         """The bound address, while the port is open."""
         return None if self._server is None else self._server.address
 
-    def open(self, run: NodeInstance) -> None:
+    def open(self, instance: NodeInstance) -> None:
         """Start serving, or raise `ConfigError` if the port is in use."""
         from ..http.access import DashboardAccess
         from ..http.operations import operations_app
         from ..http.server import Server
 
         option = self._option
-        access = DashboardAccess(option.token, is_public=not is_loopback(option.host), node=lambda: run.id)
-        app = operations_app(partial(vitals_of, run), access, port_identity=option.features.get(FEATURE))
+        access = DashboardAccess(option.token, is_public=not is_loopback(option.host), node=lambda: instance.id)
+        app = operations_app(partial(vitals_of, instance), access, port_identity=option.features.get(FEATURE))
         if is_shared := option.port != 0 and is_worker():
-            self._reservation.enter_context(reserved(option.host, option.port, run.options.cluster))
-        host = reachable_host(option.host, run.options.advertise)
+            self._reservation.enter_context(reserved(option.host, option.port, instance.options.cluster))
+        host = reachable_host(option.host, instance.options.advertise)
         try:
             self._server = Server(app, listen(host, option.port, is_shared=is_shared and CAN_SHARE_PORTS))
         except PortInUse:
             if CAN_SHARE_PORTS or not is_shared:
                 raise
             what = "this worker serves no HTTP: the port is in use, and on Windows only one worker can have it"
-            run.log.warning(what, port=option.port)
+            instance.log.warning(what, port=option.port)
             return
-        run.log.info("serving HTTP", url=f"http://{self.address}/", dashboard=access.audience)
+        instance.log.info("serving HTTP", url=f"http://{self.address}/", dashboard=access.audience)
 
     async def close(self) -> None:
         """Stop serving."""

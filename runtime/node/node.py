@@ -55,9 +55,9 @@ from ..stores import Store
 from ..tasks.api import TaskMethods
 from ..tasks.dispatch.dispatcher import Dispatcher
 from .assembly import Parts, new_router
+from .instance import NodeInstance
 from .options import Options, options
-from .rerun import renewed
-from .run import NodeInstance
+from .renewal import renewed
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -195,43 +195,43 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         self.dead_letters = DeadLetters(settings.config.dead_letters, settings.trust.node_id)
         self._router = new_router(settings.config)
         self._shared = Shared()
-        self._run = NodeInstance(self, settings, self._router, self._shared, self.dead_letters)
+        self._instance = NodeInstance(self, settings, self._router, self._shared, self.dead_letters)
         notify_after_fork(self)
 
     @property
     def id(self) -> str:
         """The node's id. It is new in each forked process and `lifespan`, unless a `data_dir` stores it."""
-        if self._run.process != os.getpid() and self._run.state in ("new", "inherited"):
+        if self._instance.process != os.getpid() and self._instance.state in ("new", "inherited"):
             self._renew()
-        return self._run.id
+        return self._instance.id
 
     def _renew(self) -> None:
         """Become a new, unstarted node with the same settings."""
-        self._replace_run(renewed(self._options, is_inherited=self._run.state == "inherited"))
+        self._replace_instance(renewed(self._options, is_inherited=self._instance.state == "inherited"))
 
-    def _replace_run(self, settings: Options) -> None:
-        self._run.reports.stop()
-        self._run = NodeInstance(self, settings, self._router, self._shared, self.dead_letters)
+    def _replace_instance(self, settings: Options) -> None:
+        self._instance.reports.stop()
+        self._instance = NodeInstance(self, settings, self._router, self._shared, self.dead_letters)
 
     @property
     def _options(self) -> Options:
-        return self._run.options
+        return self._instance.options
 
     @property
     def _parts(self) -> Parts:
-        return self._run.parts
+        return self._instance.parts
 
     @property
     def _host(self) -> Host:
-        return self._run.parts.host
+        return self._instance.parts.host
 
     @property
     def _classes(self) -> HostedClasses:
-        return self._run.parts.host.classes
+        return self._instance.parts.host.classes
 
     @property
     def _membership(self) -> Membership:
-        return self._run.membership
+        return self._instance.membership
 
     # ---- starting and leaving --------------------------------------------------------------------
 
@@ -248,9 +248,9 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If the node was already started, or `leave` is called before it has joined, or it still waits
                 five seconds after a SIGTERM that the process handles.
         """
-        if self._run.process != os.getpid():
+        if self._instance.process != os.getpid():
             self._renew()
-        await self._run.start()
+        await self._instance.start()
 
     async def serve_forever(self) -> None:
         """Wait until the process gets SIGTERM or Ctrl-C, or the node has left, as after `ringcast drain`.
@@ -264,9 +264,9 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If the node has failed, so that the process exits with an error and a service manager
                 restarts it. Also if the node has not started.
         """
-        if self._run.state != "stopped":
+        if self._instance.state != "stopped":
             self._require_running("serve_forever")
-        await self._run.serve_forever()
+        await self._instance.serve_forever()
 
     async def leave(self) -> None:
         """Hand this node's actors over to other members and leave the cluster.
@@ -274,7 +274,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         Running calls get `NodeConfig.drain_timeout` seconds to finish, and new calls go to the new owners. A `start` in
         progress raises `NodeStopped`. It is safe to call this method more than once.
         """
-        await self._run.leave()
+        await self._instance.leave()
 
     async def __aenter__(self) -> Self:
         """Start the node and return it."""
@@ -296,14 +296,14 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         If the node ends while the application runs, because it was drained or has failed, the process is sent SIGTERM.
         The server then shuts down and can be replaced, instead of failing every request.
         """
-        if self._run.has_ended:
+        if self._instance.has_ended:
             self._renew()
         async with self:
-            self._run.on_lost = self._stop_server
+            self._instance.on_lost = self._stop_server
             try:
                 yield
             finally:
-                self._run.on_lost = None
+                self._instance.on_lost = None
 
     def _stop_server(self) -> None:
         import multiprocessing  # imported late: it is slow, and a worker has it already
@@ -311,10 +311,10 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         handler = signal.getsignal(signal.SIGTERM)
         # Some servers, such as Hypercorn, give their workers no handler. They notice when one ends.
         if callable(handler) or (handler == signal.SIG_DFL and multiprocessing.parent_process() is not None):
-            self._run.log.warning("the node has ended, so the server is told to stop: start the process again")
+            self._instance.log.warning("the node has ended, so the server is told to stop: start the process again")
             ask_self_to_stop()
         else:  # the signal would kill a process that is no server, such as a test run
-            self._run.log.critical("the node has ended, and every call will fail: start the application again")
+            self._instance.log.critical("the node has ended, and every call will fail: start the application again")
 
     def provided(self, key: TypeForm[A], /) -> A:
         """Return the value that this node's provider has created: ``engine = node.provided(AsyncEngine)``.
@@ -327,13 +327,13 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_own("provided")
         name = dependency_name(key)
-        values = self._run.providers.values
+        values = self._instance.providers.values
         if name is not None and name in values:
             return cast(A, values[name])
         if name not in self._options.provide:
             has = ", ".join(self._options.provide) or "nothing"
             raise ConfigError(f"node {self.id} does not provide {name or repr(key)}; Node(provide=…) gives it {has}")
-        if self._run.state == "starting":
+        if self._instance.state == "starting":
             raise ConfigError(f"{name} is not open yet: in Node(provide=…), list it before the providers that use it")
         self._refuse("provided")
 
@@ -351,7 +351,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         Raises:
             TypeError: If `cls` is not an actor class or needs arguments, or `key` has an unsupported type.
         """
-        ref: ActorT = self._run.parts.host.classes.ref(cls, key)
+        ref: ActorT = self._instance.parts.host.classes.ref(cls, key)
         return ref
 
     async def send(self, connection: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
@@ -526,7 +526,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         return self._parts.durable.runs.approvals(cls, self.ref).after(after, limit)
 
     def _task_dispatcher(self) -> Dispatcher:
-        if self._run.state not in ("running", "leaving"):  # no check of the loop: executors are for other threads
+        if self._instance.state not in ("running", "leaving"):  # no check of the loop: executors are for other threads
             self._refuse("tasks")
         return self._parts.tasks.dispatcher()
 
@@ -544,7 +544,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
     @property
     def http_address(self) -> str | None:
         """The ``"host:port"`` on which this node serves HTTP, or None if it does not."""
-        return None if self._run.http is None else self._run.http.address
+        return None if self._instance.http is None else self._instance.http.address
 
     @property
     def cluster(self) -> str:
@@ -554,7 +554,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
     @property
     def ready(self) -> bool:
         """Whether the node runs, holds a lease, and has not lost its store's data. Use it for readiness probes."""
-        return self._run.is_ready
+        return self._instance.is_ready
 
     @property
     def view(self) -> View:
@@ -572,7 +572,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
     @property
     def was_drained(self) -> bool:
         """Whether an operator has told this node to leave (`ringcast drain`)."""
-        return self._run.control.was_told_to_leave
+        return self._instance.control.was_told_to_leave
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -594,8 +594,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             async with asyncio.timeout(timeout):
                 while len(self.members) < n or not self._parts.gate.is_open:
                     self._require_running("wait_for_members")
-                    self._run.changed.clear()
-                    await self._run.changed.wait()
+                    self._instance.changed.clear()
+                    await self._instance.changed.wait()
         except TimeoutError:
             seen = ", ".join(f"{member.id} ({member.address})" for member in self.members)
             if len(self.members) >= n:
@@ -611,11 +611,11 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         `LeaseLost` means that this node is cut off from the majority and has stopped serving. `LeaseRegained` means
         that it serves again.
         """
-        return self._run.events()
+        return self._instance.events()
 
     def stats(self) -> dict[str, int | float]:
         """Return a snapshot of this node's counters and gauges, by name."""
-        return self._run.stats()
+        return self._instance.stats()
 
     def __reduce__(self) -> NoReturn:
         """Raise `TypeError`: a node cannot be pickled or sent in a message."""
@@ -623,30 +623,30 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
 
     def __repr__(self) -> str:
         """Show the id, the cluster and the state."""
-        return f"<Node {self._run.id} of cluster {self._options.cluster!r}, {self._run.state}>"
+        return f"<Node {self._instance.id} of cluster {self._options.cluster!r}, {self._instance.state}>"
 
     def forked(self) -> None:
         """Detach a running node in a forked child. Called automatically after a fork.
 
         Open connections stay with the parent, and the child must start the node again before using it.
         """
-        self._run.forked()
+        self._instance.forked()
 
     # ---- checks of the state ---------------------------------------------------------------------
 
     def _require_own(self, what: str) -> None:
-        if self._run.state == "inherited":
+        if self._instance.state == "inherited":
             self._refuse(what)
 
     def _require_running(self, what: str) -> None:
-        if self._run.state not in ("running", "leaving"):
+        if self._instance.state not in ("running", "leaving"):
             self._refuse(what)
         self._router.require_loop(what)
 
     def _refuse(self, what: str) -> NoReturn:
-        if self._run.state == "inherited":
-            raise NodeStopped(f"{what}: {self._run.fork_explanation}", certainty=NOT_SENT, node=self._run.id)
-        if self._run.state == "stopped":
+        if self._instance.state == "inherited":
+            raise NodeStopped(f"{what}: {self._instance.fork_explanation}", certainty=NOT_SENT, node=self._instance.id)
+        if self._instance.state == "stopped":
             how = "has left its cluster, and a node starts once: make a new one"
         else:
             how = "has not started; use it inside `async with node:`"

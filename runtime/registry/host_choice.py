@@ -90,7 +90,7 @@ class HostChoice:
             else:
                 self._execute(self._leader.placed(row.id, None, why, monotonic()))
             return
-        member = self._host.classes.members.get(host)
+        member = self._host.members.get(host)
         identity = None if member is None else member.identity
         self._execute(self._leader.placed(row.id, identity, f"node {host} has left", monotonic()))
 
@@ -149,7 +149,7 @@ class HostChoice:
         )
 
     def _with_labels(self, ids: tuple[str, ...], wanted: dict[str, str]) -> list[str]:
-        members = self._host.classes.members
+        members = self._host.members
         return [node for node in ids if wanted.items() <= {**members[node].labels, NODE_LABEL: node}.items()]
 
     async def is_unrestricted(self, node: str) -> bool:
@@ -159,7 +159,7 @@ class HostChoice:
             CallError: If the member has not presented its certificate yet and does not reply.
         """
         peers = self._node_calls.peers
-        member = self._host.classes.members.get(node)
+        member = self._host.members.get(node)
         if peers.has_expired_certificate(node):
             return False
         if member is None or member.has_secret or node == self._host.node_id:

@@ -147,7 +147,7 @@ class Locator:
 
     def keeps(self, route: Route, link: PeerLink) -> bool:
         """Return whether a route stays on its former link for now, sending nothing, until `RouteTable.drained`."""
-        member = self._host.classes.members.get(link.peer)
+        member = self._host.members.get(link.peer)
         if not link.is_up or member is None or member.leaving:
             return False
         if route not in self._draining:
@@ -210,7 +210,7 @@ class Locator:
             routes.location_changed(actor_class.name, key)
             return
         what = display(actor_class.name, key)
-        members = self._host.classes.members
+        members = self._host.members
         for route in routes.unresolved(actor_class.name, key):
             gone = ActorStopped(f"{what} has ended; spawn it again", certainty=NOT_SENT, actor=what)
             lost = Unreachable(

@@ -114,7 +114,7 @@ class Registry:
 
     def identity_of(self, node: str) -> Identity | None:
         """Return a node's incarnation in the current view; None if it is not a member."""
-        member = self._host.classes.members.get(node)
+        member = self._host.members.get(node)
         return None if member is None else member.identity
 
     def known_host(self, ref: ActorRef) -> str | None:
@@ -263,7 +263,7 @@ class Registry:
         self._timer = None if delay == float("inf") else self._host.loop.call_later(delay, self._tick)
 
     def _parts(self, message: Message, node: str) -> Iterator[Message]:
-        if not (isinstance(message, Rows) and rpc.reads_batches(self._host.classes.members.get(node))):
+        if not (isinstance(message, Rows) and rpc.reads_batches(self._host.members.get(node))):
             yield message
             return
         for part in message.parts(BATCH):
@@ -274,7 +274,7 @@ class Registry:
     def _send_some(self, node: str) -> None:
         """Send a member its next messages, with about one batch of rows in all."""
         queue = self._outbox[node]
-        as_table = rpc.reads_batches(self._host.classes.members.get(node))
+        as_table = rpc.reads_batches(self._host.members.get(node))
         messages: list[Any] = []
         size = 0
         while queue and size <= BATCH:

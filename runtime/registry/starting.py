@@ -96,7 +96,7 @@ class Starts:
         """Tell a host to start actors, and report the results to the leader."""
         view = self._leader.replicas.view
         number = 0 if view is None else view.number
-        as_table = rpc.reads_batches(self._host.classes.members.get(order.host[0]))
+        as_table = rpc.reads_batches(self._host.members.get(order.host[0]))
         is_local = order.host[0] == self._host.node_id
         try:
             if is_local:
@@ -179,7 +179,7 @@ class Starts:
                 await asyncio.sleep(0)
             if is_restart:
                 await self._throttle()
-            if view < self._host.view_number and sender not in self._host.classes.members:
+            if view < self._host.view_number and sender not in self._host.members:
                 # The rows may have been lost with their leader, and this node has already said which actors it runs.
                 raise CallError(f"node {self._host.node_id} has another view", certainty=NOT_SENT)
             # A leaving node confirms the actors that it already has, and hands them over when it stops them.

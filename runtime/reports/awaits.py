@@ -49,7 +49,7 @@ def awaited(cell: Cell) -> list[Awaited]:
     found: list[Awaited] = []
     for call in sorted(calls, key=lambda call: call.number)[:LISTED_MAX]:
         node = host.node_id if call.link is None else call.link.peer
-        known = node if node in host.classes.members else None
+        known = node if node in host.members else None
         found.append({"actor": call.route.name, "method": call.message.name, "node": known})
     return found
 

@@ -65,7 +65,7 @@ class Meter:
         """Measure from now until `LINGER` seconds after the last call."""
         self._until = monotonic() + LINGER
         if self._task is None and self._host.ended is None:
-            me = self._host.classes.members.get(self._host.node_id)
+            me = self._host.members.get(self._host.node_id)
             for actor in imported_types():
                 if me is not None and actor.name in me.hosts:
                     self._add_probes(actor)

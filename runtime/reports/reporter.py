@@ -175,7 +175,7 @@ class Reporter:
 
     def _share(self, view: View) -> float:
         classes = self._host.classes
-        me = self._host.classes.members.get(self._host.node_id)
+        me = self._host.members.get(self._host.node_id)
         if me is None:
             return 0.0
         shares = classes.groups.shares_of(view, me.id)

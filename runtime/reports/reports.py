@@ -187,7 +187,7 @@ class Reports:
 
     def standing(self) -> tuple[View, str]:
         """Return the installed view (or the last known one), and what the node waits for if it is not ready."""
-        installed = self.host.classes.view
+        installed = self.host.view
         reason = self._membership.waiting_reason
         return installed if installed is not None else reason.view, "" if self.node.ready else reason.waits_for
 

@@ -85,7 +85,7 @@ class EarlyMessages:
     def hold(self, early: EarlyMessage) -> None:
         """Keep a message until it is no longer early, or its time is up."""
         charge(early.envelope)  # its bytes count towards the sender's backpressure, as they would in a mailbox
-        seconds = HOLD_FIRST if self._host.classes.view is None else HOLD
+        seconds = HOLD_FIRST if self._host.view is None else HOLD
         self._held.append(_Held(monotonic() + seconds, early))
         if not self._has_timer_task:
             self._has_timer_task = True

@@ -123,7 +123,7 @@ class ForwardedCalls:
             while self._watched:
                 await asyncio.sleep(SEARCH_EVERY)
                 missing = self._still_sent(self._watched)
-                members = self._host.classes.members.keys()
+                members = self._host.members.keys()
                 # First ask the nodes to which the calls were forwarded. Usually no other has to be asked.
                 likely = {self._expected_node(number) for number in missing}
                 missing = await self._not_held_by(likely & members, missing)

@@ -68,7 +68,7 @@ class GoneReaders:
     async def _stop_unread(self, node: str, streams: list[_Stream]) -> bool:
         """Stop the streams for which `node` does not wait, which are all if it has left. Return False to ask again."""
         awaited: set[int] = set()
-        if node in self._host.classes.members:
+        if node in self._host.members:
             request = rpc.AWAITED_CALLS([stream.number for stream in streams])
             try:
                 awaited = set(await self._node_calls.call(node, request))

@@ -68,7 +68,7 @@ class CallRecovery:
         to_fail_later: list[OutstandingCall] = []
         failed = 0
         # Nothing is forwarded to a silent peer, so a forwarding node may still have the call and find it a new owner.
-        may_be_rerouted = link.is_silent and link.peer not in self._host.classes.members
+        may_be_rerouted = link.is_silent and link.peer not in self._host.members
         for call in list(self._calls.values()):
             if call.link is not link or call.is_waiting:
                 continue
@@ -153,7 +153,7 @@ class CallRecovery:
             return
         self.forwarded_calls.watch(call)
         routes = self._routes
-        member = self._host.classes.members.get(node)
+        member = self._host.members.get(node)
         if member is None:
             # If the peer's view is older, the node has been removed since. Otherwise it has just joined.
             if view < routes.view_number:

@@ -166,7 +166,7 @@ class Shared:
     @property
     def members(self) -> list[Member]:
         """The members that can use shared objects: all except limited nodes and those of release 0.1."""
-        members = self.host.classes.members.values()
+        members = self.host.members.values()
         return [member for member in members if rpc.SHARED.is_offered_by(member) and member.id not in self._limited]
 
     def require_member(self, what: str) -> Member:
@@ -181,7 +181,7 @@ class Shared:
             raise NodeStopped(f"{what}: {self.router.stopped}", certainty=NOT_SENT, node=node)
         if asyncio.get_running_loop() is not self.host.loop:
             raise RuntimeError(f"{what} was used outside the event loop of node {node}: use run_coroutine_threadsafe")
-        me = self.host.classes.members[node]
+        me = self.host.members[node]
         if SHARED not in me.features:
             raise NotAllowed(
                 f"{what}: node {node} cannot use it, because its credential is limited or it has the maximum number "
@@ -195,11 +195,7 @@ class Shared:
         Raises:
             NotAllowed: If the reply comes from a limited node, which `members` omits from then on.
         """
-        link = (
-            self.node_calls.peers.link(node)
-            if node != self.host.node_id and node in self.host.classes.members
-            else None
-        )
+        link = self.node_calls.peers.link(node) if node != self.host.node_id and node in self.host.members else None
         reply: R = await self.node_calls.call(node, rpc.SHARED(service.name, request.method, *request.args))
         if link is not None and link.identity is not None and link.identity.allow is not None:
             self._limited.add(node)
@@ -229,7 +225,7 @@ class Shared:
 
     def view_changed(self, view: View) -> None:
         """Pass a new view to the services."""
-        self._limited &= self.host.classes.members.keys()
+        self._limited &= self.host.members.keys()
         if self.store.store_id is not None or self._inventory is not None:
             self.inventory.view_changed()
         for service in list(self._services.values()):

@@ -139,14 +139,14 @@ class SimulatedNode(Node):
                 observer.deactivated(sim.now, machine, run, cell)
             removed(cell, reason)
 
-        install = self._run.cluster_events._install
+        install = self._instance.cluster_events._install
 
         def on_view(view: View) -> None:
             for observer in sim.observers:
                 observer.viewed(sim.now, machine, run, view, self.id)
             install(view)
 
-        self._run.cluster_events._install = on_view  # type: ignore[method-assign]
+        self._instance.cluster_events._install = on_view  # type: ignore[method-assign]
         host.started = on_started  # type: ignore[method-assign]
         host.remove = on_removed  # type: ignore[method-assign]
         process.app.on_rested = self._notice_renewals
@@ -159,7 +159,7 @@ class SimulatedNode(Node):
     def unregister(self) -> None:
         """Remove the node from global state that outlives the simulation, because its process has ended."""
         with contextlib.suppress(ValueError):  # already removed by `leave`
-            self._run.forget_definitions()
+            self._instance.forget_definitions()
 
 
 class Simulation:
@@ -594,7 +594,7 @@ class Simulation:
         members = sorted((node._membership.me.id, node._membership.me.incarnation) for node in self.nodes.values())
         opened: dict[str, int] = {}
         for name, node in self.nodes.items():
-            view = node._host.classes.view
+            view = node._host.view
             if view is None or sorted(member.identity for member in view.members) != members:
                 return f"{name} does not have the view of all: {self.views()}"
             if not self.lease_left(name):
@@ -629,7 +629,7 @@ class Simulation:
 
     def agree(self, count: int) -> bool:
         """Return whether all running nodes have the same view, with `count` members."""
-        views = [node._host.classes.view for node in self.nodes.values()]
+        views = [node._host.view for node in self.nodes.values()]
         first = views[0] if views else None
         return (
             first is not None
@@ -647,7 +647,7 @@ class Simulation:
             members = ",".join(names.get(member.id, member.id) for member in view.members)
             return f"{view.lineage}/{view.number} [{members}]"
 
-        return "; ".join(f"{name}: {text(node._host.classes.view)}" for name, node in self.nodes.items())
+        return "; ".join(f"{name}: {text(node._host.view)}" for name, node in self.nodes.items())
 
 
 @contextlib.contextmanager

@@ -99,7 +99,7 @@ class Skip:
         ids = {node.id for node in nodes}
         return any(
             not self._sim.lease_left(node.process.machine.name)
-            or not ids.issuperset(node._host.classes.members)
+            or not ids.issuperset(node._host.members)
             or node._parts.durable.alarms.earliest <= self._wall_time(node)
             or node._parts.durable.runs.run_queues.is_busy
             or any(

@@ -143,7 +143,7 @@ async def test_a_truncated_or_oversized_request_is_closed_without_a_reply(
 
 
 async def test_an_unfinished_handshake_times_out(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(node._run.control, "_config", NodeConfig(handshake_timeout=0.05))
+    monkeypatch.setattr(node._instance.control, "_config", NodeConfig(handshake_timeout=0.05))
     reader, writer = await asyncio.open_connection(*split_address(node.address))
     writer.write(preamble(CONTROL) + b"\x16\x03\x01")
     async with asyncio.timeout(10):
@@ -249,14 +249,14 @@ async def test_an_answer_that_nobody_takes_is_not_kept(node: Node, monkeypatch: 
     async def respond(data: bytes, asker: str, who: object) -> bytes:
         return bytes(size)
 
-    monkeypatch.setattr(node._run.control, "_respond", respond)
+    monkeypatch.setattr(node._instance.control, "_respond", respond)
     reader, writer = await dialled(*split_address(node.address), asker(node).dialling(CONTROL), preamble(CONTROL))
     transport = cast("asyncio.Transport", writer.transport)
     transport.pause_reading()
     writer.write(framed({"what": "status"}))
     async with asyncio.timeout(10):
-        await eventually(lambda: node._run.control._answering == 1)
-        await eventually(lambda: node._run.control._answering == 0)
+        await eventually(lambda: node._instance.control._answering == 1)
+        await eventually(lambda: node._instance.control._answering == 0)
         transport.resume_reading()
         with contextlib.suppress(ConnectionError):
             assert len(await reader.read()) < size

@@ -91,7 +91,7 @@ async def stale_forward(sim: Simulation) -> None:
     async with _harness(sim, 4) as harness:
         failed = dict(harness.outcomes.failed)
         harness.leave_soon("n2")
-        await sim.until(lambda: sim.node("n2")._run.state == "leaving", 2, "n2 starts to leave", every=0.0001)
+        await sim.until(lambda: sim.node("n2")._instance.state == "leaving", 2, "n2 starts to leave", every=0.0001)
         sim.stall("n0", 0.2, thread="membership")
         await sim.until(
             lambda: any(m.leaving for m in sim.node("n2").members), 1, "n2 is marked as leaving", every=0.001

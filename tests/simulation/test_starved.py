@@ -30,7 +30,7 @@ def is_logged(c: Cluster, words: str) -> bool:
 
 def slow_down(node: ClusterNode, seconds: float) -> Callable[[], None]:
     """Make each iteration of a node's membership loop take so long. Return the function that ends this."""
-    thread = node.node._run.membership._thread
+    thread = node.node._instance.membership._thread
     assert thread is not None
     loop = thread.loop
     assert isinstance(loop, VirtualLoop)
@@ -77,7 +77,7 @@ def test_a_slow_dialler_reports_no_path_and_advises_longer_leases(monkeypatch: p
             cpu = SharedCpu(c, monkeypatch, cores=None)
             end = slow_down(slow, 0.9)
             for _ in range(14):
-                slow.node._run.membership.dial_failed(c.node(0).members[0].address)
+                slow.node._instance.membership.dial_failed(c.node(0).members[0].address)
                 await asyncio.sleep(1)
             end()
             assert cpu.received["Unreached"] == 0

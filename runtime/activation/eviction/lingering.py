@@ -238,7 +238,7 @@ class LingeringActors:
             self._announce_timer.cancel()
         self._announce_timer = None
         self._is_overdue = False
-        view = self._host.classes.view
+        view = self._host.view
         if view is None or not self._are_pins_honoured or not self._partitions:
             return
 

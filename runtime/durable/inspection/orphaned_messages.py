@@ -93,7 +93,7 @@ class OrphanedMessages:
 
     def _is_hosted(self, row: str) -> bool:
         name = _sender(row)[0]
-        return any(name in member.hosts for member in self._host.classes.members.values())
+        return any(name in member.hosts for member in self._host.members.values())
 
     async def resolve(self, ids: Collection[str] | None, *, is_retry: bool) -> list[str]:
         """Drop messages like `Outbox.resolve`, and return their ids. Those of unknown classes only go by their ids."""
@@ -114,7 +114,7 @@ class OrphanedMessages:
 
     async def _drop(self, row: str, chosen: list[OutboxMessage]) -> list[str]:
         """Delete messages, and leave the state's bytes and schema as they are."""
-        view = self._host.classes.view
+        view = self._host.view
         assert view is not None, "a view has named this node as the one that answers"
         claimed = await self._store.item_store().claim(Claim(row, view.lineage, view.number, self._host.node_id))
         if claimed is None:

@@ -63,7 +63,7 @@ class Unsent:
     async def answer(self, what: str, ids: list[str] | None) -> dict[str, Any]:
         """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside."""
         orphaned = OrphanedMessages(self._host, self._store, self._inactive)
-        members = self._host.classes.members
+        members = self._host.members
         if min((id for id, member in members.items() if member.store), default=None) == self._host.node_id:
             await orphaned.search()
         if what == "unsent":
@@ -108,5 +108,5 @@ class Unsent:
                     active.add(row)
 
         if rows:
-            await asyncio.gather(*map(ask, self._host.classes.members))
+            await asyncio.gather(*map(ask, self._host.members))
         return [row for row in rows if row not in active]

@@ -130,7 +130,7 @@ class OutboxDispatcher:
             # Decide how to try the oldest message. A node that gave no answer and has left the cluster has crashed.
             # The attempt says whether the target is to give the message up: if it raises, or without running it.
             self._set_head(channel, next(iter(channel)))
-            if channel.silent_node is not None and channel.silent_node not in host.classes.members:
+            if channel.silent_node is not None and channel.silent_node not in host.members:
                 channel.count_crash()
             attempt = channel.next_attempt()
 

@@ -84,7 +84,7 @@ class AgreedDate:
 
     async def _ask_all(self) -> None:
         host = self._host
-        peers = [id for id in host.classes.members if id != host.node_id][:PEERS]
+        peers = [id for id in host.members if id != host.node_id][:PEERS]
         witnesses: dict[str, Callable[[], Awaitable[float]]] = {
             id: partial(self._store.call, id, rpc.WALL_TIME()) for id in peers
         }

@@ -104,11 +104,11 @@ class Collector:
     @property
     def lacking(self) -> list[str]:
         """The members that do not know the rules."""
-        return [id for id, member in self._host.classes.members.items() if ENDS not in member.features]
+        return [id for id, member in self._host.members.items() if ENDS not in member.features]
 
     @property
     def _may_collect(self) -> bool:
-        return self._host.classes.view is not None and not self.lacking and not self._node_store.is_other
+        return self._host.view is not None and not self.lacking and not self._node_store.is_other
 
     @property
     def _has_work(self) -> bool:
@@ -240,7 +240,7 @@ class Collector:
         )
         is_owner = host.ended is None and host.gate.is_open and self._owns(actor_class, key)
         claimant = row.owner.partition(" ")[0]
-        return may_remove_row(claimant, host.node_id, host.classes.members, is_owner=is_owner, is_active=is_active)
+        return may_remove_row(claimant, host.node_id, host.members, is_owner=is_owner, is_active=is_active)
 
     def _owns(self, actor_class: HostedClass, key: Any) -> bool:
         return not is_spawned(key) and self._host.classes.owner_or_none(actor_class, key) == self._host.node_id

@@ -103,7 +103,7 @@ class Retention(DurableFeature):
     def follow(self) -> None:
         """Have the rows of the hosted classes with ``expire_after`` checked for their age."""
         host = self.host
-        if host.classes.view is not None and host.ended is None:
+        if host.view is not None and host.ended is None:
             for actor in self.store.hosted:
                 if getattr(actor.cls, "__expire_after__", None) and not host.is_leaving:
                     actor_class = host.classes.named(actor.name)

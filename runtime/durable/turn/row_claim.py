@@ -150,7 +150,7 @@ class RowClaim:
         deadline = monotonic() + VIEW_WAIT
         reclaims = 0
         while not cell.life.is_ending:
-            view = host.classes.view
+            view = host.view
             assert view is not None, "messages come with the first view"
             self.name, claimed = await cell.store.claim_actor(
                 cell.actor_class.actor, cell.key, view.lineage, view.number

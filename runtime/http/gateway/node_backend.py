@@ -58,7 +58,7 @@ class NodeBackend:
     def can_serve(self, class_names: Collection[str]) -> bool:
         """See `Backend.can_serve`."""
         parts = self._parts()
-        members = parts.host.classes.members.values()
+        members = parts.host.members.values()
         is_hosted = any(not one.leaving and not one.hosts.isdisjoint(class_names) for one in members)
         return is_hosted and parts.router.stopped is None and parts.host.gate.is_open
 

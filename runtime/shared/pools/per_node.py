@@ -53,7 +53,7 @@ class PerNodeActors:
 
     async def follow_members(self) -> None:
         """If the members or the actors have changed, start and stop actors, and send the members the new roster."""
-        view = self._shared.host.classes.view
+        view = self._shared.host.view
         if view is self._announced_in and self._nodes.keys() == self._context.children.keys():
             return
         await self._reconcile()

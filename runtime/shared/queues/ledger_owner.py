@@ -75,7 +75,7 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
     async def exchange(self, node: str, incarnation: int, view_number: int, packed: bytes) -> bytes | None:
         """Return the `Response` to a `Request`, or None if the node has to ask again when the views agree."""
         host = self._cell.host
-        member = host.classes.members.get(node)
+        member = host.members.get(node)
         if member is None or member.incarnation != incarnation or view_number > host.view_number:
             return None
         request = Request(*decode(packed))
@@ -131,7 +131,7 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
             if ledger is None:
                 ledger = self._new_ledger()
                 await ledger.load()
-            members = {f"{member.id} {member.incarnation}" for member in self._cell.host.classes.members.values()}
+            members = {f"{member.id} {member.incarnation}" for member in self._cell.host.members.values()}
             before = self._advanced_at
             self._advanced_at = boot_time()
             elapsed = self._advanced_at - before if ledger is self._ledger else 0.0
@@ -196,7 +196,7 @@ class QueueOwner(DurableOwner, name="ringcast:Queue"):
         result = await super().command(command, argument)
         ledger = self._ledger
         if isinstance(ledger, QueueLedger) and ledger.is_deleted and command[0] in ("deleted", "close"):
-            members = self._cell.host.classes.members
+            members = self._cell.host.members
             request = rpc.CLOSE_ACCOUNT(self._cell.actor_class.name, self._cell.key)
             for sender in ledger.accounts if command[0] == "deleted" else ():
                 if rpc.CLOSE_ACCOUNT.is_offered_by(members.get(node := sender.rpartition(" ")[0])):

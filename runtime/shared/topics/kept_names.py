@@ -138,7 +138,7 @@ class KeptNames(SharedObjectService):
 
     def _expire(self) -> None:
         now = monotonic()
-        members = self.host.classes.members
+        members = self.host.members
         for name, nodes in list(self.known.items()):
             for node in [node for node, until in nodes.items() if until <= now or node not in members]:
                 self._forget(name, node)

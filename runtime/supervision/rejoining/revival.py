@@ -259,7 +259,7 @@ class ActorRevival:
     def _current_view(self) -> View | None:
         """The view of this node's current incarnation, once it has one."""
         is_member = self._registry.has_view and self._registry.me is not None
-        return self._host.classes.view if is_member else None
+        return self._host.view if is_member else None
 
     async def _wait_for_former_peers(self, snapshot: FenceSnapshot, view: View) -> None:
         """Wait briefly until the members of the last view before the fence have joined too."""
@@ -267,7 +267,7 @@ class ActorRevival:
             return  # no other generation can serve
         is_merge = snapshot.was_serving and snapshot.is_new_generation(view)
         deadline = monotonic() + (MERGE_WAIT if is_merge else REJOIN_WAIT)
-        while not snapshot.former_peers <= self._host.classes.members.keys():
+        while not snapshot.former_peers <= self._host.members.keys():
             left = deadline - monotonic()
             if left <= 0:
                 return
@@ -360,7 +360,7 @@ class ActorRevival:
         self._losses.report_own([row for row in others if row.id in snapshot.ran_here])
         if snapshot.is_new_generation(view):
             # A machine that has lost power logs nothing, so the nodes that had its actors' rows speak for it.
-            members = self._host.classes.members
+            members = self._host.members
             left_behind = [row for row in others if row.host is not None and row.host[0] not in members]
             self._losses.report_left_behind(left_behind)
 

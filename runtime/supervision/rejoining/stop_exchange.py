@@ -87,7 +87,7 @@ class StopExchange:
         """Return whether the actor that began at `origin` is known to have been stopped."""
         if origin is None:
             return False
-        view = self._host.classes.view
+        view = self._host.view
         if view is not None and all_continue(view):
             return self.log.cancels(actor, origin)  # the sides of a split are equals, so the later call wins
         # A cluster that has yielded may have stopped its own actor of this name. That says nothing about this one.
@@ -100,13 +100,13 @@ class StopExchange:
     @property
     def now_ms(self) -> int:
         """The Unix time, but not before the start of any member, in case this machine's clock is far behind."""
-        member_starts = [member.started_ms for member in self._host.classes.members.values()]
+        member_starts = [member.started_ms for member in self._host.members.values()]
         return max([int(self._host.wall_clock.now() * 1000), *member_starts])
 
     @property
     def _short_generation(self) -> str:
         """A short name for the cluster's current generation; empty without a view."""
-        view = self._host.classes.view
+        view = self._host.view
         return "" if view is None else view.lineage[-_GENERATION_CHARACTERS:].replace("-", "")
 
     # ---- stops on this node ----------------------------------------------------------------------
@@ -270,7 +270,7 @@ class StopExchange:
 
     def _peers(self) -> list[Member]:
         """Return the other members that take part in the exchange; none if this node does not."""
-        members = self._host.classes.members
+        members = self._host.members
         here = self._host.node_id
         if not _takes_part(members.get(here)):
             return []

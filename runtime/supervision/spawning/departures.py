@@ -183,5 +183,5 @@ class DepartureReports:
     def has_successors(self) -> bool:
         """Return whether there is another member that is not leaving, and so can take over this node's actors."""
         here = self._host.node_id
-        members = self._host.classes.members.values()
+        members = self._host.members.values()
         return any(member.id != here and not member.leaving for member in members)

@@ -80,7 +80,7 @@ class ActorStopper:
             try:
                 was_there = await self._node_calls.call(node, order) is not None
             except CallError as error:
-                if is_by_supervisor or node not in self._host.classes.members:
+                if is_by_supervisor or node not in self._host.members:
                     return TryAgain()
                 if isinstance(error, CallTimeout) and await self._is_responsive(node):
                     return TryAgain()  # a tree takes its time to stop, but each of its steps has a limit

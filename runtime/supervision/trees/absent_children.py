@@ -56,7 +56,7 @@ class AbsentChildren:
 
     def view_changed(self) -> None:
         """Mark the children on lost nodes as away, and check that actors that are down still have a supervisor."""
-        members = self._host.classes.members.values()
+        members = self._host.members.values()
         former_members = self._members
         were_leaving = self._leaving
         self._members = {member.identity for member in members}

@@ -179,7 +179,7 @@ class AlwaysOnActors:
 
         if owner is None or owner == host.node_id:
             # No node can run it now. If this one is leaving, the backups wait for a host in its place.
-            me = host.classes.members.get(host.node_id)
+            me = host.members.get(host.node_id)
             return None if me is not None and me.leaving else TryAgain()
         if not await self._node_calls.call(owner, handover_request(duty)):
             return TryAgain()

@@ -243,7 +243,7 @@ class WatchBackups:
         """Start a handover for each stored record whose node is not in `view`."""
         members = {member.identity for member in view.members}
         for handover_id in consume(list(self._stored)):
-            if self._host.classes.view is not view:
+            if self._host.view is not view:
                 return  # the next view has its own job
             record = self._stored.get(handover_id)
             if record is not None and record.made_by not in members and handover_id not in self._handing_over:

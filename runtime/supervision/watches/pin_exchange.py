@@ -59,7 +59,7 @@ class PinExchange:
     def _review_watches(self) -> None:
         """Have all watches check where their actors are, as they do in a new view."""
         self._is_review_scheduled = False
-        view = self._host.classes.view
+        view = self._host.view
         if self._host.ended is None and self._pins.me is not None and view is not None:
             self._watchers.view_changed(view)
 

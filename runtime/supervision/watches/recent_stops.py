@@ -69,7 +69,7 @@ class RecentStops:
 
         The task `notice` also ends if that node leaves the view. The notice then stays unacknowledged.
         """
-        member = self._host.classes.members.get(node)
+        member = self._host.members.get(node)
         if actor not in self._stops or member is None or notice is None:
             return
         incarnation = member.identity
@@ -77,7 +77,7 @@ class RecentStops:
         counts[incarnation] += 1
 
         def on_done(_: object) -> None:
-            current = self._host.classes.members.get(node)
+            current = self._host.members.get(node)
             if current is None or current.identity != incarnation:
                 return
             counts[incarnation] -= 1
@@ -129,7 +129,7 @@ class RecentStops:
                 return AT_ONCE
 
             def has_more_to_ask() -> bool:
-                return bool(remaining) and node in self._host.classes.members
+                return bool(remaining) and node in self._host.members
 
             with contextlib.suppress(CallError):  # a node of an earlier release remembers no stops, and refuses
                 pauses = delays(FIRST_RETRY, LAST_RETRY)

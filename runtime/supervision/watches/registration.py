@@ -107,7 +107,7 @@ class WatchRegistration:
                 if self._supervision.revival.may_yet_return(watch.target, watch.target_claim):
                     has_waited_for_return = True
                     return TryAgain()  # a watcher that replaced it would end up with two
-                is_node_gone = watch.ref._node not in self._host.classes.members
+                is_node_gone = watch.ref._node not in self._host.members
                 self._notices.fire(watch, "lost" if is_node_gone else "ended")
                 return None
             if node == last_tried:  # the registry still names the node that has just said no
@@ -178,7 +178,7 @@ class WatchRegistration:
         node, _ = target_host
 
         def is_due() -> bool:
-            is_target_there = watch.target_host == target_host and node in self._host.classes.members
+            is_target_there = watch.target_host == target_host and node in self._host.members
             return is_target_there and self._is_waiting(watch)
 
         while is_due():  # each round is a new question, and `call_while` repeats an unanswered one

@@ -104,7 +104,7 @@ class WatchTable:
     @property
     def view_number(self) -> int:
         """The number of this node's view; 0 before its first."""
-        view = self._host.classes.view
+        view = self._host.view
         return 0 if view is None else view.number
 
     def next_number(self) -> int:

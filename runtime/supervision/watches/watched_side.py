@@ -97,7 +97,7 @@ class WatchedSide:
         """
         deadline = monotonic() + self._node_calls.timeout
         while True:
-            member = self._host.classes.members.get(node)
+            member = self._host.members.get(node)
             if member is not None and (incarnation is None or member.identity >= incarnation):
                 return
             left = deadline - monotonic()
@@ -193,7 +193,7 @@ class WatchedSide:
         for target in consume(list(self._watchers)):
             watches = self._watchers.get(target, {})
             for watch_id in consume(list(watches)):
-                if self._host.classes.view is not view:
+                if self._host.view is not view:
                     return  # the next view has its own job, and this one would drop the watches of its newcomers
                 node, _ = watch_id
                 incarnation = watches.get(watch_id)
@@ -203,6 +203,6 @@ class WatchedSide:
             yield CHECK
         for watch_id in consume(list(self._polled_ends)):
             node, _ = watch_id
-            if node not in self._host.classes.members:
+            if node not in self._host.members:
                 self._polled_ends.pop(watch_id, None)
             yield CHECK

@@ -229,7 +229,7 @@ class WatcherMoves:
     async def _register_with_former_host(self, watch: Watch, node: str) -> None:
         """Register a watch with the node that its keyed target is leaving, where it may end during its last turn."""
         me = self._registry.me
-        if node in self._host.classes.members and me is not None:
+        if node in self._host.members and me is not None:
             watch.former_hosts += (node,)
             with contextlib.suppress(CallError):
                 await self._node_calls.call(node, rpc.WATCH(*watch.target, self._host.node_id, watch.number, list(me)))

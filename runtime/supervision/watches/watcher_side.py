@@ -157,7 +157,7 @@ class WatcherSide:
     async def wait_for_handover(self, seconds: float) -> None:
         """Wait up to `seconds` until this leaving node has sent its notices, and other members have its watches."""
         deadline = monotonic() + seconds
-        view = self._host.classes.view
+        view = self._host.view
         if view is not None:
             self.view_changed(view)  # for the watchers that were finishing long work here until now
         await run_to_end(self._review)
@@ -198,7 +198,7 @@ class WatcherSide:
             if watch.registering is not None:
                 await shielded(watch.registering)
         targets = [watch.target for watch in target_hosts]
-        members = list(self._host.classes.members)
+        members = list(self._host.members)
         stops = await self._supervision.recent_stops.ask_for_missed(fenced, last_view, targets, members)
         for watch, last_host in target_hosts.items():
             if watch.target in stops:

@@ -116,7 +116,7 @@ def hello(data: bytes) -> None:
 def request(data: bytes) -> None:
     """A request on the control channel; each is answered."""
     bench = _node()
-    answer = bench.loop.run_until_complete(bench.node._run.control._respond(data, "127.0.0.1", None))
+    answer = bench.loop.run_until_complete(bench.node._instance.control._respond(data, "127.0.0.1", None))
     control.opened(answer[HEAD.size :])
 
 
@@ -217,7 +217,7 @@ class Bench:
             Member(PEER, "127.0.0.1:2", {}, 2, frozenset(), False),
         )
         node._parts.peers._stopped = True  # it dials nobody
-        node._run.cluster_events._follow(View("fuzz", 1, members))
+        node._instance.cluster_events._follow(View("fuzz", 1, members))
 
     def feed(self, data: bytes) -> None:
         """Let the peer connect, send the data, and disconnect."""

@@ -49,7 +49,7 @@ class Engine:
         return await self._ended(key)
 
     async def recover(self, run: conformance.EngineRun, *, after: int | None = None) -> conformance.EngineRun:
-        desk = cast("Any", self._node)._run.reports.run_desk("agents.Case")
+        desk = cast("Any", self._node)._instance.reports.run_desk("agents.Case")
         [found] = (await desk.listed({"id": self._runs[run.id].id}))["runs"]
         await desk.act(found | {"from": "end" if after is None else run.units[after]}, is_retry=True)
         return await self._ended(run.id)

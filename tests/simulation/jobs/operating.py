@@ -34,7 +34,7 @@ async def retry(c: Cluster, ref: Any, run_id: str) -> None:
     """Retry a run as ``ringcast runs retry`` does, if it has failed."""
 
     async def at_owner(node: Any) -> None:
-        requests = node._run.reports.run_desk(ref._type_name)
+        requests = node._instance.reports.run_desk(ref._type_name)
         for run in (await requests.listed({"status": "failed", "limit": 100}))["runs"]:
             if run["id"] == run_id:
                 await requests.act(run, is_retry=True)

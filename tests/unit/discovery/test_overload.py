@@ -18,7 +18,7 @@ async def is_ready(node: Node) -> bool:
 @simulated
 async def test_timers_run_although_each_iteration_brings_a_message() -> None:
     async with cluster(1) as c:
-        membership = c.node(0).node._run.membership
+        membership = c.node(0).node._instance.membership
         driver, thread = membership._driver, membership._thread
         assert driver is not None
         assert thread is not None

@@ -39,7 +39,7 @@ class ExpirySweep:
         """Remove the expired runs of the actors that this node owns. Raise `StoreError` if the store fails."""
         host = self._host
         expired_before = host.wall_clock.earliest() - GRACE
-        page_size = REMOVED_AT_ONCE * len(host.classes.members)  # Each member reads all entries, and takes its share.
+        page_size = REMOVED_AT_ONCE * len(host.members)  # Each member reads all entries, and takes its share.
         async for page in scan.items(self._store, self._index, EXPIRIES, page_size):
             expired: list[tuple[str, str, int, IndexEntry]] = []
             for entry, row in page:

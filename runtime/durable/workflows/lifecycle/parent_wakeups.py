@@ -69,7 +69,7 @@ class ParentWakeups:
     @property
     def is_agreed(self) -> bool:
         """Whether every member of the cluster is new enough to wake parents."""
-        members = self._host.classes.members.values()
+        members = self._host.members.values()
         return all(PARENTS in member.features for member in members)
 
     def view_changed(self) -> None:
@@ -153,7 +153,7 @@ class ParentWakeups:
                     return False
                 node = host.classes.owner(host.classes.named(class_name), key, None)
                 # A node of release 0.3 lacks this request, and finds its parked parents by polling.
-                if rpc.WAKE_PARENT.is_offered_by(host.classes.members.get(node)):
+                if rpc.WAKE_PARENT.is_offered_by(host.members.get(node)):
                     await self._store.call(node, rpc.WAKE_PARENT(parent.row, parent.item))
             except RingcastError as error:
                 failures += 1

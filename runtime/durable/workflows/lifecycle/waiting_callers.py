@@ -102,7 +102,7 @@ class WaitingCallers:
 
     def _is_waiting(self, envelope: Envelope) -> bool:
         """Return whether an ask has time left, and the node of at least one of its callers is still a member."""
-        members = self._cell.host.classes.members
+        members = self._cell.host.members
         return envelope.deadline > monotonic() and any(reply_to.peer in members for reply_to, _ in callers_of(envelope))
 
     def withdraw(self, reply_to: ReplyTarget, number: int, *, expired: bool) -> bool:

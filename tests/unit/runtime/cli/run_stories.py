@@ -92,6 +92,6 @@ async def node_with_stories(*, shows_values: bool) -> AsyncIterator[Node]:
     first_steps.append("estimate")
     async with new_node() as node:
         await start(sale(node, "blocked").renew)
-        cells = node._run.parts.host.classes.named("stories.Sale").cells
+        cells = node._instance.parts.host.classes.named("stories.Sale").cells
         await eventually(lambda: node.stats()["messages_put_aside"] > 0 and "blocked" not in cells, 60)
         yield node

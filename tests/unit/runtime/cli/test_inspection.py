@@ -71,7 +71,8 @@ async def office(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Node
         await one.topic("prices", int).publish(1)
         task = asyncio.ensure_future(one.submit(idle))
         async with asyncio.timeout(60):
-            while (seen := await one._run.reports.observer.overview())["totals"]["waiting"] != 64 or not seen["tasks"]:  # noqa: ASYNC110
+            observer = one._instance.reports.observer
+            while (seen := await observer.overview())["totals"]["waiting"] != 64 or not seen["tasks"]:  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
         yield one
         task.cancel()

@@ -69,7 +69,7 @@ async def test_pings_end_when_the_node_gives_itself_up(listener: Listener) -> No
         following = asyncio.create_task(Systemd(listener.environment).follow(node))
         await asyncio.sleep(0)
         listener.until("WATCHDOG=1")
-        assert any(listener.is_silent(0.5) and node._run.watchdog.has_given_up for _ in range(200))
+        assert any(listener.is_silent(0.5) and node._instance.watchdog.has_given_up for _ in range(200))
         following.cancel()
 
 

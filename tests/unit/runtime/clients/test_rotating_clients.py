@@ -9,7 +9,7 @@ import pytest
 
 from ringcast import Actor, Client, Node
 from ringcast.runtime.cli.rotation import changed
-from ringcast.runtime.node import run as run_module
+from ringcast.runtime.node import instance
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 from tests.unit.runtime.places import eventually, new_cluster
@@ -23,7 +23,7 @@ class Kiosk(Actor, expose=True):
 async def test_a_client_with_the_secret_goes_on_when_a_key_is_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run_module, "REFRESH", 0.02)
+    monkeypatch.setattr(instance, "REFRESH", 0.02)
     path, secret, cluster = tmp_path / "secret", Secret((new_key(1),)), new_cluster()
     write_private(path, secret.render())
     async with (

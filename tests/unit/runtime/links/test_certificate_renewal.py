@@ -14,7 +14,7 @@ from cryptography import x509
 from ringcast import Actor, Certificates, Node, NodeConfig, NotAllowed, Seeds, Unreachable
 from ringcast.runtime.links import certificate_renewal
 from ringcast.runtime.links.link import PeerLink
-from ringcast.runtime.node import run as run_module
+from ringcast.runtime.node import instance
 from ringcast.security.authority import Authority, OwnKey
 from ringcast.security.channels import LINKS
 from ringcast.security.credential import Credential, issue
@@ -117,7 +117,7 @@ def pass_time(node: Node, seconds: float) -> None:
 
 @pytest.fixture(autouse=True)
 def _files_are_looked_at_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(run_module, "REFRESH", 0.02)
+    monkeypatch.setattr(instance, "REFRESH", 0.02)
     monkeypatch.setattr(certificate_renewal, "RETRY_INTERVAL", 0.02)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ringcast import Node, NodeConfig, Seeds, Unreachable, props
-from ringcast.runtime.node import run as run_module
+from ringcast.runtime.node import instance
 from ringcast.security.trust import LEEWAY
 from tests.unit.runtime.links.test_certificate_renewal import SECRET, TTL, Issue, Report, limited, pass_time, unlimited
 from tests.unit.runtime.places import eventually, new_cluster
@@ -19,7 +19,7 @@ from tests.unit.runtime.places import eventually, new_cluster
 async def test_a_node_whose_certificate_has_ended_stands_back_until_it_is_renewed(
     tmp_path: Path, issued: Issue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run_module, "REFRESH", 0.02)
+    monkeypatch.setattr(instance, "REFRESH", 0.02)
     cluster, config = new_cluster(), NodeConfig(drain_timeout=0.5)
     issued(tmp_path, cluster, TTL)
     async with Node(cluster=cluster, discovery=[], secret=SECRET.render().encode(), config=config) as member:
@@ -48,7 +48,7 @@ async def test_a_node_whose_certificate_has_ended_stands_back_until_it_is_renewe
 async def test_members_spawn_without_a_node_whose_certificate_has_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run_module, "REFRESH", 0.02)
+    monkeypatch.setattr(instance, "REFRESH", 0.02)
     cluster, secret = new_cluster(), SECRET.render().encode()
     unlimited(tmp_path, cluster, TTL)
     async with Node(cluster=cluster, discovery=[], secret=secret) as first:
@@ -74,7 +74,7 @@ async def test_members_spawn_without_a_node_whose_certificate_has_ended(
 async def test_spawned_actors_continue_elsewhere_before_others_close_their_connections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run_module, "REFRESH", 0.02)
+    monkeypatch.setattr(instance, "REFRESH", 0.02)
     cluster, secret = new_cluster(), SECRET.render().encode()
     unlimited(tmp_path, cluster, TTL)
     async with Node(cluster=cluster, discovery=[], secret=secret) as member:

@@ -85,7 +85,7 @@ async def test_a_peer_that_the_view_shows_with_another_key_is_dropped(there: Pla
     assert await there.node.ref(Echo, 1).say(1) == 1
     members = [replace(m, key=bytes(32)) if m.id == there.owner.id else m for m in there.node.members]
     view = View(there.node.view.lineage, there.node.view.number + 1, tuple(members))
-    there.node._run.cluster_events._follow(view)
+    there.node._instance.cluster_events._follow(view)
     assert not link(there.node, there.owner).is_up
     error = await raised(using(there.node.ref(Echo, 1), timeout=0.5).say(2))
     assert isinstance(error, Unreachable)

@@ -60,7 +60,7 @@ async def test_the_server_is_told_to_stop_when_its_node_has_ended(how: str, sign
     node = Node(cluster=new_cluster(), discovery=[])
     async with node.lifespan(None):
         if how == "stuck":
-            node._run.give_up()
+            node._instance.give_up()
         else:
             drain = "-m", "ringcast", "drain", node.id, "--node", node.address, "--cluster", node.cluster
             await (await asyncio.create_subprocess_exec(sys.executable, *drain)).wait()
@@ -72,7 +72,7 @@ async def test_no_signal_is_sent_if_the_application_leaves_or_has_no_lifespan(si
     async with node.lifespan(None):
         await node.leave()
     async with Node(cluster=new_cluster(), discovery=[]) as other:
-        other._run.give_up()
+        other._instance.give_up()
         await eventually(lambda: not other.ready)
     assert signals == []
 
@@ -81,7 +81,7 @@ def work_without_a_handler(cluster: str) -> None:
     async def serve() -> None:
         node = Node(cluster=cluster, discovery=[])
         async with node.lifespan(None):
-            node._run.give_up()
+            node._instance.give_up()
             await asyncio.sleep(30)
 
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -101,7 +101,7 @@ async def test_a_process_that_is_no_server_is_not_killed() -> None:
     node = Node(cluster=new_cluster(), discovery=[])
     async with node.lifespan(None):
         events = node.events()
-        node._run.give_up()
+        node._instance.give_up()
         async for _ in events:
             pass
     assert not node.ready

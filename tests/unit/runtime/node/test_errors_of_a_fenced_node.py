@@ -29,7 +29,7 @@ async def test_a_node_whose_membership_has_failed_does_not_wait_for_its_turns() 
         waiting = submit(owned.add, 25.0)
         await asyncio.sleep(0.1)
         c.node(0).node._membership.give_up("the test has it fail")
-        took = await c.until(lambda: c.node(0).node._run.state == "stopped", 40, "the node's end")
+        took = await c.until(lambda: c.node(0).node._instance.state == "stopped", 40, "the node's end")
         assert took < 3
         with pytest.raises(CallError):
             await waiting
@@ -45,7 +45,7 @@ async def test_a_spawn_that_waits_for_a_replica_ends_with_its_node() -> None:
         await asyncio.sleep(8)
         node = c.node(0).node
         leaving = asyncio.ensure_future(c.node(0).run(lambda node: node.leave()))
-        await c.until(lambda: node._run.state == "stopped", 30, "the node's end")
+        await c.until(lambda: node._instance.state == "stopped", 30, "the node's end")
         ends = await asyncio.gather(*waiting, return_exceptions=True)
         assert all(isinstance(end, CallError) for end in ends), ends
         await leaving

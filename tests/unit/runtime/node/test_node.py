@@ -373,8 +373,8 @@ async def test_a_connection_that_arrives_while_the_node_stops_is_closed(channel:
     with socket.socket() as early, socket.socket() as late:
         async with Node(discovery=[]) as node:
             before = asyncio.all_tasks()
-            node._run._accept(early, channel)
+            node._instance._accept(early, channel)
             (serving,) = asyncio.all_tasks() - before
             serving.cancel()
-        node._run._accept(late, channel)
+        node._instance._accept(late, channel)
         assert early.fileno() == late.fileno() == -1

@@ -70,15 +70,15 @@ HOSTS = [__name__]
 
 
 async def report(node: ClusterNode) -> NodeReport:
-    return await node.run(lambda it: it._run.reports.report())
+    return await node.run(lambda it: it._instance.reports.report())
 
 
 async def overview(node: ClusterNode) -> Overview:
-    return await node.run(lambda it: it._run.reports.observer.overview())
+    return await node.run(lambda it: it._instance.reports.observer.overview())
 
 
 async def why(node: ClusterNode, name: str) -> Why:
-    return await node.run(lambda it: it._run.reports.observer.why(name))
+    return await node.run(lambda it: it._instance.reports.observer.why(name))
 
 
 def of_class(found: NodeReport, name: str) -> ClassReport:

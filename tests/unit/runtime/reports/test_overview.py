@@ -116,7 +116,7 @@ async def test_the_overview_of_a_large_cluster_with_long_keys_is_bounded() -> No
     async with cluster(1, hosts=HOSTS) as c:
         for number in range(120):
             await tell(c.ref(Clerk, f"{number // 2}{'🙂' * 240}").work, 1)
-        found, [member] = await report(c.node(0)), c.node(0).node._run.reports.member_rows()
+        found, [member] = await report(c.node(0)), c.node(0).node._instance.reports.member_rows()
     answers: list[Any] = [({**member, "id": str(number)}, Load(found, found)) for number in range(120)]
     answers[0] = member, Load(found, {**found, "view": {"lineage": "other", "number": 1}})
     large = build_overview(answers, found["at"])

@@ -24,7 +24,7 @@ async def observe(c: Cluster) -> Observed:
     async def call_all(node: Node) -> None:
         await asyncio.gather(*(node.ref(Clerk, key).ping() for key in range(KEYS)))
 
-    members = {member["id"]: member for member in c.node(0).node._run.reports.member_rows()}
+    members = {member["id"]: member for member in c.node(0).node._instance.reports.member_rows()}
     await asyncio.sleep(FRESH)
     reports = {node.id: [await report(node)] for node in c.running}
     await c.node(0).run(call_all)
@@ -94,7 +94,7 @@ async def test_a_plan_allows_for_the_calls_that_become_remote(nodes: int) -> Non
         await asyncio.gather(*(node.ref(Clerk, key).ping() for key in range(KEYS // len(c.running))))
 
     async def observe_replicas() -> Observed:
-        members = {member["id"]: member for member in c.node(0).node._run.reports.member_rows()}
+        members = {member["id"]: member for member in c.node(0).node._instance.reports.member_rows()}
         await asyncio.sleep(FRESH)
         reports = {node.id: [await report(node)] for node in c.running}
         await asyncio.gather(*(node.run(call_all) for node in c.running))

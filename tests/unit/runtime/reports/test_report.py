@@ -73,16 +73,16 @@ async def test_samples_are_scaled_to_exact_counts_and_measuring_ends_by_itself()
 @pytest.mark.usefixtures("uncached")
 async def test_loop_time_goes_to_the_class_that_spent_it(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(timed, "monotonic", lambda: CLOCK[0])
-    await here.node._run.reports.report()
+    await here.node._instance.reports.report()
     for _ in range(500):
         await here.node.ref(Dear, 1).burn()
-    found = await here.node._run.reports.report()
+    found = await here.node._instance.reports.report()
     assert [of_class(found, name)["loop_seconds"] for name in ("Dear", "Cheap")] == pytest.approx([4500, 500])
 
 
 @pytest.mark.usefixtures("uncached")
 async def test_errors_are_the_same_while_measured_and_are_counted(place: Place) -> None:
-    await asyncio.gather(place.owner._run.reports.report(), place.node._run.reports.report())
+    await asyncio.gather(place.owner._instance.reports.report(), place.node._instance.reports.report())
     clerk = place.node.ref(Clerk, 1)
     for method in ("ping", "ping", "read", "hurry"):
         assert type(await raised(getattr(clerk, method)(1, 2))) is WrongArguments
@@ -92,7 +92,7 @@ async def test_errors_are_the_same_while_measured_and_are_counted(place: Place) 
     assert "timed.py" not in text
     assert type(await raised(clerk.hurry(60))) is CallTimeout
     assert type(await raised(place.node.ref(Printer, 1).ping())) is Unreachable
-    assert (await place.node._run.reports.report())["call_errors"] == {
+    assert (await place.node._instance.reports.report())["call_errors"] == {
         "WrongArguments": 4,
         "CallTimeout": 1,
         "Unreachable": 1,
@@ -104,18 +104,18 @@ async def test_equal_warnings_are_counted_on_their_own_node(there: Place) -> Non
     for _ in range(3):
         await tell(clerk.fail)
     await clerk.ping()
-    found = await there.owner._run.reports.report()
+    found = await there.owner._instance.reports.report()
     [warning] = [one for one in found["warnings"] if one["actor"]]
     assert (warning["event"], warning["times"], of_class(found, "Clerk")["failures"]) == ("actor failed", 3, 3)
     assert found["actors"][0].get("failing") == {"why": "ConnectionError: the mail server is down", "starts_in": None}
-    assert not [one for one in (await there.node._run.reports.report())["warnings"] if one["actor"]]
+    assert not [one for one in (await there.node._instance.reports.report())["warnings"] if one["actor"]]
 
 
 async def test_actors_run_between_the_slices_of_a_report(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(walk, "SLICE", 0.0)
     for key in range(10 * walk.BATCH):
         await here.node.ref(Clerk, key).ping()
-    pending, iterations = asyncio.create_task(here.node._run.reports.report()), 0
+    pending, iterations = asyncio.create_task(here.node._instance.reports.report()), 0
     while not pending.done():
         iterations += 1
         await asyncio.sleep(0)
@@ -131,7 +131,7 @@ async def test_a_listing_has_each_lasting_actor_once_while_others_start_and_end(
     node, ended = here.node, [key for step in range(10) for key in (step, 199 - step)]
     for key in range(200):
         await node.ref(Clerk, key).ping()
-    pending = asyncio.create_task(node._run.reports.answer("actors", {}))
+    pending = asyncio.create_task(node._instance.reports.answer("actors", {}))
     for key in ended:
         await asyncio.sleep(0)
         await node.stop(node.ref(Clerk, key))
@@ -159,11 +159,11 @@ def test_no_part_of_a_node_replaces_the_rpc_handler_of_another(monkeypatch: pyte
 
 async def test_another_thread_sees_the_line_that_blocks_the_loop(here: Place) -> None:
     def watch() -> Stall:
-        while (stall := here.node._run.watchdog.stall()) is None:
+        while (stall := here.node._instance.watchdog.stall()) is None:
             time.sleep(0.01)
         return stall
 
     with ThreadPoolExecutor(1) as pool:
         stall, line = pool.submit(watch).result(), sys._getframe().f_lineno
     assert stall.at.endswith(f"test_report.py:{line}")
-    assert here.node._run.watchdog.longest_stall() > 0
+    assert here.node._instance.watchdog.longest_stall() > 0

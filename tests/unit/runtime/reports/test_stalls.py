@@ -38,7 +38,7 @@ async def test_a_blocked_node_names_its_line_only_to_full_members(tmp_path: Path
         pytest.fail("the node never named the line")
 
     async with Node(cluster=cluster, secret=secret, discovery=[], hosts=[]) as node:
-        [member] = node._run.reports.member_rows()
+        [member] = node._instance.reports.member_rows()
         with ThreadPoolExecutor(1) as pool:
             error, line = pool.submit(asyncio.run, ask_while_blocked()).result(), sys._getframe().f_lineno
         async with asyncio.timeout(60):

@@ -111,7 +111,7 @@ async def test_a_plan_counts_the_tasks_that_it_leaves_out() -> None:
     async with cluster(2, config=ONE_SLOT) as c:
         submitting = asyncio.create_task(c.node(0).run(submit))
         await asyncio.sleep(1)
-        members = {member["id"]: member for member in c.node(0).node._run.reports.member_rows()}
+        members = {member["id"]: member for member in c.node(0).node._instance.reports.member_rows()}
         observed = [(members[node.id], [await report(node)]) for node in c.nodes]
         await submitting
         plan = make_plan(observed, 0, [c.node(1).id], None, 0.7)

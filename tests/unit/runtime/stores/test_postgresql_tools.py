@@ -16,7 +16,7 @@ import pytest_asyncio
 
 from ringcast import ConfigError, DurableActor, Node, StoreError
 from ringcast.runtime.cli.rotation import changed
-from ringcast.runtime.node import run
+from ringcast.runtime.node import instance
 from ringcast.runtime.stores import connections
 from ringcast.runtime.stores.postgresql.address import PostgreSQLAddress
 from ringcast.runtime.stores.postgresql.server import FAILURES, PostgreSQLServer
@@ -128,7 +128,7 @@ class Account(DurableActor[int], name="tools.Account"):
 async def test_a_node_that_can_save_no_more_is_not_ready_and_ends_after_a_rollback(
     postgresql: Server, admin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run, "ROLLBACK_GRACE", 0.2)
+    monkeypatch.setattr(instance, "ROLLBACK_GRACE", 0.2)
     async with Node(discovery=[], secret=os.urandom(32), store=postgresql.address) as node:
         account, id = node.ref(Account, 1), await admin.fetchval("SELECT id FROM ringcast_store")
         await account.add()

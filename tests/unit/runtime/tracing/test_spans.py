@@ -287,7 +287,7 @@ async def test_an_unsampled_context_travels(has_sdk: bool, monkeypatch: pytest.M
 
 
 async def test_a_traced_turn_is_timed_for_reports_too(spans: Recording, here: Place) -> None:
-    await here.node._run.reports.report()
+    await here.node._instance.reports.report()
     with spans.span("root"):
         await here.node.ref(Cart, 1).nested()
     meter: Any = here.node._host.instrument

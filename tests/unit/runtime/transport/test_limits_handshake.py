@@ -49,7 +49,7 @@ def shaking(node: Node, channel: bytes) -> int:
     counts: dict[bytes, Callable[[], int]] = {
         LINKS: lambda: len(list(node._parts.peers._pending_handshakes)),
         CLIENTS: lambda: len(list(node._parts.client_listener._handshakes)),
-        CONTROL: lambda: len(node._run.control._handshakes),
+        CONTROL: lambda: len(node._instance.control._handshakes),
     }
     return counts[channel]()
 
@@ -104,14 +104,14 @@ async def test_concurrent_commands_are_limited() -> None:
     async with a_place(REMOTE, control_connections=2) as place:
         node = place.owner
         streams = [await dial_as(trust_like(node), node, CONTROL) for _ in range(2)]
-        await eventually(lambda: node._run.control._answering == 2)
+        await eventually(lambda: node._instance.control._answering == 2)
         reader, writer = await dial_as(trust_like(node), node, CONTROL)
         async with asyncio.timeout(5):
             answer = await reader.read()
         assert b"control_connections=2" in answer
         for _, other in [*streams, (reader, writer)]:
             other.close()
-        await eventually(lambda: node._run.control._answering == 0)
+        await eventually(lambda: node._instance.control._answering == 0)
 
 
 # ---- who is who --------------------------------------------------------------------------------------

@@ -65,7 +65,7 @@ def fence(node: Node) -> None:
     gate.shut()
     for share in node._membership.shares.values():
         share.open = share.opening = share.draining = 0
-    node._run.cluster_events._fence(replace(me, incarnation=me.incarnation))
+    node._instance.cluster_events._fence(replace(me, incarnation=me.incarnation))
 
 
 async def test_running_calls_are_answered_and_old_turns_have_no_effects(place: Place) -> None:
@@ -115,7 +115,7 @@ async def test_the_gate_stays_shut_until_all_is_stopped(here: Place) -> None:
     gates.let_go("gate")
     await eventually(lambda: node._parts.lease_watch.is_waiting)
     assert not running.done()
-    node._run.cluster_events._fence(node._membership.me)
+    node._instance.cluster_events._fence(node._membership.me)
     error = await raised(running)
     assert isinstance(error, Unreachable)
     assert error.certainty is MAYBE_EXECUTED
@@ -149,7 +149,7 @@ async def test_many_actors_are_fenced_in_slices_behind_a_shut_gate(place: Place)
     gates.seen.clear()
     fence(owner)
     owner._parts.gate.grant(boot_time() + 60)  # the next incarnation's lease
-    owner._run.cluster_events.from_thread(lambda: decided.set_result(any(cell.is_registered for cell in old)))
+    owner._instance.cluster_events.from_thread(lambda: decided.set_result(any(cell.is_registered for cell in old)))
     gates.let_go("last")  # this turn ends before its cell's slice
     meanwhile, counts = submit(owner.ref(Guest, many - 2).note, "meanwhile"), set[int]()
     while count := sum(cell.is_registered for cell in old):
@@ -177,7 +177,7 @@ async def test_a_tree_is_fenced_in_slices_from_its_top(here: Place) -> None:
     assert not next(cell for cell in old if cell.actor_class.actor.cls is Landlord).is_registered
     await node.spawn(props(Guest), on=Local())
     counts = set[int]()
-    while node._run.cluster_events._is_fencing:
+    while node._instance.cluster_events._is_fencing:
         counts.add(node._host.count())
         await asyncio.sleep(0)
     assert len(counts) > 3
@@ -192,4 +192,4 @@ async def test_a_node_whose_fence_fails_stops(monkeypatch: pytest.MonkeyPatch) -
         with monkeypatch.context() as patch:
             patch.setattr("ringcast.runtime.activation.cell.Cell.cancel_timers", Mock(side_effect=AttributeError))
             fence(node)
-        await eventually(lambda: node._run.state == "stopped")
+        await eventually(lambda: node._instance.state == "stopped")

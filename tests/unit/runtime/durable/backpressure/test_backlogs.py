@@ -392,7 +392,7 @@ async def test_the_status_and_the_log_name_the_backlog_and_its_cause(source: str
         node = c.node(0)
         await create_backlog(c, source, "book", 140)
         await asyncio.sleep(7)
-        report = await node.run(lambda it: it._run.reports.report())
+        report = await node.run(lambda it: it._instance.reports.report())
         [backlog] = report.get("backlogs", [])
         assert backlog["size"] == pytest.approx(140 - len(booked()), abs=20)
         assert backlog["seconds"] == pytest.approx(7, abs=1.5)
@@ -402,4 +402,4 @@ async def test_the_status_and_the_log_name_the_backlog_and_its_cause(source: str
         await asyncio.sleep(15)
         [warning] = [entry.values for entry in c.sim.log if entry.level == "warning"]
         assert "connection pool" in warning["waits_for"]
-        assert not (await node.run(lambda it: it._run.reports.report())).get("backlogs")
+        assert not (await node.run(lambda it: it._instance.reports.report())).get("backlogs")

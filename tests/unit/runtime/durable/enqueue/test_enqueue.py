@@ -154,7 +154,7 @@ async def test_stuck_slow_and_failed_messages_keep_no_other_out(small_window: No
 
         await asyncio.sleep(40)
         assert (total(c, "messages_unsent"), total(c, "messages_put_aside")) == (60, 6)
-        report = await node.run(lambda it: it._run.reports.report())
+        report = await node.run(lambda it: it._instance.reports.report())
         numbers = cast("dict[str, float]", report.get("outbox"))
         assert (numbers["enqueued"], round(numbers["enqueued_seconds"], -1)) == (60, 70)
         assert "overdue" in {one["rule"] for one in of_node(node.id, "", report, is_leaving=False)}

@@ -85,7 +85,7 @@ async def test_the_nodes_own_hook_sees_the_user_in_each_run() -> None:
         for _ in range(2):
             problem(await web.post("/Cart/1/note"), 503)
             async with node.lifespan(None):
-                await node._run.reports.report()  # starts the timing of calls
+                await node._instance.reports.report()  # starts the timing of calls
                 assert (await web.post("/Cart/1/note")).status_code == 204
                 problem(await web.post("/Cart/1/note", headers={"user": "bob"}), 403)
 

@@ -634,9 +634,9 @@ async def crash(node: Node) -> None:
     await node._membership.stop()  # pyright: ignore[reportPrivateUsage]
     await node._parts.peers.stop()  # pyright: ignore[reportPrivateUsage]
     await node._host.stop_background()  # pyright: ignore[reportPrivateUsage]
-    node._run.watchdog.stop()  # pyright: ignore[reportPrivateUsage]
-    node._run.forget_definitions()  # pyright: ignore[reportPrivateUsage]
-    node._run.state = "stopped"  # pyright: ignore[reportPrivateUsage]
+    node._instance.watchdog.stop()  # pyright: ignore[reportPrivateUsage]
+    node._instance.forget_definitions()  # pyright: ignore[reportPrivateUsage]
+    node._instance.state = "stopped"  # pyright: ignore[reportPrivateUsage]
 
 
 # ---- logs and diagnostics --------------------------------------------------------------------------

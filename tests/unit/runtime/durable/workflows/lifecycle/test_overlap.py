@@ -106,7 +106,7 @@ async def test_a_retried_run_stays_at_the_back_while_its_actor_is_out_of_memory(
         if is_seen:  # so it is retried from the archive
             with pytest.raises(BusyError):
                 await runs[0].result()
-        desk = c.node(0).node._run.reports.run_desk("handles.Chat")
+        desk = c.node(0).node._instance.reports.run_desk("handles.Chat")
         [failed] = (await desk.listed({"status": "failed", "limit": 5}))["runs"]
         await desk.act(failed | {"from": "begin"}, is_retry=True)
         await start(chat.queued, "d")

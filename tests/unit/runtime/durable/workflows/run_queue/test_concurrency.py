@@ -266,7 +266,7 @@ async def test_a_blocked_run_keeps_its_slot_until_it_is_dropped() -> None:
         broken.add("deployment")
         await c.start(0)
         await asyncio.sleep(45)
-        report = await c.node(0).run(lambda node: node._run.reports.answer("report", {}))
+        report = await c.node(0).run(lambda node: node._instance.reports.answer("report", {}))
         [queue] = report["run_queues"]
         assert 45 < queue.pop("oldest_wait_seconds") < c.now
         assert queue == {"name": "concurrency.Export.grouped", "limit": 1, "running": 1, "blocked": 1, "queued": 1}
@@ -377,7 +377,7 @@ async def test_a_slot_whose_actor_cannot_start_is_reported_as_blocked() -> None:
     async with cluster(1) as c:
 
         async def blocked() -> int:
-            report = await c.node(0).run(lambda node: node._run.reports.answer("report", {}))
+            report = await c.node(0).run(lambda node: node._instance.reports.answer("report", {}))
             return sum(queue["blocked"] for queue in report["run_queues"])
 
         for name in "ab":

@@ -477,7 +477,7 @@ class NodeInstance:
         router.routes.invalidate()  # makes every ref check `router.stopped`
         gate.until = NEVER
         self.parts.lease_watch.forked(self.fork_explanation)
-        peers = {split_address(member.address) for member in self._host.classes.members.values()}
+        peers = {split_address(member.address) for member in self._host.members.values()}
         for link in self.parts.peers.links.values():
             transport = None if link.connection is None else link.connection.transport
             if transport is not None and (name := transport.get_extra_info("peername")):
