@@ -13,6 +13,7 @@ The benchmarks use this module too, so it imports only the standard library.
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import os
 import shutil
@@ -170,9 +171,8 @@ def postgresql_server(*, install: bool = True) -> Iterator[Server]:
     with server_folder(user) as folder:
         port = free_port()
         data = folder / "data"
-        make = [str(Path(postgres).parent / "initdb"), "-D", str(data), "-U", "ringcast", "-A", "trust", "--no-sync"]
-        made = subprocess.run(make, capture_output=True, text=True, cwd="/", user=user, check=False)
-        assert made.returncode == 0, made.stderr
+        archive = _empty_data_folder(Path(postgres).parent, user)
+        subprocess.run(["tar", "-xpf", "-"], input=archive, cwd=folder, user=user, check=True)
         options = {"port": port, "listen_addresses": "127.0.0.1", "unix_socket_directories": str(folder)}
         command = [
             postgres,
@@ -188,6 +188,16 @@ def postgresql_server(*, install: bool = True) -> Iterator[Server]:
             yield server
         finally:
             server.stop()
+
+
+@functools.cache
+def _empty_data_folder(programs: Path, user: str | None) -> bytes:
+    """Return a tar archive of a new PostgreSQL folder named ``data``. Unpacking it is much faster than initdb."""
+    with server_folder(user) as folder:
+        initdb = [str(programs / "initdb"), "-D", "data", "-U", "ringcast", "-A", "trust", "--no-sync"]
+        made = subprocess.run(initdb, capture_output=True, text=True, cwd=folder, user=user, check=False)
+        assert made.returncode == 0, made.stderr
+        return subprocess.check_output(["tar", "-cf", "-", "data"], cwd=folder)
 
 
 @contextmanager
