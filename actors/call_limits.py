@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 
 class LimitedCall(NamedTuple):

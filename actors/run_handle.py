@@ -16,8 +16,8 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Generic, Literal, ParamSpec, TypeAlias, TypeVar, cast
 
-from ringcast.clock import monotonic
-from ringcast.delays import delays
+from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,

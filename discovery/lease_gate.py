@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import threading
 
-from ringcast.clock import boot_time
+from ringcast._timing.clock import boot_time
 
 __all__ = ["NEVER", "Gate", "boot_time"]
 

@@ -18,8 +18,8 @@ from concurrent.futures import Future
 from dataclasses import replace
 from typing import Any
 
-from ringcast.cancellation import shielded
-from ringcast.clock import unix_time
+from ringcast._timing.cancellation import shielded
+from ringcast._timing.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger, load
 from ringcast.system.machine import machine_name

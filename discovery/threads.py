@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from ringcast.clock import keep_real_time
+from ringcast._timing.clock import keep_real_time
 from ringcast.system.forks import close_inherited_loop
 
 __all__ = ["LoopThread", "TickThread"]

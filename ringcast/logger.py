@@ -21,8 +21,8 @@ from functools import partial
 from threading import Lock
 from typing import Any, NamedTuple, Self
 
+from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import StoreError
-from ringcast.repeated_lines import repeated_lines
 
 __all__ = ["Logger", "before_first", "get_logger", "load", "recent_warnings", "set_default_config", "set_relay"]
 

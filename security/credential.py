@@ -24,7 +24,7 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from ringcast.clock import unix_time
+from ringcast._timing.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 
 from .channels import ALPN, CLIENTS

@@ -29,7 +29,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
-from ringcast.clock import unix_time
+from ringcast._timing.clock import unix_time
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
 

@@ -20,7 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
-from ringcast.clock import unix_time
+from ringcast._timing.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger
 

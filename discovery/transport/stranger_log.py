@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Any
 
+from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import ConfigError, HandshakeRefused
-from ringcast.repeated_lines import repeated_lines
 
 from ...security.audit import audit_refusal
 from ...security.private import usual_data

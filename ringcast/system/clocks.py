@@ -1,4 +1,4 @@
-"""The clocks of the system, from a private instance of the built-in `time` module; see `ringcast.clock`."""
+"""The clocks of the system, from a private instance of the built-in `time` module; see `ringcast._timing.clock`."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ from collections.abc import Awaitable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import boot_time, monotonic
+from ringcast._timing.clock import boot_time, monotonic
 
 from ...actors.actor import Actor
 from ...actors.messages import Message

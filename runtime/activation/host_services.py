@@ -12,7 +12,7 @@ import contextvars
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ringcast.cancellation import wait_for_cancelled
+from ringcast._timing.cancellation import wait_for_cancelled
 from ringcast.errors import NOT_SENT, NodeStopped
 from ringcast.logger import get_logger
 

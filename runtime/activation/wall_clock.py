@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from ringcast.clock import boot_time, unix_time
+from ringcast._timing.clock import boot_time, unix_time
 
 JUMP_MIN = 2.0
 """Seconds from which a change of the wall clock is a jump. A leap second is none."""

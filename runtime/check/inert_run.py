@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
-from ringcast.clock import unix_time
+from ringcast._timing.clock import unix_time
 
 from ..activation.context.conditions import Condition, evaluate_condition
 from ..durable.workflows.actor_host import ErrorT, TurnT

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from ringcast.cancellation import shielded
+from ringcast._timing.cancellation import shielded
 
 from ...discovery.messages.fields import array_of
 from ...discovery.storage.checked_files import pack_checked, unpack_checked

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
 from ..routing.node_calls import FIRST_RETRY, LAST_RETRY

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import boot_time
+from ringcast._timing.clock import boot_time
 from ringcast.errors import CallError
 
 from ..transport import rpc

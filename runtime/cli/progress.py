@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 _ON_TERMINAL, _IN_LOG = 0.1, 5.0
 """Seconds between reports of progress."""

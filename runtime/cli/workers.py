@@ -16,7 +16,7 @@ import contextlib
 import socket
 from collections.abc import Mapping, Sequence
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.logger import get_logger
 from ringcast.system import signals
 from ringcast.system.lifelines import Supervised, supervised

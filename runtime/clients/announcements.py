@@ -16,7 +16,7 @@ from zeroconf import DNSQuestionType, IPVersion, ServiceStateChange
 from zeroconf import Zeroconf as Multicast
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
-from ringcast.cancellation import shielded
+from ringcast._timing.cancellation import shielded
 
 from ...discovery.sources.multicast import SERVICE_TYPE, address_in, tag_in
 

@@ -18,9 +18,9 @@ from functools import cached_property, partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, cast, overload
 
-from ringcast.clock import real_time
+from ringcast._timing.clock import real_time
+from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import NOT_SENT, ConfigError, HandshakeRefused, NodeStopped, NotAllowed, Unreachable
-from ringcast.repeated_lines import repeated_lines
 from ringcast.system.forks import leave_to_parent, notify_after_fork
 
 from ...actors.actor import Actor

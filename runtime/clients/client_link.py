@@ -18,7 +18,7 @@ from collections.abc import Callable, Generator, Iterable
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic, unix_time
+from ringcast._timing.clock import monotonic, unix_time
 from ringcast.errors import NOT_SENT, CallError, CodecError, MailboxFull, NotAllowed, RingcastError, Unreachable
 
 from ...actors.actor import imported_type

@@ -20,7 +20,7 @@ import ssl
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic, unix_time
+from ringcast._timing.clock import monotonic, unix_time
 from ringcast.errors import HandshakeRefused
 from ringcast.logger import get_logger
 

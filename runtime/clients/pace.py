@@ -29,7 +29,7 @@ from collections.abc import Callable
 from time import thread_time
 from typing import Protocol, TypeVar
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.interpreter.memory import collections_since_full
 
 from ...security.tunnel import Tunnel

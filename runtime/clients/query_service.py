@@ -14,7 +14,7 @@ import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NotAllowed, Unreachable
 
 from ...discovery.member import INDEXES, WITH_CALLERS, Member

@@ -20,8 +20,8 @@ import ssl
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import unix_time
-from ringcast.delays import delays
+from ringcast._timing.clock import unix_time
+from ringcast._timing.delays import delays
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, cast
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...actors.actor import Actor
 from ..flow.slices import run_slice

@@ -12,7 +12,7 @@ from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...actors.turn import STEP_ASK, running_turn
 from ..activation.messages.delivery import DeliveryAttempt, WorkflowReplyTarget

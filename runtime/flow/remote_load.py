@@ -23,7 +23,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol, Self
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import MailboxFull
 
 from .overload import CALM, ENOUGH, FEW, PART, TurnTime

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Generator, Iterator
 from typing import Final, TypeVar
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ import math
 from collections import OrderedDict
 from itertools import islice
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 
 class Signal:

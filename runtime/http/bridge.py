@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, TypeVar
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ..reports.attention import blocked
 from ..reports.errors import BlockedError, NoAnswerError

@@ -14,7 +14,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ..reports.errors import NoAnswerError, RefusedError
 from .access import DashboardAccess

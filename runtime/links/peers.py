@@ -25,7 +25,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import HandshakeRefused, Unreachable
 from ringcast.logger import get_logger
 

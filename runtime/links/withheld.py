@@ -6,10 +6,10 @@ of a tell. Without this log, such an exception could not be found.
 
 from __future__ import annotations
 
+from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import RemoteError, RingcastError
 from ringcast.interpreter.frames import lines_passed_by
 from ringcast.logger import get_logger
-from ringcast.repeated_lines import repeated_lines
 
 
 class WithheldTracebacks:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from time import sleep, thread_time
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 SATURATED = 0.8
 """The fraction of a core from which the loop counts as saturated."""

@@ -20,11 +20,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Literal
 
-from ringcast.cancellation import shielded
-from ringcast.clock import monotonic, real_time
+from ringcast._timing.cancellation import shielded
+from ringcast._timing.clock import monotonic, real_time
+from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ringcast.logger import get_logger
-from ringcast.repeated_lines import repeated_lines
 from ringcast.system.accepting import accepting_in_turns
 from ringcast.system.forks import leave_to_parent
 

@@ -28,7 +28,9 @@ from itertools import takewhile
 from time import process_time
 from typing import NamedTuple
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
+from ringcast._timing.loop_delays import publish_delays
+from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.interpreter.frames import (
     format_frames,
     frames_of_thread,
@@ -38,8 +40,6 @@ from ringcast.interpreter.frames import (
     place_of,
 )
 from ringcast.logger import get_logger
-from ringcast.loop_delays import publish_delays
-from ringcast.repeated_lines import repeated_lines
 
 from ...discovery.threads import TickThread
 from .cpu_limit import CpuLimit

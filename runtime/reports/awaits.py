@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.interpreter.awaiting import futures_behind, instance_suspended_in, suspended_at
 
 from ..activation.tasks.runner import resumed

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from . import rows
 from .census import Largest

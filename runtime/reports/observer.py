@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Mapping
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from .attention import RECENT
 from .cluster import ReportSource, ask_all

@@ -6,7 +6,7 @@ import math
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.logger import recent_warnings
 
 from ...actors.ref import SPAWNED, display

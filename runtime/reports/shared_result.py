@@ -7,8 +7,8 @@ import contextvars
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
-from ringcast.cancellation import shielded
-from ringcast.clock import monotonic
+from ringcast._timing.cancellation import shielded
+from ringcast._timing.clock import monotonic
 
 T = TypeVar("T")
 

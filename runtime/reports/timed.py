@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Self
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 
 class LoopClock:

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterator
 from itertools import islice
 from typing import TypeVar
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 T = TypeVar("T")
 

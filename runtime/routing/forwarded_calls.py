@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakValueDictionary
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import RingcastError
 
 from ..activation.messages.idempotency import callers_of

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.clock import boot_time
+from ringcast._timing.clock import boot_time
 from ringcast.errors import CodecError
 
 from ..links.calls import SCALARS, unencodable_reply

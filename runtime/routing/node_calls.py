@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast, overload
 
-from ringcast.clock import monotonic
-from ringcast.delays import delays
+from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, Unreachable
 
 from ...actors.messages import HandlerOptions, Message

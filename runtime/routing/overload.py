@@ -17,7 +17,7 @@ import math
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ..flow.refusals import early
 from ..flow.remote_load import TELLS, RemoteLoad

@@ -16,7 +16,7 @@ import threading
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from ...actors.ref import is_spawned

@@ -15,7 +15,7 @@ import zlib
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
 
 from ...actors.actor import Actor, actor_type

@@ -1,7 +1,7 @@
 """Moves the wall clock of a simulation on by days, and stops wherever something falls due.
 
-Only the wall clock that applications read moves, `time.time`. The real clocks of `ringcast.clock` do not, so no node
-sees a step, and leases, certificates and the loops' timers go on as before.
+Only the wall clock that applications read moves, `time.time`. The real clocks of `ringcast._timing.clock` do not, so no
+node sees a step, and leases, certificates and the loops' timers go on as before.
 
 At each stop the simulation runs until the nodes have done what fell due. Work that never ends is waited for less each
 time, and what keeps failing is tried ever more rarely, so that neither makes a skip slow.

@@ -28,9 +28,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 import structlog
 
-from ringcast import clock as real_clock
 from ringcast import logger
-from ringcast.repeated_lines import RepeatedLines, repeated_lines
+from ringcast._timing import clock as real_clock
+from ringcast._timing.repeated_lines import RepeatedLines, repeated_lines
 from ringcast.system.hardware import Hardware, cpu_quota, hardware
 
 from ...actors.actor import defined_modules
@@ -66,7 +66,7 @@ LAZY_MODULES = (archive, authority, engine, membership, observer, reporter, sqli
 """Modules that a node imports lazily. They are imported here so that they are patched from the start."""
 
 UNPATCHED_PREFIXES = (
-    "ringcast.clock",
+    "ringcast._timing.clock",
     "ringcast.system.clocks",
     "ringcast.runtime.simulation",
     "ringcast.testing",

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple, Protocol, cast
 
 import msgpack
 
-from ringcast.cancellation import heeding_cancellation
+from ringcast._timing.cancellation import heeding_cancellation
 from ringcast.errors import NOT_SENT, StoreError
 
 from .registers import ROW_PREFIX

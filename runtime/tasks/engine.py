@@ -16,7 +16,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.system.forks import notify_after_fork
 
 from .application.installed_apps import installed_apps

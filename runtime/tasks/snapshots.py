@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypedDict
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 if TYPE_CHECKING:
     from .running.runner import Runner

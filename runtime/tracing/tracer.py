@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 from opentelemetry.context import Context
 from opentelemetry.trace import INVALID_SPAN, Span, SpanContext, SpanKind, get_current_span
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...actors.actor import Actor
 from ...actors.turn import running_turn

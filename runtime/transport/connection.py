@@ -20,7 +20,7 @@ from typing import Any, cast
 
 import msgpack
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CodecError
 
 from ...discovery.msgpack_check import SMALL, check_msgpack

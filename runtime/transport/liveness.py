@@ -6,7 +6,7 @@ import asyncio
 import socket
 from typing import Protocol
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...discovery.transport.keepalive import GONE_AFTER, AckMonitor, tcp_info_of
 from ...discovery.transport.sockets import tolerate_busy_peer

@@ -14,6 +14,9 @@ from tests.released.sources import PUBLIC
 
 _PLUGIN = "__import__('old_tests')"
 
+_MOVED_MODULES = ("clock", "repeated_lines")
+"""Private modules that old tests import with ``from ringcast import``, and that are now in a subpackage."""
+
 
 def adapted(text: str, tests: Container[str], *, is_reworded: bool) -> str:
     """Return the source of a module of a release's tests, in which the functions named `tests` are to run."""
@@ -42,7 +45,8 @@ def _is_private(module: str) -> bool:
 
 class _PrivateImports(ast.NodeTransformer):
     def visit_ImportFrom(self, node: ast.ImportFrom) -> ast.stmt | list[ast.stmt]:
-        if not _is_private(node.module or ""):
+        is_moved = node.module == "ringcast" and all(one.name in _MOVED_MODULES for one in node.names)
+        if not is_moved and not _is_private(node.module or ""):
             return node
         lines = [f"{one.asname or one.name} = {_PLUGIN}.private({node.module!r}, {one.name!r})" for one in node.names]
         return ast.parse("\n".join(lines)).body

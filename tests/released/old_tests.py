@@ -61,7 +61,7 @@ def _places() -> dict[str, list[str]]:
     """Return the modules that define each name, or that have a module of this name."""
     package = Path(importlib.import_module("ringcast").__path__[0])
     places: dict[str, list[str]] = {}
-    for part in ("security", "runtime", "actors", "discovery"):
+    for part in ("security", "runtime", "actors", "discovery", "_timing"):
         for file in sorted((package / part).rglob("*.py")):
             module = ".".join(("ringcast", *file.relative_to(package).with_suffix("").parts))
             defined = re.findall(r"^(?:class |def |async def )?(\w+)(?:[(:]| =)", file.read_text("utf-8"), re.MULTILINE)

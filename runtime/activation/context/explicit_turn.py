@@ -19,8 +19,8 @@ from collections.abc import Awaitable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol
 
-from ringcast.cancellation import shielded
-from ringcast.clock import monotonic
+from ringcast._timing.cancellation import shielded
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, StoreError
 from ringcast.interpreter.awaiting import futures_behind
 

@@ -13,7 +13,7 @@ import math
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...flow.slices import CHECK, Job, run_to_end
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ....discovery.partitions.pins import Key
 from ....discovery.partitions.ring import key_hash, partition_of

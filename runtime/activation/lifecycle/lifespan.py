@@ -17,7 +17,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, Asyn
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.cancellation import shielded
+from ringcast._timing.cancellation import shielded
 
 from ....actors.actor import Actor
 from ....actors.turn import Turn, current_turn, running_turn, set_turn

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, TypedDict
 
+from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.logger import get_logger
-from ringcast.repeated_lines import repeated_lines
 
 from .turn_costs import TurnCosts
 

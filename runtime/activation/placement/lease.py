@@ -31,7 +31,7 @@ import math
 from collections.abc import Callable
 from typing import Protocol
 
-from ringcast.clock import boot_time, monotonic
+from ringcast._timing.clock import boot_time, monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, Certainty, Unreachable
 from ringcast.logger import get_logger
 

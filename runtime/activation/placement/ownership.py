@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from ringcast.clock import boot_time
+from ringcast._timing.clock import boot_time
 from ringcast.errors import NOT_SENT, Unreachable
 
 from ....actors.turn import BetweenSteps, running_turn

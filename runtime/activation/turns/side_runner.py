@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ....actors.actor import Actor
 from ....actors.messages import Message

@@ -17,7 +17,7 @@ from contextlib import aclosing
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallTimeout
 
 from ....actors.messages import TIMEOUT_MAX

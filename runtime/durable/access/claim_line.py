@@ -13,7 +13,7 @@ from collections import OrderedDict
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...activation.messages.call_errors import not_loaded
 from ...flow.overload import Line

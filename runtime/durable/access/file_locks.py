@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.system import files, locks
 
 from .store_user import StoreUser

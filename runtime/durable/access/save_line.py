@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...activation.messages.call_errors import not_saved_in_time
 from ...activation.messages.envelope import Envelope

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 if TYPE_CHECKING:
     from ...stores import Head, IndexStore, RemovingStore, Store

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import StaleActivation, StoreError, VersionConflict
 
 from ...stores.interfaces import Loss, loss_behind

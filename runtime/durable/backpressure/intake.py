@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...activation.placement.class_names import stored_name
 from .rules import FairQueue, LoadLimit

@@ -16,7 +16,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextvars import Context
 from dataclasses import dataclass, field
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from .intake import ClassIntake
 from .rules import FairQueue

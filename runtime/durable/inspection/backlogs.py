@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 if TYPE_CHECKING:
     from ...activation.host import Host

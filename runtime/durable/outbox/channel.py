@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from .batches import Attempt
 from .message import OutboxMessage

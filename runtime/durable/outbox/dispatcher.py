@@ -20,8 +20,8 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
-from ringcast.delays import delays
+from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
 
 from .batches import REMEMBERED_IDS_MAX, Attempt, BatchOutcome, BatchReport
 from .channel import CRASHES_MAX, OutboxChannel

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextvars import Context
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ....actors.ref import is_spawned
 

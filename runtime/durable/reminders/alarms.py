@@ -17,7 +17,7 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ....actors.ref import is_spawned
 from ...activation.placement.class_names import stored_name

@@ -12,7 +12,7 @@ from __future__ import annotations
 import uuid
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...activation.wall_clock import JUMP_MIN
 from ...stores import Claim, Outcome, Store, Write

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ringcast.clock import boot_time, monotonic, unix_time
+from ringcast._timing.clock import boot_time, monotonic, unix_time
 from ringcast.errors import NodeStopped, RingcastError, StoreError, Unreachable
 
 from ...activation.wall_clock import JUMP_MIN

@@ -18,8 +18,8 @@ from collections.abc import AsyncIterator, Iterator
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from ringcast.clock import monotonic
-from ringcast.delays import delays
+from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
 from ringcast.errors import NOT_SENT, StoreError
 
 from ....actors.ref import is_spawned

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import unix_time
+from ringcast._timing.clock import unix_time
 from ringcast.errors import ConfigError
 
 from ...stores import with_removal

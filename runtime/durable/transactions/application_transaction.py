@@ -24,9 +24,9 @@ from collections.abc import Awaitable, Generator, Sequence
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.cancellation import finish_despite_cancellation
-from ringcast.clock import monotonic
-from ringcast.delays import delays
+from ringcast._timing.cancellation import finish_despite_cancellation
+from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,

@@ -14,7 +14,7 @@ import asyncio
 from contextvars import Context
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import StoreError
 
 if TYPE_CHECKING:

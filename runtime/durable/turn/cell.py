@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, Certainty, ConfigError, RingcastError, StoreError
 
 from ....actors.actor import Actor

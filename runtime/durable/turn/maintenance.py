@@ -19,7 +19,7 @@ from contextvars import Context
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CodecError, StoreError
 
 from ...activation.cell import UPKEEP

@@ -18,7 +18,7 @@ import os
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, StaleActivation, StoreError
 
 from ....actors.stored import declared_in

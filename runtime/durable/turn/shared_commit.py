@@ -21,7 +21,7 @@ from contextvars import Context, copy_context
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CodecError, StoreError
 
 from ....actors.blame import Blame, blame

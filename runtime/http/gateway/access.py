@@ -10,7 +10,7 @@ from uuid import UUID
 
 from starlette.requests import Request
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import ConfigError
 
 from ....security.audit import audit, audit_refusal

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from functools import partial
 from typing import Any
 
-from ringcast.cancellation import shielded
+from ringcast._timing.cancellation import shielded
 
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.verbs import tell, using

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 
 from starlette.types import Receive, Send
 
-from ringcast.cancellation import wait_for_cancelled
+from ringcast._timing.cancellation import wait_for_cancelled
 
 from .problems import Problem
 

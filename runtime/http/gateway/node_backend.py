@@ -14,8 +14,8 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.cancellation import shielded
-from ringcast.clock import monotonic
+from ringcast._timing.cancellation import shielded
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NodeStopped, WrongArguments
 
 from ....actors.messages import TIMEOUT_MAX

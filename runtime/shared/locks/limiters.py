@@ -6,7 +6,7 @@ import asyncio
 import math
 from typing import Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import ConfigError
 
 from ....actors.turn import BetweenSteps, running_turn

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, StoreError
 
 from ....actors.durable import DurableActor

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import ConfigError, RingcastError, StoreError
 
 from ...durable.rows.row_names import row_id

@@ -11,7 +11,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
-from ringcast.clock import boot_time
+from ringcast._timing.clock import boot_time
 from ringcast.errors import NOT_SENT, MailboxFull
 
 from ....actors.actor import Actor

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ...flow.inbox import BufferedInbox, let_readers_run, room_in
 from ...flow.wakeup import Signal

@@ -9,7 +9,7 @@ from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, TypeVar, cast
 
-from ringcast.clock import boot_time, monotonic
+from ringcast._timing.clock import boot_time, monotonic
 from ringcast.errors import NOT_SENT, CallTimeout, CodecError, MailboxFull
 
 from ....actors.actor import Actor

@@ -32,10 +32,10 @@ from typing import Any, TypeVar, cast
 
 import asyncpg
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
+from ringcast._timing.loop_delays import slow_loop_reason
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
-from ringcast.loop_delays import slow_loop_reason
 
 from ..connections import ConnectionPool
 from ..enqueued_items import ANY_WAITING

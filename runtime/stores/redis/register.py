@@ -7,7 +7,7 @@ from typing import Any
 
 from redis.exceptions import RedisError
 
-from ringcast.cancellation import heeding_cancellation
+from ringcast._timing.cancellation import heeding_cancellation
 from ringcast.errors import NOT_SENT, StoreError
 
 from .scripts import REGISTER, SWAP

@@ -12,8 +12,8 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from ringcast.cancellation import heeding_cancellation
-from ringcast.clock import keep_real_time
+from ringcast._timing.cancellation import heeding_cancellation
+from ringcast._timing.clock import keep_real_time
 
 from .pool import FairPool
 

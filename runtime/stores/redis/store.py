@@ -36,8 +36,8 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import BusyLoadingError, ReadOnlyError, RedisError, ResponseError
 
-from ringcast.cancellation import heeding_cancellation
-from ringcast.clock import monotonic
+from ringcast._timing.cancellation import heeding_cancellation
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.logger import get_logger
 

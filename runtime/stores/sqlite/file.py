@@ -29,7 +29,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import TypeVar
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.interpreter.memory import never_free
 from ringcast.system.files import read_at

@@ -11,7 +11,7 @@ import os
 import sqlite3
 from pathlib import Path
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from .mark import is_same_file
 

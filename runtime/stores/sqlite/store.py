@@ -24,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ringcast.cancellation import complete_future
+from ringcast._timing.cancellation import complete_future
 from ringcast.errors import NOT_SENT, StoreError
 
 from ..interfaces import Claim, Claimed, Entry, Head, Row, Told, Write, Written, require_finished

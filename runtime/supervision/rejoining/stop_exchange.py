@@ -19,7 +19,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
 from ....actors.ref import display

@@ -14,7 +14,7 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 
 from ....actors.ref import SPAWNED
 from ....actors.supervision import TEMPORARY, TRANSIENT

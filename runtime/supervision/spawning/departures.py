@@ -10,7 +10,7 @@ import math
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ....actors.ref import is_spawned
 from ....actors.supervision import TRANSIENT

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from ringcast.cancellation import shielded
+from ringcast._timing.cancellation import shielded
 from ringcast.errors import NOT_SENT, ActorStopped, CodecError, Unreachable
 
 from ....actors.ref import ActorRef, display

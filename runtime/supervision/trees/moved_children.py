@@ -15,8 +15,8 @@ import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
-from ringcast.delays import delays
+from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
 from ringcast.errors import CallError
 
 from ....actors.ref import ActorRef, child_name, is_spawned

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ....actors.ref import SPAWNED, ActorRef, child_name, is_spawned
 from ....actors.supervision import TRANSIENT, Restart

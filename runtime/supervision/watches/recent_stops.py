@@ -13,7 +13,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
 from ...routing.node_calls import AT_ONCE, FIRST_RETRY, LAST_RETRY, TryAgain

@@ -9,7 +9,7 @@ import asyncio
 import itertools
 from typing import TYPE_CHECKING
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import CallError
 
 from ....actors.ref import display

@@ -15,9 +15,9 @@ import itertools
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
-from ringcast.cancellation import shielded
-from ringcast.clock import monotonic
-from ringcast.delays import delays
+from ringcast._timing.cancellation import shielded
+from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
 from ringcast.errors import CallError
 
 from ...activation.lifecycle.life import FENCED

@@ -11,8 +11,8 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ringcast.cancellation import shielded
-from ringcast.clock import monotonic
+from ringcast._timing.cancellation import shielded
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from ....actors.ref import ActorRef, require_ref

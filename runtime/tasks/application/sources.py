@@ -18,8 +18,8 @@ from collections.abc import Iterator
 from types import CodeType, ModuleType
 from typing import Any, NamedTuple
 
+from ringcast._timing.clock import monotonic
 from ringcast.actors.naming import MAIN_MODULES
-from ringcast.clock import monotonic
 from ringcast.interpreter.instructions import imports_in
 
 from ..importer import LOCAL, Sent

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.discovery.address import join_address, split_address
 from ringcast.errors import ConfigError, NodeStopped, WorkerLost
 

@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.logger import get_logger
 
 from ..scheduling.jobs import Failed, Job

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterable, Callable, Iterator, Sized
 from types import WrapperDescriptorType
 from typing import Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
 from ..scheduling.jobs import CHUNK_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Failed, Job, Span

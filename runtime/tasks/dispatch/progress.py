@@ -6,7 +6,7 @@ import asyncio
 import sys
 from typing import TYPE_CHECKING, ClassVar
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.logger import get_logger
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import CallError, NotAllowed
 
 from ...routing.node_calls import NodeCalls, TryAgain

@@ -11,7 +11,7 @@ import contextlib
 import weakref
 from typing import TYPE_CHECKING, Any
 
-from ringcast.cancellation import shielded
+from ringcast._timing.cancellation import shielded
 from ringcast.errors import NOT_SENT, Unreachable
 
 from ..kept import Kept, holder_of, size_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ..scheduling.slots import SlotTicket
 from ..workers.execution import Order, Worker

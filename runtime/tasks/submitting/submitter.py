@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from ringcast._timing.clock import monotonic
 from ringcast.actors.supervision import Backoff
-from ringcast.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, NodeStopped, NotAllowed, Unreachable, WorkerLost
 
 from ..dispatch.dask_pool import DiskShuffles

@@ -7,7 +7,7 @@ import contextvars
 from contextlib import AbstractContextManager
 from typing import Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ..functions import differs
 from ..packing import Packer

@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.system.pipes import PipeReader
 
 STDOUT, STDERR, RECORDS = STREAMS = "stdout", "stderr", "records"

@@ -10,7 +10,7 @@ import re
 import sys
 from typing import Any, cast
 
-from ringcast.cancellation import shielded
+from ringcast._timing.cancellation import shielded
 from ringcast.system.processes import Exit, WorkerStarter
 
 from ..importer import Sent

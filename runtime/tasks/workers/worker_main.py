@@ -22,7 +22,7 @@ import threading
 from collections import deque
 from typing import Any, NamedTuple, cast
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.system.processes import Parent
 
 from ..application.sources import survey

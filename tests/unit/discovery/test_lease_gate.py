@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from ringcast.clock import boot_time
+from ringcast._timing.clock import boot_time
 from ringcast.discovery.lease_gate import NEVER, Gate
 from ringcast.system import clocks
 

@@ -1,7 +1,7 @@
 from itertools import islice
 from random import Random
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 
 
 def test_pauses_double_up_to_the_limit() -> None:

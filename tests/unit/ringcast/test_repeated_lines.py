@@ -10,9 +10,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import DurableActor, Every, Node, StoreError, tell
-from ringcast import repeated_lines as rule
+from ringcast._timing import repeated_lines as rule
+from ringcast._timing.repeated_lines import BURST, PERIOD, RepeatedLines, repeated_lines
 from ringcast.logger import get_logger, recent_warnings
-from ringcast.repeated_lines import BURST, PERIOD, RepeatedLines, repeated_lines
 from ringcast.testing import cluster, run, simulated
 
 

@@ -42,7 +42,11 @@ import ringcast.runtime.cli.commands, ringcast.testing
 
 
 def test_no_other_module_knows_the_operating_system() -> None:
-    packages = (file for part in ("actors", "discovery", "runtime", "security") for file in (ROOT / part).rglob("*.py"))
+    packages = (
+        file
+        for part in ("actors", "discovery", "runtime", "security", "ringcast/_timing")
+        for file in (ROOT / part).rglob("*.py")
+    )
     found = {
         f"{file.relative_to(ROOT).as_posix()}: {sign[0]}"
         for file in (*(ROOT / "ringcast").glob("*.py"), *packages)

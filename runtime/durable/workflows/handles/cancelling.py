@@ -12,7 +12,7 @@ import math
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallTimeout, NotAllowed, Unreachable
 
 from .....actors.run_handle import ACTOR_IS_BUSY

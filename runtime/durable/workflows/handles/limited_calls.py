@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CallCycle, NotAllowed, WrongArguments
 from ringcast.runtime.activation.placement.class_names import stored_name
 

@@ -22,7 +22,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallError, Unreachable, WrongArguments
 
 from .....actors.approvals import ForMembers

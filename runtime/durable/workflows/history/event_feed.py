@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Protocol
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import CodecError, StoreError
 
 from .archive import stored_events

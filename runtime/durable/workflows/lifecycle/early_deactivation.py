@@ -10,7 +10,7 @@ import asyncio
 from contextvars import Context
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from .....actors.actor import ClassOptions
 

@@ -15,7 +15,7 @@ from collections.abc import Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled, StoreError, Unreachable
 
 from .....actors.messages import RunOptions, run_options

@@ -16,7 +16,7 @@ from contextvars import Context
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 
 from .....actors.messages import HandlerOptions, Message
 from ....activation.cell import NOT_NOW, SUSPENDED, UPKEEP

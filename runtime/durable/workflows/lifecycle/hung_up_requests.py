@@ -11,7 +11,7 @@ import math
 from contextvars import Context
 from typing import TYPE_CHECKING
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from .....actors.run_operations import split_operation
 from .....security.identity import HTTP_SIGNER

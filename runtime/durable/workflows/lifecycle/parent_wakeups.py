@@ -17,7 +17,7 @@ import contextlib
 from collections.abc import Generator
 from typing import TYPE_CHECKING
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import RingcastError
 
 from .....actors.ref import display

@@ -11,7 +11,7 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ....flow.slices import TASK, Job
 from ...outbox.batches import REMEMBERED_IDS_MAX

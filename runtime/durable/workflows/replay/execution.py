@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from ringcast.clock import unix_time
+from ringcast._timing.clock import unix_time
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 from ringcast.interpreter.literals import literals_of
 

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 from ..history.records import UNTIL, StepRecord
 from .active_step import LOCK_WAIT, ActiveStep, StepWait

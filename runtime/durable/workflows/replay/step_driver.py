@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import Any
 
-from ringcast.clock import monotonic, unix_time
+from ringcast._timing.clock import monotonic, unix_time
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
 
 from .....actors.turn import running_turn, set_turn

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import CallError, RingcastError, StoreError
 
 from ...rows.row_items import AT_ONCE, PAGE

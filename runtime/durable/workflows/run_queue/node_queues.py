@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.delays import delays
+from ringcast._timing.delays import delays
 from ringcast.errors import NOT_SENT, CallError, RingcastError
 from ringcast.interpreter.gc_pacing import expect_garbage
 from ringcast.runtime.activation.placement.class_names import stored_name

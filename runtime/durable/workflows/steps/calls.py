@@ -20,7 +20,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
-from ringcast.clock import unix_time
+from ringcast._timing.clock import unix_time
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, CodecError, StepInterrupted
 
 from .....actors.step_policy import StepPolicy

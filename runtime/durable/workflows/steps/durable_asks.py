@@ -13,7 +13,7 @@ import asyncio
 from functools import partial
 from typing import Any
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CallTimeout, StoreError
 
 from .....actors.call_limits import LimitedCall

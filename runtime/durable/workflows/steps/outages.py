@@ -7,7 +7,7 @@ has put on a call still holds.
 
 from __future__ import annotations
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable
 
 from .....actors.call_limits import LimitedCall, LimitedCalls

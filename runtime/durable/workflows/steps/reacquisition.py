@@ -16,7 +16,7 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ringcast.clock import unix_time
+from ringcast._timing.clock import unix_time
 
 from .....actors.turn import set_turn
 from ..history.format import NOTE_ORDER

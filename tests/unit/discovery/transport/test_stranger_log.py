@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from structlog.testing import capture_logs
 
-from ringcast import repeated_lines
+from ringcast._timing import repeated_lines
 from ringcast.discovery.transport.stranger_log import StrangerLog
 from ringcast.logger import get_logger
 from ringcast.security.material import FromSecret

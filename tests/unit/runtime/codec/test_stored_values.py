@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from ringcast import Node, NodeConfig, testing
-from ringcast.repeated_lines import RepeatedLines
+from ringcast._timing.repeated_lines import RepeatedLines
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.durable.access.node_store import NodeStore
 from ringcast.runtime.durable.rows import value_format

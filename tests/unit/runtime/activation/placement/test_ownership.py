@@ -129,7 +129,7 @@ async def test_a_partition_is_handed_over_when_its_turn_has_ended() -> None:
             assert moved
             queued = [submit(refs[key].hello) for key in moved]
             new = [submit(two.ref(Guest, key).hello) for key in moved]
-            await eventually(lambda: class_and_share(two)[1].opening != 0 and kind_of(two)[1].open != 0)
+            await eventually(lambda: class_and_share(two)[1].opening != 0 and class_and_share(two)[1].open != 0)
             assert not any(asked.done() for asked in (*queued, *new)), "no actor twice"
             assert not {partition(key) for key in moved} & {
                 p for p in range(1024) if class_and_share(two)[1].open >> p & 1

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from ringcast import At, CallTimeout, DurableActor, Every, NodeConfig, handler, provided, using
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 from ringcast.runtime.reports.attention import of_node
 from ringcast.testing import Cluster, cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeSession, FakeTables

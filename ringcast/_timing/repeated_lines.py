@@ -12,7 +12,7 @@ from collections.abc import Callable, Hashable
 from contextvars import Context
 from dataclasses import dataclass
 
-from ringcast.clock import monotonic
+from ringcast._timing.clock import monotonic
 
 PERIOD, BURST = 60.0, 10
 """Seconds between the lines of a flood, and the number of lines that are written before it counts as one."""

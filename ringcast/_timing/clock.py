@@ -15,8 +15,8 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
-from .interpreter.event_loop import shadow_method, unshadow_method
-from .system.clocks import boot_time, monotonic, unix_time
+from ringcast.interpreter.event_loop import shadow_method, unshadow_method
+from ringcast.system.clocks import boot_time, monotonic, unix_time
 
 __all__ = ["boot_time", "keep_real_time", "monotonic", "real_time", "unix_time"]
 
