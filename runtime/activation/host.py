@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import random
 import zlib
 from collections.abc import Callable, Iterable, Iterator
@@ -48,7 +47,7 @@ from .overload.turn_queue import TurnQueue
 from .placement.hosted_classes import HostedClass, HostedClasses
 from .placement.ownership import PartitionOwnership
 from .tasks.runner import RunnerPool
-from .tracer import NO_SPAN, TracedStep
+from .tracer import NO_SPAN, TracedStep, TracerPort
 from .turns.call_cycles import handle_cycle
 from .turns.handlers import Invoke, call_handler
 from .turns.streams import StreamWindow
@@ -76,12 +75,18 @@ class Host(HostServices):
         codec: Codec,
         dead: DeadLetters,
         lease_watch: LeaseWatch,
+        *,
+        tracer: TracerPort | None,
+        busy_seconds: float,
+        move_seconds: float,
     ) -> None:
-        super().__init__(node_id, classes, codec, dead)
+        super().__init__(node_id, classes, codec, dead, tracer=tracer, busy_seconds=busy_seconds)
         self.router = router
         self.lease_watch = lease_watch
         self.gate = lease_watch.gate
         """Has the time until which the node's lease lets it run turns."""
+        self.move_seconds = move_seconds
+        """Seconds that a turn may keep running after its actor was assigned to another node."""
         self.wall_clock = WallClock(self.log)
         self.rng = random.Random(zlib.crc32(node_id.encode()))
         """Draws the jitter of restarts and retries."""
@@ -95,8 +100,6 @@ class Host(HostServices):
         """Creates the cell of a durable actor."""
         self.forward: Callable[[HostedClass, Any, Envelope, int], None]
         """Sends a message on to the node that owns its actor. The last argument is the number of hops so far."""
-        self.move_seconds = math.inf
-        """Seconds that a turn may keep running after its actor was assigned to another node."""
         self.invoke: Invoke = call_handler
         """Returns the coroutine of a turn: its handler, inside the node's carried variables and middleware."""
         self.on_stream: Callable[[ReplyTarget, int, float], None] = lambda reply_to, number, limit: None

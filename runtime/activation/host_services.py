@@ -33,7 +33,16 @@ if TYPE_CHECKING:
 class HostServices:
     """The services of one node or client."""
 
-    def __init__(self, node_id: str, classes: HostedClasses, codec: Codec, dead: DeadLetters) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        classes: HostedClasses,
+        codec: Codec,
+        dead: DeadLetters,
+        *,
+        tracer: TracerPort | None = None,
+        busy_seconds: float = UNREAD_SECONDS,
+    ) -> None:
         self.node_id = node_id
         self.loop: asyncio.AbstractEventLoop
         """Set when the node starts."""
@@ -44,11 +53,11 @@ class HostServices:
         self.classes = classes
         """The actor classes, with the view and the owners of their actors."""
         self.view_number = 0
-        self.busy_seconds = UNREAD_SECONDS
+        self.busy_seconds = busy_seconds
         """Seconds that a peer's event loop may be blocked; more than `NodeConfig.stuck_after`."""
         self.instrument: Instrument | None = None
         """Set only while the node's timings are being sampled."""
-        self.tracer: TracerPort | None = None
+        self.tracer = tracer
         self.is_leaving = False
         """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
         self.ended: str | None = None

@@ -30,7 +30,7 @@ from ..durable.rows.row_names import actor_of_row, class_of_row
 from ..durable.rows.value_format import ValueFormat
 from ..durable.workflows.history.format import RunDecoder, cancellations
 from ..durable.workflows.lifecycle.runner import CallMismatch, decode_call
-from ..node.options import hosted
+from ..node.hosting import hosted
 from ..node.sql_arguments import SQLArguments
 from ..stores import enqueued_items
 from .dry_replay import DryReplay, blocked

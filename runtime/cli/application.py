@@ -24,7 +24,8 @@ from ...discovery.sources.source import Seeds, Source
 from ...security.private import path_of
 from ..node.config_variable import VARIABLE, config_from_environment
 from ..node.node import Node
-from ..node.options import Options, sources_named
+from ..node.option_values import sources_named
+from ..node.options import Options
 
 if TYPE_CHECKING:
     from .up import Up

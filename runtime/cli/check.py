@@ -19,7 +19,7 @@ from ringcast.errors import ConfigError, StoreError
 from ...security.private import is_dry_run
 from ..logs.printable import as_json as json_line
 from ..logs.printable import on_lines
-from ..node.options import store_option
+from ..node.store_option import store_option
 from ..reports.wording import counted
 from ..run import run_on_new_loop
 from ..stores.backup_file import BackupSource

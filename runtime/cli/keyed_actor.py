@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from ..node.control import KEY_KINDS
+from ..node.actor_requests import KEY_KINDS
 
 
 def actor_arguments(command: Callable[..., Any]) -> Callable[..., Any]:

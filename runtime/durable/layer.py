@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ..transport import rpc
 from .backpressure.intake import Intakes
@@ -22,32 +22,67 @@ from .transactions.pools import ApplicationPools
 from .workflows.node_workflows import NodeWorkflows
 
 if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable
+
+    from ...actors.approvals import PendingApproval
+    from ...actors.ref import ActorRef
+    from ...discovery.partitions.ring import Key
     from ..activation.host import Host
+    from ..activation.placement.hosted_classes import HostedClass
     from ..stores import Store
+    from ..stores.interfaces import Loss
     from .access.node_store import NodeStore
+    from .inspection.admin import ShownActor
+    from .inspection.backlogs import ClassBacklog
+    from .outbox.from_sql import JsonReader
     from .outbox.relay import LocateActor, NodeRpc
+    from .retention.erasure import Erasure
     from .turn.participant import DurableFeature
+    from .workflows.handles.listing import FoundRun
+    from .workflows.operator_requests import OperatorRequests
+    from .workflows.run_queue.keeper import QueueKeeper
 
 
 class DurableLayer:
-    """The durable features of one run of a node."""
+    """The durable features of one instance of a node. The node and its reports use only the methods."""
 
     def __init__(
-        self, host: Host, store: NodeStore, node_calls: NodeRpc, locate: LocateActor, *, is_limited: bool
+        self,
+        host: Host,
+        store: NodeStore,
+        node_calls: NodeRpc,
+        locate: LocateActor,
+        *,
+        read_json: JsonReader,
+        is_limited: bool,
+        hosts_by_value: bool,
     ) -> None:
+        """Create the features. The store is opened by `start`, or when it is first needed.
+
+        Args:
+            host: Holds the activations.
+            store: The node's access to its store.
+            node_calls: Sends requests to other nodes.
+            locate: Finds the node of an actor.
+            read_json: Validates the arguments of a message that was sent from SQL.
+            is_limited: Whether the node has a limited credential instead of the cluster's secret.
+            hosts_by_value: Whether the node takes classes that are sent by value.
+        """
         self._host = host
         self.store = store
+
         intakes = Intakes(host)
         self.alarms = Alarms(host, store, intakes)
-        self.relay = OutboxRelay(host, store, intakes)
+        self.relay = OutboxRelay(host, store, intakes, read_json)
         self.runs = NodeWorkflows(host, store, self.alarms, self.relay)
         self.indexing = Indexing(host, store, node_calls.timeout)
         self.retention = Retention(host, store, self.runs, self.indexing)
-        self.enqueuing = Enqueuing(host, store, self.relay, node_calls)
+        self.enqueuing = Enqueuing(host, store, self.relay, node_calls, hosts_by_value=hosts_by_value)
         self.unsent = Unsent(host, store, self.relay, self.runs, self.enqueuing)
         self.backlogs = Backlogs(host, intakes, self.alarms, self.relay, self.enqueuing)
         self._orphans = Orphans(host, store)
         self._poll = Poll(host, store, self.runs, self.retention, self._orphans, self._on_poll)
+
         # A row is loaded in this order. Indexes come first, because they may need the row claimed again.
         self._features: list[DurableFeature] = [
             self.indexing,
@@ -64,6 +99,7 @@ class DurableLayer:
         store.call = node_calls.call
         store.on_open = self._begin
         self.relay.connect(node_calls, locate, is_limited=is_limited)
+
         node_calls.serve(rpc.SENDERS, self.unsent.senders)
         node_calls.serve(rpc.INDEXES, lambda name: self.indexing.indexes.standing(name))
         node_calls.serve(rpc.ERASE, self.retention.answer_erase)
@@ -88,10 +124,27 @@ class DurableLayer:
         for feature in self._features:
             feature.follow()
 
+    # ---- the node's life -------------------------------------------------------------------------
+
+    async def start(self, hosted: frozenset[str]) -> None:
+        """Start the store for these classes, and wait for the first attempt to create its SQL views and tables."""
+        await self.store.start(hosted)
+        await self.indexing.views_were_tried()
+        await self.enqueuing.was_prepared()
+
+    @property
+    def store_loss(self) -> Loss | None:
+        """How the store has lost data that this node had seen, or None if it has not."""
+        return self.store.failures.loss
+
     def look(self, hosted: frozenset[str]) -> None:
         """Follow a change of the classes that this node hosts."""
         self.store.look(hosted)
         self._follow()
+
+    def class_defined(self) -> None:
+        """Follow a new class that leaves the hosted names unchanged, as one that is sent by value does."""
+        self.enqueuing.follow()
 
     def view_changed(self) -> None:
         """Check the store against the new view, and take up the work of newly owned actors."""
@@ -111,3 +164,83 @@ class DurableLayer:
         if self.retention.collector is not None:
             await self.retention.collector.finish()
         await self.store.stop()
+
+    # ---- for the application ---------------------------------------------------------------------
+
+    async def enqueue(self, connection: object, method: Callable[..., Any], args: tuple[Any, ...], kwargs: Any) -> str:
+        """See `Node.send`."""
+        return await self.enqueuing.send(connection, method, args, kwargs)
+
+    async def erase(self, ref: ActorRef) -> bool:
+        """See `Node.erase`."""
+        return await self.retention.erase(ref)
+
+    def list_runs(self, cls: type[Any], status: object, after: object, limit: object) -> AsyncIterator[FoundRun]:
+        """See `Node.runs`."""
+        return self.runs.index.runs(cls, status, after, limit)
+
+    def list_approvals(
+        self, cls: type[Any], ref: Callable[[Any, Any], Any], after: object, limit: object
+    ) -> AsyncIterator[PendingApproval]:
+        """See `Node.approvals`. The handles get their refs from `ref`."""
+        return self.runs.approvals(cls, ref).after(after, limit)
+
+    # ---- for reports -----------------------------------------------------------------------------
+
+    def count_dead_lettered_runs(self) -> int:
+        """Return the number of this node's failed runs that wait for an operator."""
+        return sum(len(runs.dead_lettered) for runs in self.runs.failed.values())
+
+    def current_backlogs(self) -> list[ClassBacklog]:
+        """Return the stored work that waits for each class, largest first."""
+        return self.backlogs.current()
+
+    def stuck_messages(self, limit: int) -> list[dict[str, Any]]:
+        """Describe up to `limit` sent messages that were given up, or that hold up later ones."""
+        return self.unsent.troubles(limit)
+
+    def enqueued_backlog(self) -> tuple[int, float]:
+        """Return how many enqueued messages wait on this node, and the age of the oldest in seconds."""
+        return self.enqueuing.waiting()
+
+    def active_run_queues(self) -> list[QueueKeeper]:
+        """Return the queues behind ``concurrency=`` that this node serves."""
+        return self.runs.run_queues.keepers()
+
+    def unfinished_indexes(self) -> list[str]:
+        """Describe the indexes that are incomplete."""
+        return self.indexing.unfinished()
+
+    async def public_access_remedy(self) -> str | None:
+        """If every database role may call ``ringcast_send``, return what to do about it."""
+        return await self.enqueuing.public_access_remedy()
+
+    # ---- for operators; most nodes never need this code, so it is imported on first use ----------
+
+    async def query_states(self, actor_class: HostedClass, request: dict[str, Any]) -> dict[str, Any]:
+        """Answer a request to find or export the states of a class."""
+        from .inspection import queries
+
+        return await queries.answer(self.indexing.indexes, actor_class, request)
+
+    async def operate_on_unsent(self, what: str, ids: list[str] | None) -> dict[str, Any]:
+        """List, retry or drop undelivered messages; see `Unsent.answer`."""
+        return await self.unsent.answer(what, ids)
+
+    def stored_actor(self, actor_class: HostedClass, key: Key) -> ShownActor:
+        """Return the object that shows or deletes an actor's stored state."""
+        from .inspection.admin import ShownActor
+
+        return ShownActor(self.retention, actor_class, key)
+
+    def erasure_of(self, actor_class: HostedClass, key: Key) -> Erasure:
+        """Return an erasure of an actor that has not begun yet."""
+        from .retention.erasure import Erasure
+
+        return Erasure(self.retention, actor_class, key)
+
+    def run_requests(self, actor_class: HostedClass) -> OperatorRequests:
+        """Return the object that answers requests about the runs of a class."""
+        from .workflows.operator_requests import OperatorRequests
+
+        return OperatorRequests(self._host, self.store, self.runs, actor_class)

@@ -196,6 +196,15 @@ class PeerConnections:
         """Return whether a link's peer is an incarnation that the cluster has removed. It may not know that yet."""
         return 0 < link.incarnation <= self._removed.get(link.peer, 0)
 
+    def connected_addresses(self) -> set[tuple[str, int]]:
+        """Return the host and port at the other end of each link's connection."""
+        addresses: set[tuple[str, int]] = set()
+        for link in self.links.values():
+            transport = None if link.connection is None else link.connection.transport
+            if transport is not None and (name := transport.get_extra_info("peername")):
+                addresses.add(name[:2])
+        return addresses
+
     def stats(self) -> dict[str, int | float]:
         """Return the link counters by name."""
         links = self.links.values()

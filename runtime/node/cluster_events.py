@@ -55,7 +55,9 @@ class ClusterEvents:
         self._parts = parts
         self._on_view = on_view
         self._on_event = on_event
+        self._on_connection = on_connection
         self._on_failure = on_failure
+        self._stalls = stalls
         self._is_fencing = False
         self._deferred: deque[Callable[[], object]] = deque()
         """Callbacks from the membership thread that wait for the running fence to end."""
@@ -79,9 +81,7 @@ class ClusterEvents:
             on_fence=lambda why, me: self.from_thread(self._fence, me),
             on_view=lambda view: self.from_thread(self._install, view),
             on_event=lambda event: self.from_thread(self._publish, event),
-            on_connection=lambda sock, channel: (
-                stalls.accept(sock) if channel == WATCHDOG else self.from_thread(on_connection, sock, channel)
-            ),
+            on_connection=self._accept,
             on_failure=lambda error: self.from_thread(on_failure, error),
             admission=admission_of(config),
             archive=options.archive,
@@ -90,6 +90,8 @@ class ClusterEvents:
             trusts_refusal=config.trust_refused,
             config_digest=digest_of(options.split_brain),
         )
+
+        # The membership is made from the parts' features and gate, so they can learn of it only now.
         parts.peers.call_in_thread = self.membership.run_if_alive
         parts.groups.changed = self.membership.reshare
         parts.host.on_failure = on_failure
@@ -110,9 +112,17 @@ class ClusterEvents:
         else:
             decision()
 
+    def _accept(self, sock: socket.socket, channel: bytes) -> None:
+        """Pass on a new connection. Called on the membership's thread."""
+        if channel == WATCHDOG:  # it asks why the event loop is blocked, so it cannot wait for that loop
+            self._stalls.accept(sock)
+        else:
+            self.from_thread(self._on_connection, sock, channel)
+
     def _publish(self, event: Event) -> None:
         if isinstance(event, MemberJoined | MemberLeft | MemberLost):
             audit(_AUDITED[type(event)], node=self._parts.node_id, who=event.member.id, address=event.member.address)
+
         if isinstance(event, MemberSuspected):
             self._doubt(event.member)
         self._on_event(event)
@@ -120,11 +130,18 @@ class ClusterEvents:
     def _doubt(self, suspect: Member) -> None:
         """Keep new calls from the members on a machine that may have vanished, where calls wait out a takeover."""
         parts = self._parts
-        where = split_address(suspect.address)[0]
-        if parts.host.ended is None and (view := parts.host.view) is not None and is_decided_by_store(view):
-            for member in parts.host.members.values():
-                if split_address(member.address)[0] == where and (link := parts.peers.links.get(member.id)):
-                    link.doubt()
+        machine, _ = split_address(suspect.address)
+        host = parts.host
+        if host.ended is not None or host.view is None or not is_decided_by_store(host.view):
+            return
+
+        for member in host.members.values():
+            member_machine, _ = split_address(member.address)
+            link = parts.peers.links.get(member.id)
+            if member_machine == machine and link:
+                link.doubt()
+
+    # ---- views -----------------------------------------------------------------------------------
 
     def _install(self, view: View) -> None:
         if self._parts.host.ended is not None:
@@ -140,37 +157,47 @@ class ClusterEvents:
         """Give a view to every part. Order matters: routes before actors move, the registry before supervisors."""
         parts = self._parts
         host = parts.host
-        supervision = parts.supervision
-        me = view.member(parts.node_id)  # the membership's thread may have begun another run by now
+        me = view.member(parts.node_id)  # the membership's thread may be in a later incarnation by now
         assert me is not None, "a node receives only views that contain it"
-        parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
+        self._identify_as(me)
+
+        # Work out who owns what, and send new calls there.
         parts.ownership.shares = self.membership.shares
-        host.classes.install(view)
+        parts.classes.install(view)
         parts.checkpoints.view_changed(view)
         parts.ownership.view_changed()
         host.view_number = view.number
-        parts.router.routes.ping_after = parts.config.ping_after if is_decided_by_store(view) else math.inf
-        parts.router.routes.view_changed(view.number)
+        ping_after = parts.config.ping_after if is_decided_by_store(view) else math.inf
+        parts.router.view_changed(view.number, ping_after=ping_after)
+
+        # Release the actors that belong elsewhere, and take up the work of those that now belong here.
         host.release_moved()
-        parts.registry.install(view)
-        supervision.absent_children.view_changed()
+        parts.supervision.install(view)
         if me.leaving and not host.is_leaving:  # the node's credential has expired
             host.release_spawned()
         parts.durable.view_changed()
         host.view_installed()
+
+        # Update the links, and then the parts that talk to other members through them.
         parts.peers.install(view)
         parts.peers.dial_out()
-        supervision.watchers.view_changed(view)
-        supervision.watched.view_changed(view)
-        supervision.watch_backups.view_changed(view)
-        supervision.stop_exchange.view_changed(view)
-        supervision.revival.view_changed(view)
+        parts.supervision.view_changed(view)
         for service in parts.services:
             service.view_changed(view)
-        parts.incoming.early.view_changed()
+
+        # Deliver the messages of peers that had this view first.
+        parts.incoming.view_changed()
+
+    def _identify_as(self, me: Member) -> None:
+        """Set the identity with which new connections introduce this node."""
+        peers = self._parts.peers
+        peers.incarnation = me.incarnation
+        peers.address = me.address
+
+    # ---- fences and the lease --------------------------------------------------------------------
 
     def _fence(self, me: Member) -> None:
-        """End this run of the node: its activations stop, and their pending effects are dropped.
+        """End this incarnation of the node: its activations stop, and their pending effects are dropped.
 
         With many activations this takes several slices. Meanwhile the gate stays shut, and later decisions wait.
         """
@@ -191,7 +218,8 @@ class ClusterEvents:
         finally:  # also if the node stops: a deferred connection must be closed
             self._is_fencing = False
             while self._deferred and not self._is_fencing:
-                self._deferred.popleft()()
+                decision = self._deferred.popleft()  # it may begin another fence
+                decision()
 
     def _fence_parts(self, me: Member) -> Job:
         parts = self._parts
@@ -199,19 +227,18 @@ class ClusterEvents:
         yield from fence_activations(parts.host)
         if parts.host.ended is not None:
             return
-        parts.peers.incarnation, parts.peers.address = me.incarnation, me.address
-        parts.supervision.watch_backups.fenced()
-        parts.supervision.watchers.fenced()
-        parts.supervision.watched.fenced()
-        parts.registry.fenced()
+
+        self._identify_as(me)
+        parts.supervision.fenced()
         parts.checkpoints.fenced()
-        parts.router.recovery.fenced()
-        parts.router.reply_to.give_up()
+        parts.router.fenced()
         for link in [*parts.peers.links.values(), *parts.client_listener.links]:
             link.give_up()
         parts.lease_watch.fenced()
         for service in parts.services:
             service.fenced()
+
+        # Nothing of the old incarnation is left, so the new one may serve.
         parts.gate.passed()
         parts.lease_watch.leased()
 

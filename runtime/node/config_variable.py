@@ -33,22 +33,30 @@ def config_from_environment(*settings: str) -> NodeConfig:
     Raises:
         ConfigError: If a name is unknown or a value is invalid.
     """
-    text = re.sub(r"\s*=\s*", "=", ",".join([variable(VARIABLE) or "", *settings]))
-    return NodeConfig(**dict(map(_field, text.replace(",", " ").split())))
+    text = ",".join([variable(VARIABLE) or "", *settings])
+    text = re.sub(r"\s*=\s*", "=", text)  # all remaining spaces separate settings
+    fields = dict(_field(setting) for setting in text.replace(",", " ").split())
+    return NodeConfig(**fields)
 
 
 def _field(setting: str) -> tuple[str, Any]:
     name, equals, text = setting.partition("=")
     if not equals:
         raise ConfigError(f"--config or {VARIABLE}: {setting!r} is not of the form name=value")
+
     hints = get_type_hints(NodeConfig)
-    if (name := name.replace("-", "_")) not in hints:
+    name = name.replace("-", "_")
+    if name not in hints:
         close = difflib.get_close_matches(name, hints, 1)
         advice = f"did you mean {close[0]}?" if close else f"there are {', '.join(hints)}"
         raise ConfigError(f"--config or {VARIABLE}: NodeConfig has no field {name!r}; {advice}")
+
+    # The first type of a union says how the text is read.
     kind, *others = get_args(hints[name]) or [hints[name]]
+    if type(None) in others and text.lower() == "none":
+        return name, None
     try:
-        return name, None if type(None) in others and text.lower() == "none" else _value(kind, text)
+        return name, _value(kind, text)
     except (ValueError, KeyError, ImportError, AttributeError):
         takes = _TAKES.get(kind, "MODULE:NAME, the place of the value in your code")
         raise ConfigError(f"--config or {VARIABLE}: {name} takes {takes}, not {text!r}") from None
@@ -59,7 +67,8 @@ def _value(kind: object, text: str) -> Any:
         return _SWITCHES[text.lower()]
     if kind is int:
         number = text.lower().rstrip("kmgib")
-        return int(number) * _UNITS[text[len(number) :].lower()]
+        unit = text[len(number) :].lower()
+        return int(number) * _UNITS[unit]
     if kind is float:
         return float(text)
     return text if kind is str else pkgutil.resolve_name(text)

@@ -42,16 +42,21 @@ class CpuLimit:
             if quota != self._quota:
                 self._samples.clear()
                 self._quota = quota
+
         total = self._total()
         if total is None:
             self.throttled = 0.0
             return
+
         samples = self._samples
         samples.append((now, total))
         while len(samples) > 2 and now - samples[1][0] >= WINDOW:
             samples.popleft()
+
         began, total_then = samples[0]
-        self.throttled = min(max(total - total_then, 0.0) / max(now - began, WINDOW_LEAST), 1.0)
+        throttled_seconds = max(total - total_then, 0.0)
+        seconds = max(now - began, WINDOW_LEAST)
+        self.throttled = min(throttled_seconds / seconds, 1.0)
 
     def throttled_since_sample(self) -> float:
         """Return the seconds since the last sample that belong to periods in which the limit was reached."""

@@ -75,6 +75,7 @@ class Executor(TaskExecutor):
         self._process = os.getpid()
         self._has_started = False
         self._served_at = monotonic()
+
         started: concurrent.futures.Future[Dispatcher] = concurrent.futures.Future()
         self._must_leave: concurrent.futures.Future[None] = concurrent.futures.Future()
         self._thread = threading.Thread(target=self._run, args=(started,), name="ringcast-executor", daemon=True)
@@ -84,6 +85,7 @@ class Executor(TaskExecutor):
         except BaseException:
             self._leave()
             raise
+
         self._has_started = True
         atexit.register(self._at_exit)
         self.__enter__()  # joblib also finds one that is used without a block, as in a notebook
@@ -108,9 +110,12 @@ class Executor(TaskExecutor):
             atexit.unregister(self._at_exit)
 
     def _at_exit(self) -> None:
-        if self._process != os.getpid():
+        if self._process != os.getpid():  # a forked child inherits the exit handler, but not the thread
             return
-        if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) and not hasattr(sys, "ps1"):
+
+        was_interrupted = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+        is_interactive = hasattr(sys, "ps1")
+        if was_interrupted and not is_interactive:
             self.abort()  # Ctrl-C has ended the program
         self._post(lambda: self._dispatcher.loop.call_later(QUIET_SECONDS, self._say_what_remains))
         self.shutdown()
@@ -151,7 +156,10 @@ class Executor(TaskExecutor):
             or not (self._futures or self._maps)
         ):
             self._served_at = monotonic()
-        elif (waited := monotonic() - self._served_at) >= STRANDED_TIMEOUTS * node._parts.config.ask_timeout:
+            return
+
+        waited = monotonic() - self._served_at
+        if waited >= STRANDED_TIMEOUTS * node._parts.config.ask_timeout:
             why = (
                 f"the cluster of this executor is gone: node {node.id} has had no lease for {waited:.0f} s, so it "
                 f"ends. Start the other nodes and the program again, or raise NodeConfig.ask_timeout to wait longer"

@@ -15,8 +15,10 @@ from ringcast._timing.clock import monotonic
 
 SATURATED = 0.8
 """The fraction of a core from which the loop counts as saturated."""
-INTERVAL, PAUSE = 0.025, 0.00005
-"""Seconds between pauses, and of each. A pause must outlast another thread's wake-up."""
+INTERVAL = 0.025
+"""Seconds between pauses."""
+PAUSE = 0.00005
+"""Seconds of each pause, which must outlast another thread's wake-up."""
 
 
 def is_saturated(cpu_seconds: float, seconds: float) -> bool:

@@ -1,4 +1,4 @@
-"""`client_listener`: puts the HTTP gateway together for a node or a client."""
+"""`gateway`: puts the HTTP gateway together for a node or a client."""
 
 from __future__ import annotations
 
@@ -69,6 +69,7 @@ def gateway(
         raise ConfigError(f"the gateway takes a Node or a Client first, not {node!r}")
     if not isinstance(security_scheme, Mapping) or "type" not in security_scheme:
         raise ConfigError(f"security_scheme={security_scheme!r}: it takes an OpenAPI security scheme, such as {BEARER}")
+
     if isinstance(node, Client):
         backend: ClientBackend | NodeBackend = ClientBackend(node)
     else:

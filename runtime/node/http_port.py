@@ -34,15 +34,17 @@ def vitals_of(instance: NodeInstance) -> Vitals:
     """Read the state of a node's instance. Thread-safe."""
     state = instance.state
     is_alive = instance.has_membership and not instance.watchdog.has_given_up
+
     reasons = [] if is_alive else ["the node has given itself up"]
     if state != "running":
         reasons.append(_NOT_RUNNING[state])
-    elif (loss := instance.parts.store.failures.loss) is not None:
+    elif (loss := instance.parts.durable.store_loss) is not None:
         reasons.append(f"the node's store was {loss}, so it can save nothing")
     elif not instance.is_ready and instance.membership.waiting_reason.is_for_path:
         reasons.append(_FOR_PATH)
     elif not instance.is_ready:
         reasons.append(_FOR_STORE if instance.membership.waiting_reason.is_for_row else _FOR_MAJORITY)
+
     loop = instance.loop if state in ("running", "leaving") else None
     return Vitals(is_alive, reasons, instance.watchdog.stall, loop, instance.reports, instance.parts.node_calls)
 
@@ -84,8 +86,12 @@ class HttpPort:
         option = self._option
         access = DashboardAccess(option.token, is_public=not is_loopback(option.host), node=lambda: instance.id)
         app = operations_app(partial(vitals_of, instance), access, port_identity=option.features.get(FEATURE))
-        if is_shared := option.port != 0 and is_worker():
+
+        # The workers of one web server all have the same options, and so the same port.
+        is_shared = option.port != 0 and is_worker()
+        if is_shared:
             self._reservation.enter_context(reserved(option.host, option.port, instance.options.cluster))
+
         host = reachable_host(option.host, instance.options.advertise)
         try:
             self._server = Server(app, listen(host, option.port, is_shared=is_shared and CAN_SHARE_PORTS))

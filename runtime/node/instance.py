@@ -1,12 +1,12 @@
 """`NodeInstance`: one life of a node, from before it joins until it has left.
 
-A run starts once. A node that starts again, in another `lifespan` or in a forked child, makes a new one, so nothing
-here is ever reset. The order of the steps in `_join`, `_hand_over` and `_end` matters.
+An instance starts once. A node that starts again, in another `lifespan` or in a forked child, makes a new one, so
+nothing here is ever reset. The order of the steps in `_join`, `hand_over` and `_end` matters.
 
     new ─> starting ─> running ─> leaving ─> stopped
 
-A run that never starts, or cannot join, goes straight to ``stopped``. In a forked child, a run that was under way is
-``inherited``: it belongs to the parent.
+An instance that never starts, or cannot join, goes straight to ``stopped``. In a forked child, an instance that was
+under way is ``inherited``: it belongs to the parent.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ import contextlib
 import os
 import socket
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Literal
 
 from ringcast._timing.cancellation import shielded
-from ringcast._timing.clock import monotonic, real_time
+from ringcast._timing.clock import real_time
 from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ringcast.logger import get_logger
@@ -35,14 +35,15 @@ from ...discovery.lease_gate import NEVER
 from ...discovery.member import Event, ViewChanged
 from ...security.channels import CLIENTS, CONTROL, LINKS
 from ..activation.placement.hosted_classes import hosting_features
-from ..durable.early_release import release_idle
 from ..reports.reports import Reports
 from ..reports.stalls import StallServer
 from ..stores.interfaces import Loss
 from .assembly import Parts
 from .cluster_events import ClusterEvents
-from .control import Control, ControlledNode
-from .options import hosted
+from .control import Control
+from .handover import hand_over, wait_out_lease_gap
+from .hosting import hosted
+from .node_requests import ControlledNode, NodeRequests
 from .pending_work import reporting_pending_work
 from .providers import Providers
 from .row_use import open_row
@@ -59,9 +60,6 @@ if TYPE_CHECKING:
     from .options import Options
 
 State = Literal["new", "starting", "running", "leaving", "stopped", "inherited"]
-
-STOP_NOTICE_TIMEOUT = 1.0
-"""Seconds a leaving node waits for its peers to acknowledge which of its actors have stopped."""
 
 ROLLBACK_GRACE = 30.0
 """Seconds between finding the store rolled back and leaving, in which a platform can turn the traffic away."""
@@ -80,15 +78,21 @@ def _nothing() -> None:
     """Do nothing. Stands in for a callback that is not set."""
 
 
+def _is_being_cancelled() -> bool:
+    """Return whether the running task was asked to cancel, as by Ctrl-C."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
+
+
 class NodeInstance:
     """The parts and the state of one life of a node.
 
     Attributes:
-        process: The id of the process that made the run.
+        process: The id of the process that made the instance.
         changed: Set at each view, when the lease begins, and when the node has left.
-        has_ended: Whether the run has started, and all of it has stopped again.
+        has_ended: Whether the instance has started, and all of it has stopped again.
         has_membership: False once the membership has failed.
-        on_lost: Called when the run has ended although the application did not ask for it. None calls nobody.
+        on_lost: If set, called when the instance has ended although the application did not ask for it.
     """
 
     def __init__(
@@ -98,10 +102,10 @@ class NodeInstance:
 
         Args:
             node: What operators see and drain. An application's subclass may add to its `stats` or its `leave`.
-            options: The settings, with this run's identity.
-            router: Outlives the run, because refs are bound to it.
-            shared: Outlives the run, because the handles of shared objects are bound to it.
-            dead_letters: Outlives the run, because the application may read it afterwards.
+            options: The settings, with this instance's identity.
+            router: Outlives the instance, because refs are bound to it.
+            shared: Outlives the instance, because the handles of shared objects are bound to it.
+            dead_letters: Outlives the instance, because the application may read it afterwards.
         """
         self.options = options
         self.id = options.trust.node_id
@@ -112,23 +116,29 @@ class NodeInstance:
         self.has_membership = True
         self.on_lost: Callable[[], None] | None = None
         self.log = get_logger("ringcast").bind(node=self.id)
+
         self._node = node
         self._router = router
         self._config = options.config
         self._dead_letters = dead_letters
-        self._left: asyncio.Task[None] | None = None
+
+        self._leaving: asyncio.Task[None] | None = None
         self._first_view: asyncio.Future[None] | None = None
-        self._has_begun = asyncio.Event()
+        self._start_finished = asyncio.Event()
+        """Set when `start` has succeeded or failed."""
         self._failure: BaseException | None = None
         """The error because of which the node has stopped by itself."""
         self._stop_serving: list[asyncio.Event] = []
         """One event for each caller of `serve_forever`."""
         self._loop_changes = contextlib.ExitStack()
+        """Undoes the changes that the node makes to its event loop."""
         self.forget_definitions: Callable[[], None] = _nothing
+        """Ends the notifications about newly defined actor classes."""
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
+        """A queue for each iterator of `events` that is still referenced. None ends the iteration."""
         self.http: HttpPort | None = None if options.http is None else options.http.new_port()
         self.providers = Providers(options.provide, self.id, lambda: self.loop.call_soon(self._provider_lost))
-        self.parts = parts = Parts(
+        parts = Parts(
             options,
             router,
             shared,
@@ -136,9 +146,13 @@ class NodeInstance:
             provided=self.providers.values,
             is_wanted=lambda actor: self.is_running and actor.name in self._hosted(),
         )
+        self.parts = parts
         self._host = parts.host
+
+        # The instance owns the parts, and these two report back to it.
         parts.store.failures.on_loss = self._store_lost
         parts.lease_watch.on_leased = self.changed.set
+
         self.watchdog = Watchdog(self.id, self._config.slow_turn, self._config.stuck_after, self.give_up)
         self.cluster_events = ClusterEvents(
             parts,
@@ -150,7 +164,8 @@ class NodeInstance:
         )
         self.membership = self.cluster_events.membership
         self.reports = Reports(node, parts, self.membership, self.watchdog.longest_stall)
-        self.control = Control(node, self._host, self.reports, options.trust, self.membership, self._config)
+        self._requests = NodeRequests(node, self._host, self.reports, options.trust, self.membership)
+        self.control = Control(self._requests, options.trust, self._config)
 
     @property
     def is_running(self) -> bool:
@@ -160,7 +175,12 @@ class NodeInstance:
     @property
     def is_ready(self) -> bool:
         """See `Node.ready`."""
-        return self.is_running and self.parts.gate.is_open and self.parts.store.failures.loss is None
+        return self.is_running and self.parts.gate.is_open and self.parts.durable.store_loss is None
+
+    @property
+    def was_drained(self) -> bool:
+        """See `Node.was_drained`."""
+        return self._requests.was_told_to_leave
 
     # ---- starting and leaving --------------------------------------------------------------------
 
@@ -168,6 +188,7 @@ class NodeInstance:
         """See `Node.start`."""
         if self.state != "new":
             raise NodeStopped(f"node {self.id} is {self.state}: a node starts once, make a new one", certainty=NOT_SENT)
+
         self.state = "starting"
         self.loop = asyncio.get_running_loop()
         self._loop_changes.enter_context(real_time(self.loop))
@@ -175,55 +196,67 @@ class NodeInstance:
         self.parts.bind(self.loop)
         for warning in start_warnings(self.options):
             self.log.warning(warning)
+
         self._first_view = self.loop.create_future()
         classes = self._hosted()
         self.membership.update(hosts=classes, describe=hosting_features)
-        self._joining = joining = asyncio.ensure_future(self._join(classes, self._first_view))
+        joining = asyncio.ensure_future(self._join(classes, self._first_view))
+        self._joining = joining  # a task of its own, so that `leave` or a signal can cancel it
         try:
             with on_stop_signal(joining.cancel):
                 await joining
         except BaseException:
             await self._end(f"node {self.id} could not start")
             self.has_ended = True
-            self._has_begun.set()
-            task = asyncio.current_task()
-            if joining.cancelled() and not (task is not None and task.cancelling()):
+            self._start_finished.set()
+            if joining.cancelled() and not _is_being_cancelled():
                 what = f"node {self.id} was told to leave before it had joined"
                 raise NodeStopped(what, certainty=NOT_SENT) from None
             raise
-        self.forget_definitions = on_defined(self._class_defined)
-        self._class_defined()  # announce classes that were defined while joining
-        self.watchdog.start(self.loop, self._host.runners.forget_turns, self.reports.mark, self._host.wall_clock.check)
-        self._host.background(self._leave_with_loop())
-        self._host.background(self._follow_trust())
-        self._router.stopped = None
-        serve_unpickled_refs(self._router, self.options.cluster, self._host.classes)
-        self.state = "running"
-        self.parts.durable.view_changed()  # fire reminders that came due before actors could run here
-        self._has_begun.set()
-        kinds = self._host.classes
-        where = {"cluster": self.options.cluster, "address": self.membership.address}
-        if kinds.stands_by:
-            self.log.info("node stands by", **where)
-        else:
-            assert kinds.view is not None, "`_join` has waited for it"
-            self.log.info("node has joined", **where, view=kinds.view.number)
+
+        self._begin_serving()
+        self._log_start()
 
     async def _join(self, classes: frozenset[str], first_view: asyncio.Future[None]) -> None:
-        if self.http is not None:
+        """Open what actors need, and then become a member, because calls may arrive from that moment on."""
+        if self.http is not None:  # first, so that probes are answered during the other steps
             self.http.open(self)
         await self.providers.open()
-        await self.parts.store.start(classes)
-        await self.parts.durable.indexing.views_were_tried()
-        await self.parts.durable.enqueuing.was_prepared()
+        await self.parts.durable.start(classes)
         row = await open_row(self.options, self.parts.profile, self.parts.store)
         if await self.parts.checkpoints.load():
             self.membership.wait_longer_for_address()
+
         await self.membership.start(row)
         await first_view
         with contextlib.suppress(TimeoutError):  # the node is a member even if no majority grants a lease yet
             async with asyncio.timeout(self.parts.profile.lease):
                 await self.parts.lease_watch.first.wait()
+
+    def _begin_serving(self) -> None:
+        """Start the background work of a member, and accept the application's calls."""
+        host = self._host
+        self.forget_definitions = on_defined(self._class_defined)
+        self._class_defined()  # announce classes that were defined while joining
+
+        self.watchdog.start(self.loop, host.runners.forget_turns, self.reports.mark, host.wall_clock.check)
+        host.background(self._leave_with_loop())
+        host.background(self._follow_trust())
+
+        self._router.stopped = None
+        serve_unpickled_refs(self._router, self.options.cluster, host.classes)
+        self.state = "running"
+        self.parts.durable.view_changed()  # fire reminders that came due before actors could run here
+        self._start_finished.set()
+
+    def _log_start(self) -> None:
+        where = {"cluster": self.options.cluster, "address": self.membership.address}
+        if self.parts.classes.stands_by:
+            self.log.info("node stands by", **where)
+        else:
+            view = self._host.view
+            assert view is not None, "`_join` has waited for it"
+            self.log.info("node has joined", **where, view=view.number)
 
     async def serve_forever(self) -> None:
         """See `Node.serve_forever`."""
@@ -237,6 +270,7 @@ class NodeInstance:
                 self._stop_serving.remove(stop)
         if self.state == "stopped":
             await self.leave()  # waits for the rest of the cleanup
+
         if self._failure is not None:
             what = f"node {self.id} has failed: {self._failure}; start the process again"
             raise NodeStopped(what, certainty=NOT_SENT, node=self.id) from self._failure
@@ -245,119 +279,96 @@ class NodeInstance:
         """See `Node.leave`."""
         if self.state == "inherited":  # the node belongs to the parent process, and keeps running there
             return
-        if self._left is not None:  # the state may be "stopped" while cleanup is still running
-            await shielded(self._left)
+        if self._leaving is not None:  # the state may be "stopped" while cleanup is still running
+            await shielded(self._leaving)
             return
         if self.state in ("new", "stopped"):
             self.state = "stopped"
             return
+
         self._router.require_loop("leave")
         if self.state == "starting":
             self._joining.cancel()
-            await self._has_begun.wait()
+            await self._start_finished.wait()
             if not self.is_running:
                 return
-        if self._left is None:
-            task = asyncio.current_task()
-            is_interrupted = task is not None and task.cancelling() > 0
-            self._left = asyncio.ensure_future(self._leave(self._config.drain_timeout, is_interrupted=is_interrupted))
-        await shielded(self._left)
+
+        if self._leaving is None:  # another caller may have begun during the wait above
+            steps = self._leave(self._config.drain_timeout, is_interrupted=_is_being_cancelled())
+            self._leaving = asyncio.ensure_future(steps)
+        await shielded(self._leaving)
 
     async def _leave_with_loop(self) -> None:
         """Stop the node when all tasks are cancelled: `asyncio.run` does that at its end, and at a second Ctrl-C."""
         with contextlib.suppress(asyncio.CancelledError):
             await self.loop.create_future()
-        leaving = self._left
+
+        leaving = self._leaving
         task = asyncio.current_task()
         assert task is not None
         task.uncancel()  # or `asyncio.timeout` would raise `CancelledError`
         if self.state == "stopped":
             self._host.runners.close()
         elif self.state != "inherited" and (leaving is None or leaving.cancelling()):
-            self._left = task
+            self._leaving = task
+
+            # A leave that was itself cancelled means a second Ctrl-C, so nothing more is waited for.
             await self._leave(0.0, limit=EXIT_TIMEOUT if leaving is None else 0.0)
 
     async def _leave(self, max_wait: float, *, limit: float | None = None, is_interrupted: bool = False) -> None:
+        """Hand over and stop.
+
+        Args:
+            max_wait: Seconds for each step of the handover.
+            limit: Seconds for the whole handover, or None for no such limit.
+            is_interrupted: Whether the program was interrupted, so that somebody is probably waiting for it to end.
+        """
         self.state = "leaving"
         if self.has_membership and max_wait:
-            await self._outwait_gap(max_wait / 3)  # the rest of a leave without the store takes long too
+            # Only a third, because the remaining steps are also slow while the store is unavailable.
+            await wait_out_lease_gap(self.parts, max_wait / 3)
+
         self._host.is_leaving = True
         self.forget_definitions()
         self.forget_definitions = _nothing
+
         if self.has_membership:
             with reporting_pending_work(self._host, max_wait, is_interrupted=is_interrupted):
                 try:
                     async with asyncio.timeout(limit):
-                        await self._hand_over(max_wait)
+                        await hand_over(self.parts, self.membership, max_wait)
                 except TimeoutError:
                     self.parts.lease_watch.end()
         else:  # membership has failed, so there is no lease or view for a handover
             self.parts.lease_watch.end()
             await asyncio.gather(self._host.drain(0.0), self.parts.client_listener.leave(0.0))
+
         await self._end(f"node {self.id} has left its cluster")
         self.watchdog.stop()
         for queue in self._events:
             queue.put_nowait(None)
         self.changed.set()
         self.has_ended = True
+
         repeated_lines.flush(self.id)
         self.log.info("node has left")
-        if self.on_lost is not None and (self._failure is not None or self.control.was_told_to_leave):
+        if self.on_lost is not None and (self._failure is not None or self.was_drained):
             self.on_lost()
-
-    async def _outwait_gap(self, seconds: float) -> None:
-        """Where calls wait out a gap in the lease, stay while messages wait here. No other node could take them now."""
-        watch = self.parts.lease_watch
-        end = monotonic() + seconds
-
-        def is_needed() -> bool:
-            is_gap = watch.first.is_set() and watch.waits_out_gaps() and not watch.gate.is_open
-            return is_gap and monotonic() < end and any(cell.queue for cell in self._host.walk())
-
-        if is_needed():
-            self.log.info("node waits for its lease before it leaves, because messages wait here", at_most=seconds)
-        while is_needed():  # noqa: ASYNC110  each of its parts changes without an event
-            await asyncio.sleep(0.25)
-
-    async def _hand_over(self, max_wait: float) -> None:
-        """Drain turns and hand actors over, allowing `max_wait` seconds per step. Then leave the view."""
-        parts = self.parts
-        services = self.parts.services[::-1]
-        if max_wait:
-            await release_idle(self._host)
-        for service in services:
-            await service.prepare_to_leave(max_wait)
-        with contextlib.suppress(Exception):
-            await self.membership.announce_leaving()
-        drained: Awaitable[object] = self._host.drain(max_wait)
-        for service in services:
-            drained = service.drain(max_wait, drained)
-        await drained
-        await parts.supervision.wait_for_handover(max_wait)
-        parts.supervision.locator.hand_over()
-        await parts.checkpoints.hand_over(max_wait)
-        for service in services:
-            await service.leave(max_wait)
-        await parts.node_calls.posted(STOP_NOTICE_TIMEOUT)
-        if parts.lease_watch.is_long_lost:
-            max_wait = 0.0  # the other members are out of reach, so nothing more gets to them
-        await parts.peers.wait_for_silent(max_wait)
-        await parts.peers.wait_until_sent(max_wait)
-        parts.lease_watch.end()
-        released = monotonic()
-        await self.membership.release()
-        await parts.peers.wait_for_byes(max_wait, monotonic() - released)
 
     async def _end(self, why: str) -> None:
         """Stop every part and background task."""
         self.state = "stopped"
         for stop in self._stop_serving:
             stop.set()
+
+        # Refuse new work, and fail what still waits.
         self._router.stop(why)
         self._host.end(why)
         self.parts.registry.stop()
         for service in reversed(self.parts.services):
             await service.stop(why)
+
+        # End the connections and tasks before closing what they use.
         await self.parts.peers.stop()
         await self._host.stop_background(self._config.drain_timeout)
         await self.parts.durable.stop()
@@ -377,7 +388,10 @@ class NodeInstance:
         return self._events_in(queue)
 
     async def _events_in(self, queue: asyncio.Queue[Event | None]) -> AsyncIterator[Event]:
-        while (self.state != "stopped" or not queue.empty()) and (event := await queue.get()) is not None:
+        while self.state != "stopped" or not queue.empty():
+            event = await queue.get()
+            if event is None:
+                return
             yield event
 
     def stats(self) -> dict[str, int | float]:
@@ -418,17 +432,24 @@ class NodeInstance:
         # Peers may receive the view that admits this node before this node does.
         if channel == LINKS:
             parts.peers.incarnation = parts.peers.incarnation or self.membership.me.incarnation
-        take = {LINKS: parts.peers.accept, CONTROL: self.control.serve, CLIENTS: parts.client_listener.accept}[channel]
+        handlers = {
+            LINKS: parts.peers.accept,
+            CONTROL: self.control.serve,
+            CLIENTS: parts.client_listener.accept,
+        }
+        handle = handlers[channel]
 
         def close(_: object) -> None:
             sock.close()
 
         async def serve() -> None:
             task.remove_done_callback(close)
-            await take(sock)
+            await handle(sock)
 
         task = self._host.background(serve())
         task.add_done_callback(close)  # for a task that is cancelled before it starts
+
+    # ---- failures that stop the node -------------------------------------------------------------
 
     def _membership_failed(self, error: BaseException) -> None:
         self.log.critical("the membership has failed, so this node stops", exc_info=error)
@@ -449,6 +470,7 @@ class NodeInstance:
         if loss == "replaced":  # after a restart, all nodes would serve an empty store as if nothing had happened
             self.log.critical("the store is another one, so this node is not ready", error=error.args[0])
             return
+
         what = f"the store has lost saves, so this node is not ready, and stops in {ROLLBACK_GRACE:.0f} s"
         self.log.critical(what, error=error.args[0])
         self.loop.call_later(ROLLBACK_GRACE, self._fail, error, context=Context())
@@ -471,24 +493,22 @@ class NodeInstance:
             return
         self.state = "inherited"
         self.forget_definitions()
-        router = self._router
-        gate = self.parts.gate
-        router.stopped = self.fork_explanation
-        router.routes.invalidate()  # makes every ref check `router.stopped`
-        gate.until = NEVER
+
+        self._router.forked(self.fork_explanation)
+        self.parts.gate.until = NEVER
         self.parts.lease_watch.forked(self.fork_explanation)
+
+        # The node's sockets are recognized by their addresses.
         peers = {split_address(member.address) for member in self._host.members.values()}
-        for link in self.parts.peers.links.values():
-            transport = None if link.connection is None else link.connection.transport
-            if transport is not None and (name := transport.get_extra_info("peername")):
-                peers.add(name[:2])
+        peers |= self.parts.peers.connected_addresses()
         address = self.membership.me.address  # empty until the node listens
-        leave_to_parent(self.loop, split_address(address)[1] if address else None, peers)
+        own_port = split_address(address)[1] if address else None
+        leave_to_parent(self.loop, own_port, peers)
         self.membership.forked()
 
     @property
     def fork_explanation(self) -> str:
-        """Why a forked child cannot use this run, and what to do."""
+        """Why a forked child cannot use this instance, and what to do."""
         return (
             f"node {self.id} runs in process {self.process}, and process {os.getpid()} was forked from "
             f"that: `async with node:` makes this one a member of its own, and a new Client calls without being one"
@@ -522,8 +542,11 @@ class NodeInstance:
 
     def _update_hosts(self) -> None:
         names = self._hosted()
-        if self.state == "running" and names != self.membership.me.hosts:
+        if not self.is_running:
+            return
+
+        if names != self.membership.me.hosts:
             self.membership.update(hosts=names, describe=hosting_features)
             self.parts.durable.look(names)
-        elif self.state == "running":  # a class that is sent by value changes no name
-            self.parts.durable.enqueuing.follow()
+        else:
+            self.parts.durable.class_defined()

@@ -1,7 +1,7 @@
 """`Node`: one member of a cluster, as the application sees it.
 
 A node is its `Options` and one `NodeInstance`, which holds all state that changes while it runs. Only what the
-application may hold on to outlives a run: refs, handles of shared objects, and dead letters.
+application may hold on to outlives an instance: refs, handles of shared objects, and dead letters.
 
 Actors and links run on the application's event loop. Membership runs on its own thread, and passes views, events and
 accepted sockets to that loop in order.
@@ -54,7 +54,8 @@ from ..shared.shared import Shared
 from ..stores import Store
 from ..tasks.api import TaskMethods
 from ..tasks.dispatch.dispatcher import Dispatcher
-from .assembly import Parts, new_router
+from .assembly import Parts
+from .core import new_router
 from .instance import NodeInstance
 from .options import Options, options
 from .renewal import renewed
@@ -168,6 +169,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             known = "cluster, listen, advertise, discovery, hosts, labels, config, secret, tls, authorize, store"
             more = "data_dir, expect, bootstrap, split_brain, http, http_token, provide, carry, middleware"
             raise ConfigError(f"Node has no option {option!r}; it takes {known}, {more}")
+
         set_up_logs()
         check_audit_log()
         settings = options(
@@ -192,6 +194,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             carry=carry,
             middleware=middleware,
         )
+
+        # The application holds on to these three, directly or through refs and handles, so all instances share them.
         self.dead_letters = DeadLetters(settings.config.dead_letters, settings.trust.node_id)
         self._router = new_router(settings.config)
         self._shared = Shared()
@@ -227,7 +231,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
 
     @property
     def _classes(self) -> HostedClasses:
-        return self._instance.parts.host.classes
+        return self._instance.parts.classes
 
     @property
     def _membership(self) -> Membership:
@@ -330,6 +334,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         values = self._instance.providers.values
         if name is not None and name in values:
             return cast(A, values[name])
+
         if name not in self._options.provide:
             has = ", ".join(self._options.provide) or "nothing"
             raise ConfigError(f"node {self.id} does not provide {name or repr(key)}; Node(provide=…) gives it {has}")
@@ -337,7 +342,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             raise ConfigError(f"{name} is not open yet: in Node(provide=…), list it before the providers that use it")
         self._refuse("provided")
 
-    # ---- actors --------------------------------------------
+    # ---- actors ----------------------------------------------------------------------------------
 
     def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
         """Return a ref to a keyed actor, typed as its class.
@@ -351,7 +356,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         Raises:
             TypeError: If `cls` is not an actor class or needs arguments, or `key` has an unsupported type.
         """
-        ref: ActorT = self._instance.parts.host.classes.ref(cls, key)
+        ref: ActorT = self._instance.parts.classes.ref(cls, key)
         return ref
 
     async def send(self, connection: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
@@ -377,7 +382,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             StoreError: If the arguments take more than `NodeConfig.max_state_bytes`.
         """
         refuse_between_steps("send()", "send inside a step")
-        return await self._parts.durable.enqueuing.send(connection, method, args, kwargs)
+        return await self._parts.durable.enqueue(connection, method, args, kwargs)
 
     async def spawn(
         self,
@@ -400,7 +405,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If this node is not running.
         """
         self._require_running("spawn")
-        return cast(A, await self._parts.supervision.spawner.spawn(props, name, restart, on, None))
+        return cast(A, await self._parts.supervision.spawn(props, name, restart, on, None))
 
     async def supervise(self, cls: type[SupervisorT], name: str | None = None) -> SupervisorT:
         """Start a supervisor and its children once per cluster, and return the supervisor's ref.
@@ -417,7 +422,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If this node is not running.
         """
         self._require_running("supervise")
-        return cast(SupervisorT, await self._parts.supervision.spawner.supervise(unsubscripted(cls), name))
+        return cast(SupervisorT, await self._parts.supervision.supervise(unsubscripted(cls), name))
 
     async def stop(self, ref: object) -> None:
         """Stop a spawned actor permanently, or deactivate a keyed actor, and wait until it has stopped.
@@ -426,8 +431,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If this node is not running.
         """
         self._require_running("stop")
-        await self._host.stops.wait()
-        self._require_running("stop")
+        await self._host.stops.wait()  # limits how many stops begin in one iteration of the event loop
+        self._require_running("stop")  # the node may have left meanwhile
         await self._parts.supervision.stop(ref)
 
     async def erase(self, ref: object) -> bool:
@@ -443,7 +448,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If this node is not running.
         """
         self._require_running("erase")
-        return await self._parts.durable.retention.erase(require_ref(ref, "erase"))
+        return await self._parts.durable.erase(require_ref(ref, "erase"))
 
     async def locate(self, ref: object) -> Member:
         """Return the member on which an actor runs or would be activated.
@@ -454,7 +459,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_running("locate")
         target = require_ref(ref, "locate")
-        return self._classes.members[await self._parts.supervision.registry.locate(target)]
+        return self._host.members[await self._parts.registry.locate(target)]
 
     def keys(self, cls: type[DurableActor[Any]]) -> AsyncIterator[Any]:
         """Iterate over the keys that have stored state: ``async for key in node.keys(Auction)``.
@@ -498,7 +503,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_running("runs")
         refuse_between_steps("runs()", "list them inside a step")
-        return self._parts.durable.runs.index.runs(cls, status, after, limit)
+        return self._parts.durable.list_runs(cls, status, after, limit)
 
     def approvals(
         self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None
@@ -523,7 +528,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_running("approvals")
         refuse_between_steps("approvals()", "list them inside a step")
-        return self._parts.durable.runs.approvals(cls, self.ref).after(after, limit)
+        return self._parts.durable.list_approvals(cls, self.ref, after, limit)
 
     def _task_dispatcher(self) -> Dispatcher:
         if self._instance.state not in ("running", "leaving"):  # no check of the loop: executors are for other threads
@@ -564,7 +569,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             NodeStopped: If the node has not started.
         """
         self._require_own("view")
-        view = self._classes.view
+        view = self._host.view
         if view is None:
             raise NodeStopped(f"node {self.id} has not started; use `async with node:`", certainty=NOT_SENT)
         return view
@@ -572,7 +577,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
     @property
     def was_drained(self) -> bool:
         """Whether an operator has told this node to leave (`ringcast drain`)."""
-        return self._instance.control.was_told_to_leave
+        return self._instance.was_drained
 
     @property
     def members(self) -> tuple[Member, ...]:
@@ -635,6 +640,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
     # ---- checks of the state ---------------------------------------------------------------------
 
     def _require_own(self, what: str) -> None:
+        """Raise `NodeStopped` if the running instance belongs to the parent of this process."""
         if self._instance.state == "inherited":
             self._refuse(what)
 

@@ -34,6 +34,7 @@ def reporting_pending_work(host: Host, seconds: float, *, is_interrupted: bool) 
             if len(running) == NAMES_MAX:
                 break
             yield CHECK
+
         log = host.log.warning if is_interrupted and running else host.log.info
         log(
             "node is leaving; a second Ctrl-C ends it at once",

@@ -42,6 +42,7 @@ def checked_providers(provide: object) -> dict[str, Provider]:
             raise ConfigError(f"provide has the key {key!r:.100}: a key is a class, a protocol or a NewType")
         if name in providers:
             raise ConfigError(f"provide has two types that are both called {name}: rename one")
+
         is_value = (get_origin(key) or key) in type(provider).__mro__[:-1]  # a sessionmaker is a callable value
         if is_value or not callable(provider) or _is_context_manager(provider):
             raise ConfigError(
@@ -61,7 +62,7 @@ def checked_providers(provide: object) -> dict[str, Provider]:
 
 
 class Providers:
-    """The providers of one run of a node.
+    """The providers of one instance of a node.
 
     Attributes:
         values: The values of the providers that are open, by the names of their types.
@@ -100,14 +101,20 @@ class Providers:
         if name not in self._providers:
             has = ", ".join(self._providers) or "nothing"
             raise ConfigError(f"node {self._node_id} does not provide {name}; Node(provide=…) gives it {has}")
+
+        # If the failed value has been replaced already, the caller just gets the new one.
         is_due = failed is None or failed is self.values.get(name) or name in self._closed
         if is_due and name not in self._reopening and not self._is_closing:
-            task = self._reopening[name] = asyncio.create_task(self._reopen(name), context=Context())
-            task.add_done_callback(lambda _: self._reopening.pop(name).cancelled() or task.exception())
-        if (attempt := self._reopening.get(name)) is not None:
-            await asyncio.wait([attempt])
+            task = asyncio.create_task(self._reopen(name), context=Context())
+            self._reopening[name] = task
+            task.add_done_callback(lambda _: self._forget_attempt(name))
+
+        attempt = self._reopening.get(name)
+        if attempt is not None:
+            await asyncio.wait([attempt])  # unlike a plain await, this does not pass a cancellation on
             if not attempt.cancelled():
                 attempt.result()
+
         if self._is_closing:
             raise NodeStopped(f"{name} is not opened again, because node {self._node_id} stops", certainty=NOT_SENT)
         return self.values[name]
@@ -147,7 +154,13 @@ class Providers:
         self._closed.remove(name)
         get_logger("ringcast").info("a provider was opened again", node=self._node_id, provides=name)
 
+    def _forget_attempt(self, name: str) -> None:
+        attempt = self._reopening.pop(name)
+        if not attempt.cancelled():
+            attempt.exception()  # keeps asyncio from logging it if all callers have gone
+
     async def _hold(self, name: str, opened: asyncio.Future[None], closing: asyncio.Event) -> None:
+        """Open a provider, report that through `opened`, and keep it open until `closing` is set."""
         try:
             async with AsyncExitStack() as stack:
                 self.values[name] = await _opened(self._providers[name], stack)
@@ -164,6 +177,7 @@ class Providers:
             else:
                 opened.set_exception(error)
         finally:
+            # A provider that is being reopened keeps its value, and a later opening has a value of its own.
             if name not in self._closed and self._held[name][1] is closing:
                 self.values.pop(name, None)
             opened.cancel()

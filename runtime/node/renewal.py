@@ -16,7 +16,8 @@ from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Source
 from ...security.trust import Trust
 from ..stores import Store
-from .options import Options, store_option
+from .options import Options
+from .store_option import store_option
 
 __all__ = ["renewed"]
 
@@ -25,30 +26,32 @@ def renewed(options: Options, *, is_inherited: bool) -> Options:
     """Return a copy of `options` with a new identity and unstarted discovery sources.
 
     Args:
-        options: Those of the previous run.
-        is_inherited: Whether that run goes on in the parent of this process, and keeps its store.
+        options: Those of the previous instance.
+        is_inherited: Whether that instance continues in the parent of this process, and keeps its store.
 
     Raises:
-        ConfigError: If the run is inherited and the node was given a `Store` object, which belongs to the parent.
+        ConfigError: If the instance is inherited and the node was given a `Store` object, which belongs to the parent.
     """
     store = _reopened(options) if is_inherited else options.store
     trust = options.trust
     archive = options.archive
-    another = Trust(
+    new_trust = Trust(
         trust._origin,
         trust.cluster,
         is_encrypted=trust.is_encrypted,
         is_named=trust.is_named,
         unique=archive.node_id if archive is not None else None,
     )
-    return replace(options, trust=another, store=store, discovery=tuple(map(_unused, options.discovery)))
+    return replace(options, trust=new_trust, store=store, discovery=tuple(map(_unstarted, options.discovery)))
 
 
-def _unused(source: Source) -> Source:
+def _unstarted(source: Source) -> Source:
     """Return an unstarted copy of a stateful built-in source. Other sources are reused as they are."""
     if type(source) is Zeroconf:
         return Zeroconf(source._interfaces)
-    return Dns(source._name, source._port) if type(source) is Dns else source
+    if type(source) is Dns:
+        return Dns(source._name, source._port)
+    return source
 
 
 def _reopened(options: Options) -> Store | Callable[[], Store]:

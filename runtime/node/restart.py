@@ -30,10 +30,11 @@ OUTCOMES_KEPT = 100
 class Restarts:
     """The latest restarts on one node, by the actor's name."""
 
-    def __init__(self, node: Reports) -> None:
-        """Restart the actors of the node that `node` reports on."""
-        self._node = node
-        self._host = node.host
+    def __init__(self, reports: Reports) -> None:
+        """Restart the actors of the node that `reports` describes."""
+        self._reports = reports
+        self._supervision = reports.supervision
+        self._host = reports.host
         self._latest: dict[str, asyncio.Task[None]] = {}
         self._failures: dict[str, str] = {}
 
@@ -44,48 +45,57 @@ class Restarts:
             RingcastError: If the actor is not active on this node.
         """
         wanted, (key, *_) = parse_actor(name)
-        actor_class = self._node.actor_class(wanted)
-        if (cell := actor_class.cells.get(key)) is None:
+        actor_class = self._reports.actor_class(wanted)
+        cell = actor_class.cells.get(key)
+        if cell is None:
             raise RingcastError(f"{display(actor_class.name, key)} is not active on node {self._host.node_id} any more")
-        for old in [name, *(one for one in list(self._latest)[:-OUTCOMES_KEPT] if self._latest[one].done())]:
-            self._failures.pop(old, None)
-            if (task := self._latest.pop(old, None)) is not None:
+
+        oldest = list(self._latest)[:-OUTCOMES_KEPT]
+        outdated = [other for other in oldest if self._latest[other].done()]
+        for forgotten in [name, *outdated]:
+            self._failures.pop(forgotten, None)
+            task = self._latest.pop(forgotten, None)
+            if task is not None:
                 task.cancel()  # the new restart takes over
+
         self._latest[name] = self._host.background(self._restart(name, cell))
         if is_forced:
             self._host.loop.call_soon(self._cancel_turns, cell, cell.epoch)  # after the restart's first step
 
     async def outcome(self, name: str) -> dict[str, object]:
         """Wait a moment for a restart. Say whether it is ``done``, and give the ``failure`` if the actor is not up."""
-        await asyncio.wait([task := self._latest[name]], timeout=WAIT)
-        if task.done() and not task.cancelled():
-            task.result()
-        return {"done": task.done() and not task.cancelled(), "failure": self._failures.get(name)}
+        task = self._latest[name]
+        await asyncio.wait([task], timeout=WAIT)
+
+        is_done = task.done() and not task.cancelled()
+        if is_done:
+            task.result()  # raises its error, if it has one
+        return {"done": is_done, "failure": self._failures.get(name)}
 
     async def _restart(self, name: str, old: Cell) -> None:
-        was_kept = old.is_always_on
+        was_always_on = old.is_always_on
         cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
-        if cell is not None:
-            not_before = cell.life.not_before
-            on_start = cell.actor_class.hooks["on_start"]
-            while cell.is_registered and cell.life.not_before == not_before:  # a failure sets the next start's time
-                if cell.actor is not None and (cell.current is None or cell.current.message is not on_start):
-                    if was_kept and not cell.is_always_on:  # the stop has ended that
-                        await _keep_running(cell, cell.actor)
-                    return
-                await asyncio.sleep(POLL)
-        is_here = cell is not None and cell.is_registered
-        self._failures[name] = failure(cell)["why"] if cell and is_here else "it has ended or moved meanwhile"
+        actor = None if cell is None else await _wait_until_started(cell)
+
+        if cell is None or not cell.is_registered:
+            self._failures[name] = "it has ended or moved meanwhile"
+        elif actor is None:
+            self._failures[name] = failure(cell)["why"]
+        elif was_always_on and not cell.is_always_on:  # stopping it has ended `keep_running`
+            await _keep_running(cell, actor)
 
     async def _keyed(self, cell: Cell) -> Cell | None:
+        """Stop a keyed actor and activate it again. Return its new cell, if that is on this node."""
         host = self._host
         actor_class = cell.actor_class
         key = cell.key
+
         cell.retire("stopped")
-        overdue = host.loop.call_later(self._node.supervision.stop_timeout, self._cancel_turns, cell, cell.epoch)
+        overdue = host.loop.call_later(self._supervision.stop_timeout, self._cancel_turns, cell, cell.epoch)
         while cell.is_registered:
             await host.wait_until_retired(cell)
         overdue.cancel()
+
         host.supervision.always_on.leave_to_row(cell)  # or it would stay stopped
         if (
             key not in actor_class.cells
@@ -96,10 +106,9 @@ class Restarts:
         return actor_class.cells.get(key)
 
     async def _spawned(self, cell: Cell) -> Cell | None:
-        children = self._node.supervision.child_side
-        name = cell.actor_class.name
-        key = cell.key
-        return cell if await children.halt(name, key) and children.revive(name, key, 0.0, None, 0, False) else None
+        """Restart a spawned actor, which keeps its cell."""
+        is_restarted = await self._supervision.restart_spawned(cell)
+        return cell if is_restarted else None
 
     def _cancel_turns(self, cell: Cell, epoch: int) -> None:
         is_running = cell.current is not None or cell.side
@@ -107,6 +116,21 @@ class Restarts:
             cell.cancel_turns()
 
 
+async def _wait_until_started(cell: Cell) -> Actor | None:
+    """Return the actor once its `on_start` has finished, or None if that fails or the cell is removed."""
+    not_before = cell.life.not_before
+    on_start = cell.actor_class.hooks["on_start"]
+    while cell.is_registered and cell.life.not_before == not_before:  # a failure sets the next start's time
+        is_starting = cell.current is not None and cell.current.message is on_start
+        if cell.actor is not None and not is_starting:
+            return cell.actor
+        await asyncio.sleep(POLL)
+    return None
+
+
 async def _keep_running(cell: Cell, actor: Actor) -> None:
     keep = actor.context.keep_running
-    await (cell.maintenance.run(keep) if isinstance(cell, DurableCell) else keep())
+    if isinstance(cell, DurableCell):  # it stores the setting, which needs a turn
+        await cell.maintenance.run(keep)
+    else:
+        await keep()

@@ -22,37 +22,45 @@ from ..config import NodeConfig
 from ..durable.access.node_store import NodeStore
 from ..durable.access.store_user import BY_NAME, NOBODY
 from ..stores.registers import RowRegister
-from .options import Options, refuse_shared_store
+from .options import Options
+from .store_option import refuse_shared_store
 
-__all__ = ["decider_feature", "open_row"]
+__all__ = ["continue_after", "decider_feature", "open_row"]
 
 _LEASES = 2.5
-"""The default T in leases, where that is more than `TIMEOUT`."""
+"""The default `NodeConfig.takeover_after` in leases, where that is more than `TIMEOUT`."""
 
 _LEASES_MIN = 2
-"""The least T in leases. A voter's anchor, which may be two requests old, must outlast a lease that it renews."""
+"""Its minimum in leases. A voter's anchor, which may be two requests old, must outlast a lease that it renews."""
 
 
 def decider_feature(options: Options, profile: Profile) -> dict[str, str]:
     """Return the feature of a node that asks that the store decide, or to go on without a majority.
 
     Raises:
-        ConfigError: If T is too short, or the node asks and would do work without a store.
+        ConfigError: If `takeover_after` is too short, or the node asks and would do work without a store.
     """
     config = options.config
     has_store = options.has_store
-    timeout = _timeout(config, profile)
+    timeout = _takeover_after(config, profile)
     if options.split_brain == "continue":
         return {CONTINUES: repr(timeout)}
     if options.split_brain != "store":
         return {}
-    if not has_store and not (options.hosts == () and config.task_slots == 0 and options.archive is None):
+
+    only_calls = options.hosts == () and config.task_slots == 0 and options.archive is None
+    if not has_store and not only_calls:
         raise ConfigError(
             'split_brain="store" needs a store that all nodes share: set RINGCAST_STORE to postgresql://…, redis://… '
             "or, for the nodes of one machine, sqlite:///path. Only a node with hosts=[], NodeConfig(task_slots=0) and "
             "no data_dir can do without"
         )
     return {DECIDER: repr(timeout) if has_store else WITHOUT_STORE}
+
+
+def continue_after(options: Options, profile: Profile) -> float | None:
+    """Return the seconds after which a node wants to continue without a majority, or None if it never does."""
+    return _takeover_after(options.config, profile) if options.split_brain == "continue" else None
 
 
 async def open_row(options: Options, profile: Profile, node_store: NodeStore) -> RowUse:
@@ -62,23 +70,31 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
         StoreError: If the store decides, and cannot be opened.
         ConfigError: If the node would go on without a majority, and machines share its store.
     """
-    timeout = _timeout(options.config, profile)
+    timeout = _takeover_after(options.config, profile)
     classes = frozenset(hashlib.sha256(name.encode()).hexdigest()[:12] for name in node_store.durable_names)
+
     if options.split_brain == "store":
         if not options.has_store:
             return RowUse()
         store = await node_store.opened()
         if hasattr(store, "cluster_register"):
             return RowUse(getattr(store, "cluster_register")(options.cluster), timeout, classes=classes)  # noqa: B009
+
+        # A custom store without a register keeps the cluster's row among those of the actors.
         return RowUse(RowRegister(store, options.cluster, asyncio.get_running_loop()), timeout, classes=classes)
+
     if options.split_brain == "continue":
         refuse_shared_store(node_store.if_open, options.cluster)  # one that a function has made is known only now
-    if (make := getattr(node_store.if_open, "cluster_register", None)) is None:
+    make_register = getattr(node_store.if_open, "cluster_register", None)
+    if make_register is None:
         return RowUse()
-    register = make(options.cluster)
+
+    register = make_register(options.cluster)
     user = options.describe(options.trust)
     if register.is_on_server and user.looks != NOBODY and not user.is_shared:
         return RowUse(register, timeout, has_named_peers=user.looks == BY_NAME, classes=classes)
+
+    # The row decides nothing here. It only keeps view numbers, and so epochs, from starting over.
     from ...discovery.storage.row_requests import count_on  # imported late, like the rest of the membership
 
     try:
@@ -92,11 +108,13 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
         await register.close()
 
 
-def _timeout(config: NodeConfig, profile: Profile) -> float:
-    """Return T in seconds, or raise `ConfigError` if the configured one is too short for the profile's lease."""
+def _takeover_after(config: NodeConfig, profile: Profile) -> float:
+    """Return `takeover_after` or its default. Raise `ConfigError` if it is too short for the profile's lease."""
     if config.takeover_after is None:
         return max(TIMEOUT, _LEASES * profile.lease)
-    if config.takeover_after < (least := _LEASES_MIN * profile.lease):
+
+    least = _LEASES_MIN * profile.lease
+    if config.takeover_after < least:
         raise ConfigError(
             f"NodeConfig(takeover_after={config.takeover_after!r}): it takes at least {least:g} seconds, two leases of "
             "this node's profile"

@@ -1,8 +1,10 @@
 """`Service`: what runs on top of a node's actors, and follows the node's life.
 
 The core of a node hears of a view, a fence and the end in an order that is written out, because its parts depend on
-each other. Services depend only on the core. `services` lists them, and each hears of everything through that
+each other. The core does not depend on the services. `services` lists them, and each hears of everything through that
 list: of views and fences in its order, and of leaving and stopping in the reverse order.
+
+Durable state is a service too, but is not in the list: it hears of a view in the middle of the core's sequence.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Service:
-    """The events of one run, in the order in which they come. By default a service ignores them."""
+    """The events of one instance, in the order in which they come. By default a service ignores them."""
 
     def view_changed(self, view: View) -> None:
         """Follow a new view, after routes, actors and supervisors have."""
@@ -46,7 +48,7 @@ class Service:
 
 
 def services(tasks: TaskService, client_listener: ClientListener, shared: Shared) -> Sequence[Service]:
-    """Return a run's services. Tasks come first, so they end last: actors and clients wait for them."""
+    """Return an instance's services. Tasks come first, so they end last: actors and clients wait for them."""
     return _Tasks(tasks), _Clients(client_listener), _SharedObjects(shared)
 
 
@@ -70,7 +72,7 @@ class _Tasks(Service):
 
 
 class _Clients(Service):
-    """The gateway. Its links wait for the lease as those to members do, so the core fences them."""
+    """Clients. Their links wait for the lease as those to members do, so the core fences them."""
 
     def __init__(self, client_listener: ClientListener) -> None:
         self._client_listener = client_listener

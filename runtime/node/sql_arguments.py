@@ -26,6 +26,7 @@ class SQLArguments:
             from ..http.gateway.problems import Problem
         except ModuleNotFoundError as error:
             raise ConfigError(f"checking them needs {error.name}: pip install 'ringcast[gateway]'") from None
+
         if message not in self._parameters:
             self._parameters[message] = Parameters(message, message.name)
         try:

@@ -60,12 +60,15 @@ def on_stop_signal(give_up: Callable[[], object]) -> Generator[None]:
         if signal.getsignal(number) == handler and not isinstance(handler, _Relay):
             signal.signal(number, _Relay(handler))
     _listeners.append(listener)
-    if getattr(getattr(handler, "__self__", None), "should_exit", False):
+
+    server = getattr(handler, "__self__", None)
+    if getattr(server, "should_exit", False):
         listener()  # uvicorn has got the signal before this start began
     try:
         yield
     finally:
         _listeners.remove(listener)
         for number in STOPPING:
-            if not _listeners and isinstance(relay := signal.getsignal(number), _Relay):
+            relay = signal.getsignal(number)
+            if not _listeners and isinstance(relay, _Relay):
                 signal.signal(number, relay.handler)

@@ -11,7 +11,7 @@ from ..durable.enqueue.feature import enqueued_in, function_limits
 from ..stores import Store
 from ..stores.memory_enqueued import MemoryEnqueued
 from .config_variable import config_from_environment
-from .options import store_option
+from .store_option import store_option
 
 
 def init_store(address: str) -> bool:

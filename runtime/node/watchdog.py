@@ -83,19 +83,22 @@ class Watchdog:
         self._lags: deque[tuple[float, float]] = deque(maxlen=int(RECENT / BEAT))
         """The time and the delay of the recent heartbeats."""
         self._is_watching = False
-        self._survival = _Survival(node_id)
+        self._logging_errors = _ErrorGuard(node_id)
         self._limit = limit
         self._stuck_after = stuck_after
         self._give_up = give_up
         self._log = get_logger("ringcast").bind(node=node_id)
+
         self._beat = 0.0
         self._reported_beat = 0.0
         self._reported_busy_beat = 0.0
         self._tasks_seen: deque[int] = deque(maxlen=MANY_TASKS)
         """The ids of the tasks that were running at the latest checks, since the heartbeat has been late."""
-        self._checked_at = self._cpu_time = 0.0
+        self._checked_at = 0.0
+        self._cpu_time = 0.0
         """The monotonic time and the process's CPU time at the last check."""
-        self._suspended = self._suspended_at_beat = 0.0
+        self._suspended = 0.0
+        self._suspended_at_beat = 0.0
         """Total seconds the process was suspended, up to now and up to the last heartbeat."""
         self._thread = TickThread(f"ringcast watchdog {node_id}", BEAT, self._look)
 
@@ -106,7 +109,8 @@ class Watchdog:
         self._gil = GilSharing(loop)
         self._watched = threading.get_ident()
         self.cpu_limit.sample(monotonic())
-        self._checked_at, self._cpu_time = monotonic(), process_time()
+        self._checked_at = monotonic()
+        self._cpu_time = process_time()
         self._on_beat()
         self._is_watching = True
         self._thread.start()
@@ -134,12 +138,12 @@ class Watchdog:
 
     def _try_to_sight(self) -> _Sighting | None:
         """Look at the loop's thread. A failure is logged, and must not keep the node from being given up."""
-        with self._survival:
+        with self._logging_errors:
             return _sight(self._watched)
         return None
 
     def _is_at_breakpoint(self) -> bool:
-        with self._survival:
+        with self._logging_errors:
             return any((package_of(frame), function_of(frame)) in _PROMPTS for frame in frames_of_thread(self._watched))
         return False
 
@@ -154,6 +158,7 @@ class Watchdog:
         publish_delays(self._loop, self._lags)  # each time, as another node on this loop may have stopped
         self._beat = now
         self._suspended_at_beat = self._suspended
+
         self._handle = self._loop.call_later(BEAT, self._on_beat)
         self._gil.check()
         for listener in self._listeners:
@@ -173,7 +178,7 @@ class Watchdog:
 
     def _look(self) -> bool:
         """Check the heartbeat, and return whether to keep checking. A check that fails does not end the watch."""
-        with self._survival:
+        with self._logging_errors:
             self._check()
         return not self.has_given_up
 
@@ -182,6 +187,7 @@ class Watchdog:
         # the next interval had those seconds without their CPU time, the process would seem to have been stopped.
         now = monotonic()
         cpu_time = process_time()
+
         # Look at the loop before reading any file. That releases the GIL, and a loop that has just come back from
         # native code would go on, and leave nothing to see.
         beat_seen = self._beat
@@ -191,6 +197,8 @@ class Watchdog:
             self._tasks_seen.append(id(asyncio.current_task(self._loop)))
         else:
             self._tasks_seen.clear()
+
+        # Discount the time in which the whole process was suspended.
         cpu_seconds = cpu_time - self._cpu_time
         seconds = now - self._checked_at
         paused = self._suspended_since_check(now)
@@ -200,18 +208,23 @@ class Watchdog:
         self.cpu_limit.sample(now)
         if paused >= self._limit:
             self._warn_of_pause(paused, cpu_seconds, sighting)
+
+        # A loop that its program or a debugger has paused is not stuck.
         is_idle = not self._loop.is_running() and not self._loop.is_closed()
         is_excused = is_idle or (overdue - paused > 0 and self._is_at_breakpoint())
         if is_excused:
             self._beat = now
             self._suspended_at_beat = self._suspended
+
         late = self._late(now)
         if late >= self._stuck_after and not hasattr(builtins, "__IPYTHON__"):
-            with self._survival:
+            with self._logging_errors:
                 self._log.critical("the event loop stood still for too long: the node is given up", for_seconds=late)
             self.has_given_up = True
             self._give_up()
             return
+
+        # Warn once for each late heartbeat.
         if sighting is None or overdue - paused < self._limit or is_excused:
             return
         if len(set(self._tasks_seen)) < MANY_TASKS:
@@ -267,7 +280,7 @@ def _sight(thread_id: int) -> _Sighting:
     return _Sighting(place_of(handler or frames[0]), format_frames(frames[:8]), is_between_handlers=handler is None)
 
 
-class _Survival:
+class _ErrorGuard:
     """Logs and swallows the errors of a block, and those of logging them."""
 
     def __init__(self, node_id: str) -> None:

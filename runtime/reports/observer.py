@@ -25,7 +25,7 @@ RUNS_LISTED = 20
 
 
 class ClusterObserver:
-    """A view of a cluster: ``node._reports.observer`` inside a node, ``ClusterObserver(inquiry)`` in a command."""
+    """A view of a cluster: `Reports.observer` inside a node, ``ClusterObserver(inquiry)`` in a command."""
 
     def __init__(self, cluster: ReportSource, *, shows_values: bool = False) -> None:
         """With `shows_values`, the description of a run has its arguments, results and tracebacks."""

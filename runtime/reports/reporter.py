@@ -55,6 +55,7 @@ class Reporter:
         self.report = SharedResult(self._report)
         self._parts = parts
         self._host = parts.host
+        self._durable = parts.durable
         self._turns: dict[str, int] = {}
 
     async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -88,7 +89,7 @@ class Reporter:
         clock = monotonic()
         cpu_seconds = time.thread_time()
         self.meter.calls.extrapolate(int(stats["calls"]))
-        store = self._store(int(stats["state_saves"]))
+        store = self._store(int(stats["state_saves"]), int(stats["states_expired"]))
         census = Census(parts.supervision, TREE_ROWS)
         classes = await self._classes(census)
         actors = await census.notable()
@@ -129,7 +130,7 @@ class Reporter:
             "outbox": self._outbox(stats),
             "backlogs": [
                 {"actor_class": clipped(name), "size": size, "seconds": seconds, "waits_for": waits_for}
-                for name, size, seconds, waits_for in self._parts.durable.backlogs.current()[:LETTERS_LISTED]
+                for name, size, seconds, waits_for in self._durable.current_backlogs()[:LETTERS_LISTED]
             ],
             "run_queues": self._run_queues(),
             "classes": classes,
@@ -189,7 +190,7 @@ class Reporter:
             groups = [BY_VALUE]
         return statistics.median_low(shares.get(name, 0).bit_count() for name in groups) / PARTITIONS
 
-    def _store(self, saves: int) -> StoreReport:
+    def _store(self, saves: int, expired: int) -> StoreReport:
         failures = self._parts.store.failures
         self.meter.saves.extrapolate(saves)
         is_failing = failures.last and failures.successes == self._parts.store.successes
@@ -197,7 +198,7 @@ class Reporter:
             "saves": saves,
             "errors": failures.errors,
             "conflicts": failures.conflicts,
-            "expired": self._parts.durable.retention.expired,
+            "expired": expired,
             "save_seconds": self.meter.saves.totals[SAVE].histogram(),
             "failing": clipped(failures.last)
             if is_failing and monotonic() - failures.at < STORE_FAILURE_SHOWN
@@ -207,15 +208,15 @@ class Reporter:
     def _outbox(self, stats: Mapping[str, float]) -> OutboxReport:
         waiting = int(stats.get("messages_unsent", 0))
         put_aside = int(stats.get("messages_put_aside", 0))
-        rows = self._parts.durable.unsent.troubles(LETTERS_LISTED) if waiting or put_aside else []
-        enqueued, enqueued_seconds = self._parts.durable.enqueuing.waiting()
+        rows = self._durable.stuck_messages(LETTERS_LISTED) if waiting or put_aside else []
+        enqueued, enqueued_seconds = self._durable.enqueued_backlog()
         return {
             "enqueued": enqueued,
             "enqueued_seconds": enqueued_seconds,
             "delivered": int(stats.get("messages_sent", 0)),
             "waiting": waiting,
             "put_aside": put_aside,
-            "runs_put_aside": sum(len(runs.dead_lettered) for runs in self._parts.durable.runs.failed.values()),
+            "runs_put_aside": self._durable.count_dead_lettered_runs(),
             "undelivered": [
                 {
                     "id": row["id"],
@@ -242,7 +243,7 @@ class Reporter:
                 "queued": queue.summary.queued,
                 "oldest_wait_seconds": round(queue.oldest_wait, 3),
             }
-            for queue in self._parts.durable.runs.run_queues.keepers()
+            for queue in self._durable.active_run_queues()
         ]
 
     def _warnings(self) -> list[WarningRow]:

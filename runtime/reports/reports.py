@@ -119,7 +119,7 @@ class ReportedParts(Protocol):
 
 
 class Reports:
-    """Answers requests about one run of a node, and sends them to other members. Use it on the node's event loop."""
+    """Answers requests about this node, and sends them to other members. Use it on the node's event loop."""
 
     def __init__(
         self,
@@ -237,9 +237,7 @@ class Reports:
 
     def run_desk(self, wanted: str) -> OperatorRequests:
         """Return the access to the runs of the class with this name."""
-        from ..durable.workflows.operator_requests import OperatorRequests
-
-        return OperatorRequests(self.host, self.store, self.durable.runs, self.actor_class(wanted))
+        return self.durable.run_requests(self.actor_class(wanted))
 
     # ---- when actors started ---------------------------------------------------------------------
 

@@ -75,22 +75,34 @@ class IncomingMessages:
         forwarded: The number of messages that were forwarded on arrival.
     """
 
-    # Set when the node's parts are assembled.
+    # Set afterwards, because the connections need this object first.
     peers: PeerConnections
-    seals: SealedCodec
-    guard: AuthorizationGuard
 
-    def __init__(self, node_id: str, host: Host, router: Router) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        host: Host,
+        router: Router,
+        rpc_handlers: dict[str, RpcHandler],
+        guard: AuthorizationGuard,
+        seals: SealedCodec,
+    ) -> None:
         """Create the handler, which delivers to the activations of `host`."""
         self.node_id = node_id
         self.host = host
         self.router = router
-        self.rpc_handlers: dict[str, RpcHandler] = {}
+        self.rpc_handlers = rpc_handlers
+        self.guard = guard
+        self.seals = seals
         self.early = EarlyMessages(host, self._place_early)
         self.forwarded = 0
         self._classes = host.classes
         self._routes = router.routes
         self._forwarder = router.forwarder
+
+    def view_changed(self) -> None:
+        """Try again to place the messages that arrived before this node had their sender's view."""
+        self.early.view_changed()
 
     # ---- from a frame to an envelope ---------------------------------------------------------------
 

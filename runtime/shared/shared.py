@@ -95,13 +95,16 @@ class Shared:
         self._services: dict[str, SharedObjectService] = {}
         self._warned: set[tuple[object, ...]] = set()
 
-    def attach(self, host: Host, router: Router, node_calls: NodeCalls, durable: DurableLayer) -> None:
-        """Use the parts of a new run of the node."""
+    def attach(
+        self, host: Host, router: Router, node_calls: NodeCalls, durable: DurableLayer, tasks: TaskService
+    ) -> None:
+        """Use the parts of a new instance of the node."""
         self.host = host
         self.router = router
         self.node_calls = node_calls
         self.durable = durable
         self.store = durable.store
+        self.tasks = tasks
         self._services = {}
         self._inventory: Inventory | None = None
         self._guarded: set[tuple[str, str]] = set()

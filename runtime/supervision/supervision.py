@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from ...actors.ref import ActorRef
     from ...actors.supervision import Strategy
     from ...actors.supervisor import ChildSpec
+    from ...discovery.member import View
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.messages.envelope import Envelope
@@ -158,11 +159,6 @@ class Supervision:
             skip_stopped_child(by, ref)  # a child that never started has not reported its end
             await self.row_writer.write(require_spawn_state(by))
 
-    async def wait_for_handover(self, seconds: float) -> None:
-        """Wait until other members have this leaving node's watches, and then its actors; `seconds` for each."""
-        await self.watchers.wait_for_handover(seconds)
-        await self.departures.wait_for_handover(seconds)
-
     def adopt_children(self, cell: Cell) -> None:
         """Begin to take over the running children that an actor has inherited from its activation on another node."""
         children = children_of(cell)
@@ -192,3 +188,40 @@ class Supervision:
             self.watched.keyed_cell_removed(cell.actor_class.name, cell.key, reason)
             self.always_on.cell_removed(cell, reason)
         self.watchers.cell_removed(cell, reason)
+
+    # ---- what the node calls ---------------------------------------------------------------------
+
+    def install(self, view: View) -> None:
+        """Update where spawned actors run. The node calls this before its links follow the view."""
+        self.registry.install(view)
+        self.absent_children.view_changed()
+
+    def view_changed(self, view: View) -> None:
+        """Update watches, and continue to rejoin after a fence. The node calls this once its links have the view."""
+        self.watchers.view_changed(view)
+        self.watched.view_changed(view)
+        self.watch_backups.view_changed(view)
+        self.stop_exchange.view_changed(view)
+        self.revival.view_changed(view)
+
+    def fenced(self) -> None:
+        """Reset the watches and the registry, after a fence has stopped this node's actors."""
+        self.watch_backups.fenced()
+        self.watchers.fenced()
+        self.watched.fenced()
+        self.registry.fenced()
+
+    async def hand_over(self, seconds: float) -> None:
+        """Pass on a leaving node's watches, its actors, and then the messages that still seek a spawned actor.
+
+        The first two steps may each take `seconds`.
+        """
+        await self.watchers.wait_for_handover(seconds)
+        await self.departures.wait_for_handover(seconds)
+        self.locator.hand_over()
+
+    async def restart_spawned(self, cell: Cell) -> bool:
+        """Restart a spawned actor at once, without counting a failure. Return False if it has ended or moved."""
+        name = cell.actor_class.name
+        key = cell.key
+        return await self.child_side.halt(name, key) and self.child_side.revive(name, key, 0.0, None, 0, False)

@@ -207,7 +207,16 @@ class HostedClass:
 class HostedClasses:
     """The actor classes of one node or client, under the present view."""
 
-    def __init__(self, node_id: str, caller: Caller, allow_pickle: bool, groups: Groups | None = None) -> None:
+    def __init__(
+        self,
+        node_id: str,
+        caller: Caller,
+        allow_pickle: bool,
+        groups: Groups | None = None,
+        *,
+        provided: Mapping[str, object] | None = None,
+        is_wanted: Callable[[ActorType], bool] = lambda actor: False,
+    ) -> None:
         """Start with no classes and no view. Refs created here send their calls through `caller`."""
         self.groups = groups if groups is not None else Groups()
         self.by_name: dict[str, HostedClass] = {}
@@ -218,16 +227,16 @@ class HostedClasses:
         """Incremented with each view, which makes all cached owners stale."""
         self.pins = Pins()
         """The keys that stay with a former owner until their long work is done."""
-
-        # The node sets these.
-        self.is_wanted: Callable[[ActorType], bool] = lambda actor: False
+        self.is_wanted = is_wanted
         """Returns whether this node intends to host a class, even before a view lists it."""
+        self.provided: Mapping[str, object] = {} if provided is None else provided
+        """The values of this node's providers, by the names of their types."""
+
+        # The service for shared objects sets these.
         self.built_in_class: Callable[[str], type[Actor] | None] = lambda name: None
         """Imports one of ringcast's own classes by name."""
         self.pool_ref: Callable[[Any, str | None], ActorRef] | None = None
         """Creates the ref of a pool from its key and node."""
-        self.provided: Mapping[str, object] = {}
-        """The values of this node's providers, by the names of their types."""
 
         self._node_id = node_id
         self._caller = caller

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from ..access.node_store import NodeStore
     from ..backpressure.intake import Intakes
     from ..turn.cell import TransactionalCell
+    from .from_sql import JsonReader
     from .sender_rows import SenderRows
 
 P = ParamSpec("P")
@@ -82,9 +83,9 @@ class OutboxRelay(DurableFeature):
         is_limited: Whether this node has a limited credential instead of the cluster's secret.
     """
 
-    def __init__(self, host: Host, store: NodeStore, intakes: Intakes) -> None:
+    def __init__(self, host: Host, store: NodeStore, intakes: Intakes, read_json: JsonReader) -> None:
         self.outboxes: dict[Outbox, None] = {}
-        self.receiver = BatchReceiver(host, store, intakes)
+        self.receiver = BatchReceiver(host, store, intakes, read_json)
         self.target_classes = TargetClasses(host)
         self.paused = PausedChannels(host, self.target_classes)
         self.intakes = intakes

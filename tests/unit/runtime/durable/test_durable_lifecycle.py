@@ -27,7 +27,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.node.options import store_option
+from ringcast.runtime.node.store_option import store_option
 from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.stores.sqlite.store import SQLiteStore
 from tests.unit.runtime.ledgers import Book, Clock, books

@@ -26,7 +26,7 @@ from ringcast import (
     using,
 )
 from ringcast.runtime.durable.retention import stored_actor
-from ringcast.runtime.node.control import AUDITED
+from ringcast.runtime.node.actor_requests import AUDITED
 from ringcast.security import audit
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret, new_key

@@ -14,7 +14,8 @@ from click.testing import CliRunner
 from ringcast import Client, ConfigError, Node, Seeds
 from ringcast.runtime.cli.commands import cli
 from ringcast.runtime.cli.findings import about_environment
-from ringcast.runtime.node.options import Options, options, store_option
+from ringcast.runtime.node.options import Options, options
+from ringcast.runtime.node.store_option import store_option
 from ringcast.security import secret as secrets_of
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret, new_key

@@ -280,7 +280,7 @@ async def test_a_generated_backlog_finishes_once_through_faults(number: int, mon
     rng = random.Random(number)
     source, shape = draw_work(rng)
     if rng.random() < 0.25:  # The senders cannot pause, like those of release 0.5.
-        monkeypatch.setattr("ringcast.runtime.node.assembly.HOLDS", "unknown")
+        monkeypatch.setattr("ringcast.runtime.node.features.HOLDS", "unknown")
     async with open_shop(3) as c:
         await create_backlog(c, source, shape, 250, senders=rng.choice([1, 50]))
         for fault in rng.choices(["kill", "deployment", "outage"], k=3):

@@ -129,7 +129,7 @@ async def test_a_node_with_the_class_and_the_store_does_not_answer_for_hosts_tha
 async def test_a_query_without_its_caller_is_refused_by_a_host_with_a_hook(
     has_hook: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringcast.runtime.node.assembly.WITH_CALLERS", "")  # as release 0.3.0 announces itself
+    monkeypatch.setattr("ringcast.runtime.node.features.WITH_CALLERS", "")  # as release 0.3.0 announces itself
     async with cluster(1, authorize=refusing(set()) if has_hook else None) as c:
         client = await c.client(await c.add(hosts=[], authorize=None))
         await c.ref(Document, 1).put(b"abc")

@@ -212,7 +212,7 @@ async def test_what_a_killed_node_leaves_is_found_but_replies_keep_their_day() -
 async def test_nothing_is_removed_beside_an_earlier_release(monkeypatch: pytest.MonkeyPatch) -> None:
     async with testing.cluster(1) as c:
         with monkeypatch.context() as patch:
-            patch.setattr("ringcast.runtime.node.assembly.ENDS", "unknown")
+            patch.setattr("ringcast.runtime.node.features.ENDS", "unknown")
             old = await c.add(hosts=[])
         await c.ref(Cart, "ann").send()
         await asyncio.sleep(100)

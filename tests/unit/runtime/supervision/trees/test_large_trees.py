@@ -10,7 +10,7 @@ import pytest
 
 from ringcast import Actor, ChildSpec, Labels, OneForAll, Supervisor, props, tell, watching
 from ringcast.runtime.flow.slices import TASKS_PER_SLICE
-from ringcast.runtime.node import assembly
+from ringcast.runtime.node import features
 from ringcast.runtime.registry import serving
 from ringcast.runtime.registry.replicas import BATCH
 from ringcast.runtime.supervision.spawning import departures
@@ -56,7 +56,7 @@ async def test_order_is_kept_before_and_after_the_supervisor_is_lost(
     size = BATCH + 10 if has_batches else 10
     monkeypatch.setattr(departures, "END_BURST", 5)
     if not has_batches:
-        monkeypatch.setattr(assembly, "BATCHES", "other")  # the nodes treat each other as release 0.1
+        monkeypatch.setattr(features, "BATCHES", "other")  # the nodes treat each other as release 0.1
     STARTED.clear()
     async with cluster(3) as c:
         tree = await c.node(0).spawn(props(Tree, size), name="tree")

@@ -1,0 +1,51 @@
+"""The features that a node announces, so that members of different releases send each other only what they know."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from ...discovery.member import CALLER, ENDS, HOST, INDEXES, PARENTS, ROLE, WITH_CALLERS, provider_feature
+from ...discovery.partitions.groups import ENQUEUE, RUN_QUEUES, SHARED, WITH_STORE
+from ...discovery.profile import Profile
+from ..transport.rpc import BATCHES, CHECKPOINTS, HOLDER, HOLDS, LIMITED, STOPS, TRACED_SENDS, TREES
+from .options import Options
+from .row_use import decider_feature
+
+
+def announced_features(
+    options: Options, profile: Profile, task_features: Mapping[str, str], *, is_traced: bool
+) -> dict[str, str]:
+    """Return a node's features by name. Most have an empty value, because only their presence matters.
+
+    Add a new feature at the end: a node with very many labels drops its last features.
+    """
+    is_limited = options.trust.is_limited
+    hosts_nothing = options.hosts == ()
+
+    features = decider_feature(options, profile)
+    if not is_limited:
+        features[SHARED] = WITH_STORE if options.has_store else "yes"
+        features[ENQUEUE] = ""
+    features.update(task_features)
+    if not is_limited:
+        features[BATCHES] = ""
+        features[PARENTS] = ""
+        features[TREES] = ""
+
+    features[ROLE] = CALLER if hosts_nothing and options.config.task_slots == 0 else HOST
+    features[INDEXES] = WITH_CALLERS
+    features[ENDS] = ""
+    features[STOPS] = LIMITED if is_limited else ""
+
+    if is_traced:
+        features[TRACED_SENDS] = ""
+    if options.http is not None:
+        features.update(options.http.features)
+    for name in options.provide:
+        features[provider_feature(name)] = ""
+
+    features[HOLDS] = ""
+    if not is_limited:
+        features[RUN_QUEUES] = ""
+    features[CHECKPOINTS] = "" if is_limited or hosts_nothing else HOLDER
+    return features

@@ -1,0 +1,76 @@
+"""How a leaving node passes its work to the other members. `NodeInstance` stops its parts afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING
+
+from ringcast._timing.clock import monotonic
+
+from ..durable.early_release import release_idle
+from .assembly import Parts
+
+if TYPE_CHECKING:
+    from ...discovery.membership import Membership
+
+STOP_NOTICE_TIMEOUT = 1.0
+"""Seconds a leaving node waits for its peers to acknowledge which of its actors have stopped."""
+
+LEASE_POLL = 0.25
+"""Seconds between the checks of `wait_out_lease_gap`."""
+
+
+async def wait_out_lease_gap(parts: Parts, seconds: float) -> None:
+    """Stay for up to `seconds` while messages here wait for the lease to return. No other node could take them now."""
+    host = parts.host
+    watch = parts.lease_watch
+    deadline = monotonic() + seconds
+
+    def is_needed() -> bool:
+        is_gap = watch.first.is_set() and watch.waits_out_gaps() and not parts.gate.is_open
+        return is_gap and monotonic() < deadline and any(cell.queue for cell in host.walk())
+
+    if is_needed():
+        host.log.info("node waits for its lease before it leaves, because messages wait here", at_most=seconds)
+    while is_needed():  # noqa: ASYNC110  each of its parts changes without an event
+        await asyncio.sleep(LEASE_POLL)
+
+
+async def hand_over(parts: Parts, membership: Membership, max_wait: float) -> None:
+    """Drain turns and hand actors over, allowing `max_wait` seconds per step. Then leave the view."""
+    services = parts.services[::-1]
+
+    # Do what needs this node to own its actors. The announcement gives them new owners.
+    if max_wait:
+        await release_idle(parts.host)
+    for service in services:
+        await service.prepare_to_leave(max_wait)
+    with contextlib.suppress(Exception):
+        await membership.announce_leaving()
+
+    # Let running work finish. Each service decides whether it drains with the actors or after them.
+    drained: Awaitable[object] = parts.host.drain(max_wait)
+    for service in services:
+        drained = service.drain(max_wait, drained)
+    await drained
+
+    # Pass on what the actors leave behind.
+    await parts.supervision.hand_over(max_wait)
+    await parts.checkpoints.hand_over(max_wait)
+    for service in services:
+        await service.leave(max_wait)
+
+    # Send the last messages and replies while the lease still allows it.
+    await parts.node_calls.posted(STOP_NOTICE_TIMEOUT)
+    if parts.lease_watch.is_long_lost:
+        max_wait = 0.0  # the other members are out of reach, so nothing more gets to them
+    await parts.peers.wait_for_silent(max_wait)
+    await parts.peers.wait_until_sent(max_wait)
+
+    # Stop serving before the others are told that they need not wait for the lease to expire.
+    parts.lease_watch.end()
+    released_at = monotonic()
+    await membership.release()
+    await parts.peers.wait_for_byes(max_wait, monotonic() - released_at)

@@ -1,0 +1,56 @@
+"""Chooses which of the imported actor classes a node hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from ringcast.errors import ConfigError
+
+from ...actors.actor import ActorType, imported_types
+from ...actors.naming import main_module_name
+from ...actors.placement import Labels
+from ...actors.provided import needs_of
+from ...discovery.messages.fields import HOSTS_MAX
+from ...discovery.partitions.groups import BUILT_IN
+
+if TYPE_CHECKING:
+    pass
+
+
+def hosted(modules: Sequence[str] | None, labels: Mapping[str, str], provided: Collection[str] = ()) -> frozenset[str]:
+    """Return the names of the classes that a node hosts.
+
+    Args:
+        modules: The modules and packages to host, or None for all.
+        labels: The node's labels. A class that requires other labels is not hosted.
+        provided: The names of the types that the node provides. A class that needs another is not hosted.
+
+    Raises:
+        ConfigError: If there are more than `HOSTS_MAX` classes.
+    """
+    imported = imported_types(lambda cls: modules is None or _is_within(cls.__module__, modules))
+    names = frozenset(actor.name for actor in imported if _is_eligible(actor, labels, provided))
+    if len(names) > HOSTS_MAX:
+        raise ConfigError(
+            f"{len(names)} actor classes are imported, and a node hosts at most {HOSTS_MAX}: Node(hosts=…)"
+        )
+    return names
+
+
+def _is_eligible(actor: ActorType, labels: Mapping[str, str], provided: Collection[str]) -> bool:
+    if actor.name.startswith(BUILT_IN):  # these are announced as features
+        return False
+    if not all(need in provided for need in needs_of(actor.cls)):
+        return False
+
+    placement = actor.options.placement
+    return not isinstance(placement, Labels) or all(labels.get(name) == value for name, value in placement.wanted)
+
+
+def _is_within(module: str, wanted: Sequence[str]) -> bool:
+    if module == "__main__":  # a script may be chosen by either of its names
+        module = main_module_name() or module
+        if "__main__" in wanted:
+            return True
+    return any(module == name or module.startswith(f"{name}.") for name in wanted)

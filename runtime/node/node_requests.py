@@ -1,0 +1,176 @@
+"""`NodeRequests`: answers the requests of the control channel, and refuses those that their sender may not make.
+
+These are the requests:
+
+    {"what": "status"}                                        the node, its view, counters and key ids, who
+                                                              decides, and what it waits for if it is not ready
+    {"what": "report" | "actor" | "actors" | "tree", …}       see `reports.reports`
+    {"what": "locate", "class": name, "kind": k, "key": text} the owner of a keyed actor
+    {"what": "state" | "delete state", … as for locate}       a durable actor's row; see `durable.inspection.admin`
+    {"what": "erase state", … as for locate}                  see `durable.retention.erasure`
+    {"what": "find states" | "export states", "class": name}  see `durable.inspection.queries`
+    {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
+    {"what": "cancel run" | "retry run", …}                   see `durable.workflows.operator_requests`
+    {"what": "approve" | "deny", "name": approval, …}         the same
+    {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
+    {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
+    {"what": "leave", "node": id}                             hand the actors over and leave
+    {"what": "dissolve", "node": id}                          discard the view and start over
+    {"what": "knock", "token": t, "port": p, "times": n}      report whether a UDP probe arrived, and probe back
+
+A request that changes something may name the operator in ``by``, for the audit log.
+
+A class is named in full (``shop.carts:Cart``) or by its last part if that is unambiguous.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import time
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from ringcast.errors import NotAllowed
+from ringcast.version import __version__
+
+from ...actors.ref import display
+from ...discovery.address import join_address, split_address
+from ...discovery.partitions.ring import Key
+from ...discovery.transport.knock import TOKEN_BYTES
+from ...security.audit import audit, audit_refusal
+from ..reports.reports import REQUESTS, ReportedNode, Reports
+from ..transport.frames import PROTOCOL
+from .actor_requests import AUDITED, ActorRequests, key_in
+
+if TYPE_CHECKING:
+    from ...discovery.membership import Membership
+    from ...security.identity import Identity
+    from ...security.trust import Trust
+    from ..activation.host import Host
+
+MAX_KNOCKS: Final = 10
+"""Maximum UDP probes that one ``knock`` may ask for."""
+
+_NEED_THE_SECRET: Final = (*REQUESTS, *AUDITED, "store access", "tasks", "locate", "leave", "dissolve")
+"""The requests that a node with a limited credential may not make."""
+
+
+class ControlledNode(ReportedNode, Protocol):
+    """The part of `Node` that the control channel uses."""
+
+    async def leave(self) -> None:
+        """Hand the actors over and leave the cluster."""
+        ...
+
+
+class NodeRequests:
+    """Answers decoded requests from authenticated peers."""
+
+    def __init__(
+        self, node: ControlledNode, host: Host, reports: Reports, trust: Trust, membership: Membership
+    ) -> None:
+        self.was_told_to_leave = False
+        self._node = node
+        self._host = host
+        self._reports = reports
+        self._trust = trust
+        self._membership = membership
+        self._actor_requests = ActorRequests(reports)
+
+    async def answer(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
+        """Carry out a request. Reports are made in slices, and all other answers at once."""
+        match request.get("what"):
+            case what if _is_limited(who) and what in _NEED_THE_SECRET:
+                self.record_refusal(asker, who, f"a limited node may not request {what}")
+                raise NotAllowed("a limited node may not ask for actors, nor steer nodes; use the cluster's secret")
+
+            case "run" if request.get("values"):
+                fields = {"by": request.get("by"), "row": request.get("row"), "run": request.get("unique_id")}
+                audit("run shown", node=self._node.id, who=who, address=asker, **fields)
+                return dict(await self._reports.answer("run", request))
+            case what if what in REQUESTS:
+                return dict(await self._reports.answer(what, request))
+            case what if what in AUDITED:
+                return await self._actor_requests.answer(request, asker, who)
+
+            # Another node may have taken over the address since the operator looked it up.
+            case "leave" | "dissolve" if request.get("node") != self._node.id:
+                raise ValueError(f"the request is for node {request.get('node')!r:.100}, and this is {self._node.id}")
+            case "leave":
+                audit("node drained", node=self._node.id, who=who, address=asker, by=request.get("by"))
+                self.was_told_to_leave = True
+                self._host.background(self._node.leave())
+                return {}
+            case "dissolve":
+                audit("node dissolved", node=self._node.id, who=who, address=asker, by=request.get("by"))
+                self._membership.dissolve("an operator dissolved the lineage")
+                return {}
+
+            case "status":
+                return self._status()
+            case "store access":
+                return {"remedy": await self._reports.durable.public_access_remedy()}
+            case "tasks":
+                return {"tasks": self._reports.tasks.snapshot(), "slots": self._reports.tasks.slot_counts()}
+            case "locate":
+                return self._locate(request["class"], key_in(request))
+            case "knock":
+                return self._knock(join_address(asker, int(request["port"])), request["token"], int(request["times"]))
+            case other:
+                known = "status, actors, locate, leave, dissolve and knock, and report, actor and tree"
+                raise ValueError(f"it asks for {other!r}; there are {known}")
+
+    def record_refusal(self, asker: str, who: Identity | None, reason: str) -> None:
+        """Write a refused connection or request to the audit log."""
+        audit_refusal("command refused", node=self._node.id, who=who, address=asker, reason=reason)
+
+    def _status(self) -> dict[str, Any]:
+        from ..reports.decider import standing_of
+
+        node = self._node
+        view, waits_for = self._reports.standing()
+        return {
+            "id": node.id,
+            "address": node.address,
+            "cluster": node.cluster,
+            "pid": os.getpid(),
+            "ready": node.ready,
+            "waits_for": waits_for,
+            "stands_by": not view.number and bool(self._membership.waits_for_row),
+            "standing": standing_of(view, may_found=self._reports.may_found),
+            "lacks_listen": self._reports.lacks_listen,
+            "view": {"lineage": view.lineage, "number": view.number},
+            "secret": {"signs": self._trust.signing, "accepts": list(self._trust.accepted)},
+            "time": time.time(),
+            "versions": {
+                "ringcast": __version__,
+                "protocol": list(PROTOCOL),
+                "python": platform.python_version(),
+            },
+            "members": self._reports.member_rows(),
+            "stats": node.stats(),
+            "unfinished_indexes": self._reports.durable.unfinished_indexes(),
+        }
+
+    def _knock(self, address: str, token: object, times: int) -> dict[str, Any]:
+        if not isinstance(token, bytes) or len(token) != TOKEN_BYTES or not 0 < times <= MAX_KNOCKS:
+            raise ValueError(f"a knock takes {TOKEN_BYTES} bytes, and up to {MAX_KNOCKS} of them are sent back")
+        split_address(address)  # reject an invalid port before it reaches the membership thread
+        self._membership.knock(address, token, times)
+        return {"heard": self._membership.has_heard(token)}
+
+    def _locate(self, wanted: str, key: Key) -> dict[str, Any]:
+        classes = self._host.classes
+        actor_class = self._reports.actor_class(wanted)
+        owner = self._host.members[classes.owner(actor_class, key, None)]
+        return {
+            "class": actor_class.name,
+            "actor": display(actor_class.name, key),
+            "id": owner.id,
+            "address": owner.address,
+            "active": key in actor_class.cells if owner.id == self._node.id else None,
+        }
+
+
+def _is_limited(who: Identity | None) -> bool:
+    return who is not None and who.allow is not None

@@ -1,0 +1,79 @@
+"""Turns the option ``store`` into a store, or into a function that creates one."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING
+from urllib.parse import quote
+
+from ringcast.errors import ConfigError
+
+from ...security.private import user_data
+from ...security.redaction import shown
+from ...security.variables import variable
+from ..stores import Store, store_at
+from ..stores.address import TAKES
+
+if TYPE_CHECKING:
+    pass
+
+
+def store_option(
+    given: str | Store | Callable[[], Store] | None,
+    cluster: str,
+    is_local: bool,
+    environment: Mapping[str, str] = os.environ,
+) -> Store | Callable[[], Store]:
+    """Return the configured store, or a factory that is called when a durable actor first needs one.
+
+    Raises:
+        ConfigError: If the option is not a store, a store address or a factory.
+    """
+    named = given if given is not None else variable("RINGCAST_STORE", environment)
+    if named is None:
+        return partial(_default_store, cluster, is_local)
+
+    if isinstance(named, str):
+        try:
+            return store_at(named.strip())
+        except ConfigError as error:
+            trouble = error
+        # Raised outside the `except` block: an invalid address may contain a password, which `__context__` would keep.
+        if TAKES in str(trouble):
+            raise ConfigError(f"store={shown(named)}: it takes {TAKES}")
+        raise trouble
+
+    required_methods = ("open", "claim", "write", "close")
+    if not callable(named) and not all(callable(getattr(named, method, None)) for method in required_methods):
+        raise ConfigError(f"store={shown(named)}: it takes {TAKES}, or a Store")
+    return named
+
+
+def refuse_shared_store(store: object, cluster: str) -> None:
+    """Raise `ConfigError` if machines can share a store, which both sides of a split would then write to."""
+    make_register = getattr(store, "cluster_register", None)
+    if make_register is not None and not isinstance(store, type) and make_register(cluster).is_on_server:
+        raise ConfigError(
+            'split_brain="continue" lets both sides of a split serve, so it cannot be used with a store that machines '
+            'share: set split_brain="store", with which any node that reaches the store goes on'
+        )
+
+
+def _default_store(cluster: str, is_local: bool) -> Store:
+    if not is_local:
+        raise ConfigError(
+            "a durable actor needs a store, and a node that listens beyond the loopback has no default: give all nodes "
+            "the same one with Node(store=…) or RINGCAST_STORE. Several machines can share postgresql://… and "
+            "redis://… (which may lose acknowledged state in a crash); nodes of one machine sqlite:///path"
+        )
+
+    name = quote(cluster, safe=" ")
+    if len(name) > 200:  # too long for the name of a file
+        name = hashlib.sha256(cluster.encode("utf-8", "surrogatepass")).hexdigest()
+
+    from ..stores.sqlite.store import SQLiteStore
+
+    return SQLiteStore(user_data() / "state" / f"{name}.db")
