@@ -43,6 +43,7 @@ from .messages.delivery import DeliveryAttempt
 from .messages.envelope import Envelope, ReplyTarget, TimerTick
 from .messages.idempotency import apply_key
 from .messages.mailbox import CreditGranter, Mailbox
+from .overload.diagnosis import OverloadReport
 from .overload.turn_queue import TurnQueue
 from .placement.hosted_classes import HostedClass, HostedClasses
 from .placement.ownership import PartitionOwnership
@@ -557,6 +558,10 @@ class Host(HostServices):
             "streams_open": sum(map(len, self.outflows.values())),
             **self.ownership.stats(),
         }
+
+    def overload_report(self) -> OverloadReport | None:
+        """Return the recent findings about an overloaded event loop, if there are any."""
+        return self.turn_queue.diagnosis.report(monotonic())
 
     def owns(self, task: asyncio.Task[Any]) -> bool:
         """Return whether a task is one of this node's runners or background tasks."""

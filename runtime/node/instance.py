@@ -136,6 +136,7 @@ class NodeInstance:
         """Ends the notifications about newly defined actor classes."""
         self._events: weakref.WeakKeyDictionary[asyncio.Queue[Event | None], None] = weakref.WeakKeyDictionary()
         """A queue for each iterator of `events` that is still referenced. None ends the iteration."""
+
         self.http: HttpPort | None = None if options.http is None else options.http.new_port()
         self.providers = Providers(options.provide, self.id, lambda: self.loop.call_soon(self._provider_lost))
         parts = Parts(

@@ -52,7 +52,7 @@ class Census:
         self._supervision = supervision
         self._tree_rows = tree_rows
         self._queues, self._failing, self._slow = (Largest["Cell"](QUEUES_MAX) for _ in range(3))
-        unplaced = supervision.registry.waiting()
+        unplaced = supervision.unplaced_actors()
         self.without_node = len(unplaced)
         self._unplaced = [_bounded(rows.describe_row(*entry)) for entry in unplaced[:QUEUES_MAX]]
         for row in self._unplaced:

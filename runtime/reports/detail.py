@@ -76,7 +76,7 @@ async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
     elif cell is not None:
         found["placement"], found["why_there"] = _place_spawned(cell)
     else:
-        for row, why in node.supervision.registry.waiting():
+        for row, why in node.supervision.unplaced_actors():
             if row.id == (actor_class.name, key[1]):
                 found["state"] = "nowhere"
                 found["why_there"] = why

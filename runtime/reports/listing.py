@@ -75,7 +75,7 @@ async def list_actors(classes: HostedClasses, supervision: Supervision, request:
     for cell in list(dict.fromkeys(best.items() + first))[:limit]:
         listed.append(rows.describe_cell(cell, supervision))
         await slices.pause()
-    for entry in supervision.registry.waiting():
+    for entry in supervision.unplaced_actors():
         row = rows.describe_row(*entry)
         if (wanted is None or is_named(row["class"], wanted)) and matches(row, state, least):
             counts[row["class"]] = counts.get(row["class"], 0) + 1

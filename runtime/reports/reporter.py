@@ -117,7 +117,7 @@ class Reporter:
             "takeovers": int(stats.get("membership_takeovers", 0)),
             "row_requests_failed": int(stats.get("membership_row_requests_failed", 0)),
             "stall_seconds_max": parts.longest_stall(),
-            "overload": self._host.turn_queue.diagnosis.report(monotonic()),
+            "overload": self._host.overload_report(),
             "loop_cpu_seconds": cpu_seconds,
             "calls_pending": int(stats["calls_pending"]),
             "peers_held": int(stats["peers_held"]),

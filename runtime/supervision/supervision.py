@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..activation.messages.envelope import Envelope
     from ..activation.messages.mailbox import Mailbox
+    from ..registry.rows import RegistryRow
     from ..routing.node_calls import NodeCalls
     from ..routing.router import Router
     from ..transport.rpc import RpcMethod
@@ -220,8 +221,13 @@ class Supervision:
         await self.departures.wait_for_handover(seconds)
         self.locator.hand_over()
 
+    def unplaced_actors(self) -> list[tuple[RegistryRow, str]]:
+        """Return the spawned actors for which this node has found no host yet, each with the reason."""
+        return self.registry.waiting()
+
     async def restart_spawned(self, cell: Cell) -> bool:
         """Restart a spawned actor at once, without counting a failure. Return False if it has ended or moved."""
         name = cell.actor_class.name
         key = cell.key
-        return await self.child_side.halt(name, key) and self.child_side.revive(name, key, 0.0, None, 0, False)
+        is_halted = await self.child_side.halt(name, key)
+        return bool(is_halted and self.child_side.revive(name, key, 0.0, None, 0, False))
