@@ -8,6 +8,7 @@ import sys
 from tempfile import TemporaryDirectory
 
 COMMANDS = {
+    "page": "report.command",
     "calls": "calls.command",
     "durable": "durable.command",
     "jobs": "jobs.command",

@@ -3,7 +3,7 @@
     python -m benchmarks.indexes [--actors 1000000] [--store sqlite]
 
 The rows are inserted in bulk, as a release without the index would have left them. A child process builds the index
-while it answers calls, and is killed halfway; a second one finishes. Each ratio is the median of interleaved pairs.
+while it answers calls, and is killed halfway; a second one finishes. Times are medians of interleaved pairs.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from typing import Any, cast
 import asyncpg
 import msgpack
 
+from benchmarks.harness.comparison import Comparison, Operation, compare
 from benchmarks.servers import postgresql_server
 from ringcast import DurableActor, Node, NodeConfig, index
 from ringcast.errors import RingcastError, StoreError
@@ -37,7 +38,6 @@ from ringcast.stores import store_at
 
 _asyncpg = cast("Any", asyncpg)
 _pack = cast("Callable[[object], bytes]", cast("Any", msgpack).packb)
-Operation = Callable[[], Awaitable[object]]
 
 PER_CUSTOMER, SMALL, PAGE = 100, 1000, 50
 
@@ -159,21 +159,8 @@ async def built(store: str, count: int) -> str:
     )
 
 
-async def ratio(base: Operation, other: Operation, rounds: int = 400) -> str:
-    """Describe how many times as long `other` takes as `base`."""
-
-    async def time(operation: Operation) -> float:
-        began = perf_counter()
-        await operation()
-        return perf_counter() - began
-
-    times = [(await time(base), await time(other)) for _ in range(rounds + 20)][20:]
-    first, second = (median(column) * 1e3 for column in zip(*times, strict=True))
-    return f"{median(b / a for a, b in times):.2f} x ({second:.2f} ms against {first:.2f} ms)"
-
-
-async def measure(large: str, small: str, count: int) -> None:
-    """Print the figures of one kind of store."""
+async def measure(large: str, small: str, count: int) -> list[Comparison]:
+    """Print the figures of one kind of store, and return the comparisons."""
     await fill(large, "bench.Many", count)
     await fill(small, "bench.Few", SMALL)
     print(f"  building an index over {count:,} actors: {await built(large, count)}", flush=True)
@@ -200,12 +187,16 @@ async def measure(large: str, small: str, count: int) -> None:
         assert await node.count(Many.by_customer) == count
         print(f"  the first count after a stop of all nodes: {perf_counter() - began:.1f} s")
         many, few = partial(page, node, Many.by_customer, count), partial(page, other, Few.by_customer, SMALL)
-        print(f"  a page of {PAGE} among {count:,} against among {SMALL:,}: {await ratio(few, many)}")
-        print(f"  that page against an indexed table, through {driver}: {await ratio(table, many)}")
-        for what, method in (("changes an indexed value", "flip"), ("does not", "beat")):
+        title = f"Finding {PAGE} of {count:,} actors by an index"
+        results = [
+            await compare(title, many, f"of {SMALL:,} actors", few),
+            await compare(title, many, f"an indexed table with {driver}", table),
+        ]
+        for what, method in (("an indexed field", "flip"), ("another field", "beat")):
             turns = [itertools.cycle([getattr(node.ref(cls, n), method) for n in range(10)]) for cls in (Bare, Many)]
             base, indexed = (partial(_next_call, calls) for calls in turns)
-            print(f"  a save that {what}, against one without an index: {await ratio(base, indexed)}", flush=True)
+            results.append(await compare(f"Saving a change to {what}", indexed, "no index", base))
+    return results
 
 
 def _all(file: sqlite3.Connection, query: str, customer: int) -> list[Any]:

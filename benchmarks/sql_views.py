@@ -2,7 +2,7 @@
 
     python -m benchmarks.sql_views [--actors 100000] [--items 1000000] [--note-bytes 0]
 
-The rows for the report are inserted in bulk, as saves would leave them. Each ratio is the median of interleaved pairs.
+The rows for the report are inserted in bulk, as saves would leave them. Times are medians of interleaved pairs.
 """
 
 from __future__ import annotations
@@ -10,14 +10,13 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from statistics import median
-from time import perf_counter
+from functools import partial
 from typing import Any, cast
 
 import asyncpg
 
+from benchmarks.harness.comparison import Comparison, compare
 from benchmarks.servers import postgresql_server
 from ringcast import DurableActor, Node, NodeConfig
 
@@ -56,25 +55,11 @@ class Ticket(Bare, name="bench.Ticket", sql_view="tickets"):
     """A ticket with a view."""
 
 
-async def compare(
-    what: str, one: Callable[[], Awaitable[object]], other: Callable[[], Awaitable[object]], pairs: int
-) -> None:
-    """Print the ratio of the first operation's time to the second's."""
-    times: list[tuple[float, float]] = []
-    for _ in range(pairs):
-        began = perf_counter()
-        await one()
-        between = perf_counter()
-        await other()
-        times.append((between - began, perf_counter() - between))
-    first, second = (median(pair[at] for pair in times) * 1000 for at in (0, 1))
-    print(f"{what}: {median(a / b for a, b in times):.2f} x ({first:.2f} ms against {second:.2f} ms)", flush=True)
-
-
-async def measure(address: str, actors: int, items: int, note_bytes: int) -> None:
-    """Print each ratio."""
+async def measure(address: str, actors: int, items: int, note_bytes: int) -> list[Comparison]:
+    """Print and return each comparison."""
     async with Node(discovery=[], store=address, config=NodeConfig(task_slots=0)) as node:
-        await compare("a save of 2 KB", node.ref(Ticket, 0).charge, node.ref(Bare, 0).charge, 1000)
+        viewed = node.ref(Ticket, 0).charge
+        results = [await compare("Saving a flat 2 KB state with a view", viewed, "no view", node.ref(Bare, 0).charge)]
     sql = await _asyncpg.connect(address)
     await sql.execute(_STATES, actors, note_bytes)
     await sql.execute("CREATE TABLE plain AS SELECT * FROM tickets")
@@ -84,9 +69,13 @@ async def measure(address: str, actors: int, items: int, note_bytes: int) -> Non
             "CLUSTER ringcast_item USING ringcast_item_pkey"
         )  # the worst case: states lie among the items
         await sql.execute("VACUUM ANALYZE")
-        what = f"a filter and a sum over {actors:,} states, beside {count:,} items"
-        await compare(what, lambda: sql.fetch(_REPORT.format("tickets")), lambda: sql.fetch(_REPORT.format("plain")), 9)
+        title = f"Filtering and summing a view of {actors:,} states" + (
+            f", among {count:,} list items" if count else ""
+        )
+        view, table = (partial(sql.fetch, _REPORT.format(name)) for name in ("tickets", "plain"))
+        results.append(await compare(title, view, "a `jsonb` column", table, 9))
     await sql.close()
+    return results
 
 
 def main() -> None:

@@ -5,8 +5,8 @@ callers. Its rival locks the row, validates its JSON, changes it and writes it b
 compression. A step's log bytes are those by which a run of 110 steps exceeds one of ten, divided by 100.
 
 A turn and a local reply have no database, and are compared by processor time with pydantic's JSON of the same value. A
-remote call carries the value each way; casty, which is installed first, is sent its JSON. Each ratio of times is the
-median of those of five rounds.
+remote call carries the value each way; casty, which is installed first, is sent its JSON. Each time is the median of
+five rounds.
 """
 
 from __future__ import annotations
@@ -30,10 +30,11 @@ from pydantic import TypeAdapter
 
 from benchmarks.calls.conversation import KINDS, History, PlainHistory, conversation
 from benchmarks.calls.peers import PEERS
-from benchmarks.calls.rows import Row, Work, duration, markdown, rate
+from benchmarks.calls.rows import Work
 from benchmarks.calls.stage import Stage
 from benchmarks.durable.loads import CALLERS, STEPS, step, timed
 from benchmarks.harness import page
+from benchmarks.harness.comparison import Comparison, duration, markdown, rate
 from benchmarks.harness.machine import machine, seconds_used_by
 from benchmarks.servers import Server, postgresql_server
 from ringcast import DurableActor, Node, __version__, handler, run
@@ -61,13 +62,14 @@ class Saved(NamedTuple):
 
 
 SAVED = [Saved(kind, length) for kind in KINDS for length in (5, 50)] + [Saved(kind, 50, True) for kind in KINDS]
+REMOTE = {kind: f"Remote calls with 50 {kind} each way" for kind in KINDS}
 LOGGED_STEP = "Log bytes of a step beside 50 models"
 GOALS = {
     Saved("models", 5).title: 4,
     Saved("models", 50).title: 4,
     Saved("models", 50, has_view=True).title: 1.5,
     LOGGED_STEP: 1.5,
-    "Remote calls with 50 models each way": 0.9,
+    REMOTE["models"]: 0.9,
 }
 """By a row's title, the least ratio of rates, or the greatest ratio of bytes."""
 
@@ -117,10 +119,10 @@ ACTORS: dict[str, Any] = {"models": Chat, "dataclasses": PlainChat}
 VIEWED_ACTORS: dict[str, Any] = {"models": ViewedChat, "dataclasses": ViewedPlainChat}
 
 
-async def in_turns(measure: Callable[[T], Awaitable[float]], ours: T, theirs: T) -> tuple[float, float, float]:
-    """Return the microseconds of a call on each side, and our time divided by theirs. A first round is not counted."""
+async def in_turns(measure: Callable[[T], Awaitable[float]], ours: T, theirs: T) -> tuple[float, float]:
+    """Return the microseconds of a call on each side. A first round is not counted."""
     pairs = [(await measure(ours), await measure(theirs)) for _ in range(ROUNDS + 1)][1:]
-    return median(a for a, _ in pairs), median(b for _, b in pairs), median(a / b for a, b in pairs)
+    return median(a for a, _ in pairs), median(b for _, b in pairs)
 
 
 async def processor_time(call: Callable[[], Awaitable[object]]) -> float:
@@ -130,7 +132,7 @@ async def processor_time(call: Callable[[], Awaitable[object]]) -> float:
     return (time.process_time() - began) / 40 * 1e6
 
 
-async def beside_json(node: Node, kind: str) -> list[list[str]]:
+async def beside_json(node: Node, kind: str) -> list[Comparison]:
     ref, value = node.ref(ACTORS[kind], 0), conversation(kind, 50)
     adapter = TypeAdapter[Any](KINDS[kind][0])
     await ref.put(value)
@@ -141,17 +143,17 @@ async def beside_json(node: Node, kind: str) -> list[list[str]]:
     async def there_and_back() -> None:
         adapter.validate_json(adapter.dump_json(value))
 
-    lines: list[list[str]] = []
+    lines: list[Comparison] = []
     for what, call, name, rival in (
         ("A turn that changes one field of", ref.add, "`dump_json`", dump),
         ("A local reply with", ref.get, "`dump_json`, `validate_json`", there_and_back),
     ):
-        ours, theirs, ratio = await in_turns(processor_time, call, rival)
-        lines.append([f"{what} 50 {kind}", duration(ours), f"{name}: {duration(theirs)}", f"{ratio:.1f}× the time"])
+        ours, theirs = await in_turns(processor_time, call, rival)
+        lines.append(Comparison(f"{what} 50 {kind}", ours, name, theirs, duration))
     return lines
 
 
-async def beside_sql(node: Node, pool: Any, clock: Clock, scale: float, saved: Saved) -> list[str]:
+async def beside_sql(node: Node, pool: Any, clock: Clock, scale: float, saved: Saved) -> Comparison:
     keys = int(KEYS * scale)
     value = conversation(saved.kind, saved.length)
     adapter = TypeAdapter[Any](KINDS[saved.kind][0])
@@ -181,11 +183,11 @@ async def beside_sql(node: Node, pool: Any, clock: Clock, scale: float, saved: S
 
     for _ in range(3):  # as the rival's rows are in the database's cache, the actors are in use
         await asyncio.gather(*(ref.add() for ref in refs))
-    ours, theirs, ratio = await in_turns(time_of, by_actor, by_sql)
-    return [saved.title, rate(ours), f"`SELECT … FOR UPDATE`: {rate(theirs)}", f"{1 / ratio:.1f}× the rate"]
+    ours, theirs = await in_turns(time_of, by_actor, by_sql)
+    return Comparison(saved.title, ours, "`SELECT … FOR UPDATE`", theirs)
 
 
-async def logged_bytes(node: Node, pool: Any) -> list[list[str]]:
+async def logged_bytes(node: Node, pool: Any) -> list[Comparison]:
     """Return the bytes of PostgreSQL's log for a step and for a whole run, beside a large and an empty state."""
 
     async def of_run(ref: WorkingChat, steps: int) -> float:
@@ -206,21 +208,21 @@ async def logged_bytes(node: Node, pool: Any) -> list[list[str]]:
         of_step.append((await of_run(ref, STEPS + 100) - of_whole_run[-1]) / 100)
     titles = LOGGED_STEP, "Log bytes of a run of ten steps, with its start and end"
     return [
-        [title, f"{large:,.0f}", f"an empty state: {empty:,.0f}", f"{large / empty:.1f}× the bytes"]
+        Comparison(title, large, "an empty state", empty, "{:,.0f}".format)
         for title, (large, empty) in zip(titles, (of_step, of_whole_run), strict=True)
     ]
 
 
-async def beside_casty(scale: float, *, is_cpu: bool) -> list[list[str]]:
-    rows = [Row(kind, Work("remote", kind), "casty", (Work("remote", kind, "casty"),)) for kind in KINDS]
+async def beside_casty(scale: float, *, is_cpu: bool) -> list[Comparison]:
+    works = [Work("remote", kind, system) for kind in KINDS for system in ("ringcast", "casty")]
     with TemporaryDirectory() as folder:
         async with Stage(Path(folder), scale) as stage:
-            costs = await stage.measure([work for row in rows for work in row.works], ROUNDS, {})
-    lines: list[list[str]] = []
-    for kind, ours, theirs, ratio, *_ in (row.cells(costs, is_cpu=is_cpu) for row in rows):
-        verdict = f"{float(ratio):.1f}× the rate" if ratio else "not measured"
-        lines.append([f"Remote calls with 50 {kind} each way", ours, theirs, verdict])
-    return lines
+            costs = await stage.measure(works, ROUNDS, {})
+
+    def time_of(kind: str, system: str) -> float:
+        return median(cost.cpu if is_cpu else cost.elapsed for cost in costs[Work("remote", kind, system)])
+
+    return [Comparison(REMOTE[kind], time_of(kind, "ringcast"), "casty", time_of(kind, "casty")) for kind in KINDS]
 
 
 async def _keep_session(connection: object) -> None:
@@ -236,12 +238,12 @@ async def _rival_pool(address: str) -> Any:
     return await cast("Any", asyncpg).create_pool(address, **options)
 
 
-async def measure(server: Server, parts: Sequence[str], scale: float, *, is_cpu: bool) -> list[list[str]]:
+async def measure(server: Server, parts: Sequence[str], scale: float, *, is_cpu: bool) -> list[Comparison]:
     def processor_clock() -> float:
         assert server.process is not None
         return time.process_time() + seconds_used_by(server.process.pid)
 
-    lines: list[list[str]] = []
+    lines: list[Comparison] = []
     if "local" in parts:
         async with Node(discovery=[], store="memory:") as node:
             for kind in KINDS:
@@ -260,6 +262,12 @@ async def measure(server: Server, parts: Sequence[str], scale: float, *, is_cpu:
     return lines
 
 
+def _ratio(result: Comparison) -> str:
+    if result.show is rate:
+        return f"{result.theirs / result.ours:.1f}× the rate"
+    return f"{result.ours / result.theirs:.1f}× the {'time' if result.show is duration else 'bytes'}"
+
+
 def _report_goals(lines: Sequence[Sequence[str]]) -> None:
     for title, *_, verdict in lines:
         if title in GOALS and verdict != "not measured":
@@ -275,7 +283,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"some of {' '.join(PARTS)}; default all")
     parser.add_argument("--quick", action="store_true", help="short rounds, a tenth of the keys, and no installation")
     parser.add_argument("--cpu", action="store_true", help="compare the CPU time of all processes, with the database's")
-    parser.add_argument("--page", type=Path, help="also write the manual's table into this Markdown file")
+    parser.add_argument("--page", type=Path, help="also write the table into this Markdown file")
     options, casty = parser.parse_args(arguments), PEERS["casty"]
     if unknown := set(options.parts).difference(PARTS):
         parser.error(f"no such part: {' '.join(sorted(unknown))}; there are {' '.join(PARTS)}")
@@ -286,7 +294,11 @@ def main(arguments: list[str]) -> int:
     os.environ.setdefault("RINGCAST_LOG", "error")
     with postgresql_server() as server:
         server.stop_signal = signal.SIGQUIT  # its data is thrown away, so it needs no last checkpoint
-        lines = run(measure(server, parts, 0.1 if options.quick else 1, is_cpu=options.cpu))
+        possible = [part for part in parts if part != "remote" or has_casty]
+        results = run(measure(server, possible, 0.1 if options.quick else 1, is_cpu=options.cpu))
+    lines = [[*result.cells(), _ratio(result)] for result in results]
+    if "remote" in parts and not has_casty:
+        lines += [[title, "", "casty", "not measured"] for title in REMOTE.values()]
     _report_goals(lines)
     software = [f"ringcast {__version__}", f"pydantic {version('pydantic')}", f"asyncpg {version('asyncpg')}"]
     measured = f"Measured: {'; '.join([*software, casty.describe()] if has_casty else software)}."

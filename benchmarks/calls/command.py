@@ -17,11 +17,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.harness import page
+from benchmarks.harness.comparison import markdown
 from benchmarks.harness.machine import machine
 from ringcast import __version__
 
 from .peers import PEERS
-from .rows import LEGEND, ROWS, Cost, Costs, Work, for_users, shown_to_users
+from .rows import COMMITS, LEGEND, ROWS, Cost, Costs, Work
 from .stage import Stage
 
 HEADS = ["row", "ringcast", "beside", "ratio", "goal", "met"]
@@ -66,7 +67,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rounds", type=int, default=21, help="turns of each work (default %(default)s)")
     parser.add_argument("--scale", type=float, default=1.0, help="share of each round's time, and of keys and streams")
     parser.add_argument("--cpu", action="store_true", help="compare CPU time, which a busy machine disturbs less")
-    parser.add_argument("--page", type=Path, help="also write the manual's tables into this Markdown file")
+    parser.add_argument("--page", type=Path, help="also write the table into this Markdown file")
     options = parser.parse_args(arguments)
     if unknown := [word for word in options.rows if not any(row.is_chosen_by(word) for row in ROWS)]:
         parser.error(f"no such row: {' '.join(unknown)}; there are {' '.join(row.name for row in ROWS)}")
@@ -80,11 +81,13 @@ def main(arguments: list[str]) -> int:
     rows = [row for row in ROWS if not options.rows or any(map(row.is_chosen_by, options.rows))]
     works = list(dict.fromkeys(work for row in rows for work in row.works))
     costs, notes, has_failed = asyncio.run(measure(works, options.rounds, options.scale))
-    table = _aligned([HEADS, *(row.cells(costs, is_cpu=options.cpu) for row in rows)])
+    lines = [row.cells(costs, is_cpu=options.cpu) for row in rows]
+    table = _aligned([HEADS, *lines])
     print(table, LEGEND, "\n".join([f"Medians of {options.rounds} rounds. {machine()}.", *notes]), sep="\n\n")
     if options.page:
-        if any(work not in costs for work in shown_to_users()):
+        if any(work not in costs for work in works if work.system not in COMMITS):
             print(f"{options.page} is unchanged, because some of its rows were not measured", file=sys.stderr)
             return 1
-        page.put(options.page, "calls", f"{for_users(costs)}\n\n{page.paragraph(_software())}", ["calls", *arguments])
+        text = f"{markdown(HEADS, lines)}\n\n```text\n{LEGEND}\n```\n\n{page.paragraph(_software())}"
+        page.put(options.page, "calls", text, ["calls", *arguments])
     return int(has_failed)

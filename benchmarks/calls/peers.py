@@ -1,6 +1,6 @@
 """Install the actor systems that ``calls`` compares with, each in its own environment: ``python -m benchmarks peers``.
 
-The environments lie in ``.venv-peers`` in the checkout, or in the folder that PEERS_HOME names.
+The environments are in ``.venv-peers`` in the checkout, or in the folder that PEERS_HOME names.
 """
 
 from __future__ import annotations
@@ -53,6 +53,10 @@ class Peer:
         is_slow = "pyenv" in options and "--enable-optimizations" not in options
         return f"{self.name} {self.version} on Python {python}{' without optimizations' * is_slow}"
 
+    def has_this_python(self) -> bool:
+        """Return whether the peer is installed for the same build of Python that runs this process."""
+        return self.python.resolve() == Path(sys.executable).resolve()
+
     def install(self) -> bool:
         """Make the environment, and return whether that worked."""
         base = _python(self.minor)
@@ -62,8 +66,12 @@ class Peer:
         if self.npm and shutil.which("npm") is None:
             print(f"{self.name} needs npm, which installs its server", file=sys.stderr)
             return False
-        packages = [*(self.packages or [f"{self.name}=={self.version}"]), "uvloop", f"pydantic=={version('pydantic')}"]
-        steps = [[base, "-m", "venv", str(self.folder)], [str(self.python), "-m", "pip", "install", "-q", *packages]]
+        packages = list(self.packages or [f"{self.name}=={self.version}"])
+        packages += [f"{shared}=={version(shared)}" for shared in ("uvloop", "pydantic")]
+        steps = [
+            [base, "-m", "venv", "--clear", str(self.folder)],
+            [str(self.python), "-m", "pip", "install", "-q", "--no-compile", *packages],
+        ]
         if self.npm:
             npm = ["npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", str(self.folder)]
             steps.append([*npm, f"{self.npm}@{self.version}"])
@@ -72,7 +80,15 @@ class Peer:
         return self.python.exists()
 
 
-PEERS = {peer.name: peer for peer in (Peer("casty", "0.30.2", 13), Peer("xoscar", "0.12.2", 11))}
+PEERS = {
+    "casty": Peer("casty", "0.30.2", 13),
+    "xoscar": Peer("xoscar", "0.12.2", 11),
+}
+PAGE_PEERS = {
+    "pykka": Peer("pykka", "4.5.0", 11),
+    "dask": Peer("dask", "2026.11.0", 11, ("distributed==2026.11.0",)),
+}
+"""Only ``page`` compares with these, and installs them."""
 _RESTATE = f"@restatedev/restate-server-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
 DURABLE_PEERS = {
     "dbos": Peer("dbos", "3.9.0", 11),

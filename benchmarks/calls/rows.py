@@ -1,4 +1,4 @@
-"""The comparisons of the calls benchmark, their goals, and the two tables that show the results."""
+"""The comparisons of the calls benchmark, and their goals."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 from statistics import median
 from typing import NamedTuple, TypeAlias
+
+from benchmarks.harness.comparison import duration, rate
 
 EARLIER, LAST = COMMITS = "e849f8e", "c998b3c"
 """The releases that the plain call must keep up with."""
@@ -100,16 +102,6 @@ def elapsed(rounds: Sequence[Cost]) -> float:
     return median(cost.elapsed for cost in rounds)
 
 
-def duration(microseconds: float) -> str:
-    if microseconds >= 1e6:
-        return f"{microseconds / 1e6:.1f} s"
-    return f"{microseconds:,.{1 if microseconds < 100 else 0}f} µs"
-
-
-def rate(microseconds: float) -> str:
-    return f"{float(f'{1e6 / microseconds:.3g}'):,.{1 if microseconds > 1e5 else 0}f} /s"
-
-
 def _peers(setting: str, load: str) -> tuple[Work, ...]:
     return Work(setting, load, "casty"), Work(setting, load, "xoscar")
 
@@ -164,64 +156,3 @@ local: one call at a time, in one process. remote: 256 in flight, to another pro
   hooked: with one carried variable and one empty middleware. single: one call at a time.
 peers: remote, beside the quicker of casty and xoscar. here: local. first: the first local call to an actor.
 streams: the server's memory for each of {STREAMS:,} open background streams, with its actor."""
-
-WEB = {
-    "One account for all callers": ("web", "hot"),
-    f"{KEYS:,} accounts": ("web", "many"),
-    "One account, with the database 1 ms away": ("web-far", "hot"),
-    f"{KEYS:,} accounts, with the database 1 ms away": ("web-far", "many"),
-}
-WAYS = {
-    "ringcast": "Actor in the web process",
-    "elsewhere": "Actor on another node",
-    "for-update": "`SELECT … FOR UPDATE`",
-    "update": "`UPDATE` alone",
-}
-CALLS = {
-    "A call within one process": ("local", "plain", duration),
-    "The first call to a new actor, within one process": ("new", "first", duration),
-    "A remote call, one at a time": ("remote", "single", duration),
-    "Remote calls, 256 at a time": ("remote", "plain", rate),
-    "Remote calls to handlers that wait once": ("remote", "suspends", rate),
-    "Remote calls that pass through a second actor": ("remote", "second", rate),
-    "Remote calls with a pydantic model of ten fields each way": ("remote", "model", rate),
-}
-SYSTEMS = ("ringcast", "casty", "xoscar")
-
-
-def markdown(heads: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
-    return "\n".join(f"| {' | '.join(line)} |" for line in (heads, ["---", *["---:"] * (len(heads) - 1)], *lines))
-
-
-def for_users(costs: Costs) -> str:
-    """Return the tables of the manual, with the best of each row in bold, and a sentence on where others are faster."""
-    faster: list[str] = []
-
-    def line(title: str, works: Mapping[str, Work], is_rate: bool, ours: int) -> list[str]:
-        times = [elapsed(costs[work]) for work in works.values()]
-        own = min(times[:ours])
-        if ahead := [name for name, time in list(zip(works, times, strict=True))[ours:] if time < own]:
-            faster.append(f"{title}: {' and '.join(ahead)}.")
-        texts = map(rate if is_rate else duration, times)
-        return [
-            title,
-            *(f"**{text}**" if time == min(times) else text for text, time in zip(texts, times, strict=True)),
-        ]
-
-    web = [line(title, {head: Work(*work, way) for way, head in WAYS.items()}, True, 2) for title, work in WEB.items()]
-    calls = [
-        line(title, {system: Work(setting, load, system) for system in SYSTEMS}, show is rate, 1)
-        for title, (setting, load, show) in CALLS.items()
-    ]
-    calls.append(["Memory for an open background stream and its actor", f"{elapsed(costs[MEMORY]):.0f} KB", "-", "-"])
-    verdict = "In this run, nothing else was faster than ringcast in any row."
-    if faster:
-        verdict = "In this run, these were faster than ringcast:\n\n" + "\n".join(f"* {text}" for text in faster)
-    heads = ["Requests to a FastAPI route, from 64 callers", *WAYS.values()]
-    return "\n\n".join([markdown(heads, web), markdown(["Work", *SYSTEMS], calls), verdict])
-
-
-def shown_to_users() -> list[Work]:
-    """Return the works that `for_users` needs."""
-    web = [Work(*work, way) for work in WEB.values() for way in WAYS]
-    return [*web, *(Work(setting, load, system) for setting, load, _ in CALLS.values() for system in SYSTEMS), MEMORY]

@@ -21,12 +21,14 @@ import psutil
 from benchmarks.harness.machine import seconds_used_by
 from benchmarks.servers import NoServer, Server, postgresql_server
 
-from .peers import PEERS, ROOT
+from .peers import PAGE_PEERS, PEERS, ROOT
 from .rows import COMMITS, KEYS, MEMORY, STREAMS, Cost, Work
 
 SECONDS = {"local": 0.05, "new": 0.03, "remote": 0.1, "web": 0.4, "saved": 0.5}
 """The length of one load's round, in each setting. With ``-far`` after its name, the database is 1 ms away."""
 WAIT_LIMIT = 300.0
+CONNECTIONS = 300
+"""The systems of a setting share one PostgreSQL, and their pools together exceed its default limit."""
 PACKAGES = ("ringcast", "actors", "discovery", "runtime", "security")
 
 
@@ -116,7 +118,7 @@ class Stage(AsyncExitStack):
         """Return the system's processes, the calling one first."""
         if setting.startswith("web"):
             return await self._start_web(setting, system)
-        peer, cluster = PEERS.get(system), uuid.uuid4().hex
+        peer, cluster = (PEERS | PAGE_PEERS).get(system), uuid.uuid4().hex
         if peer and not peer.python.exists():
             raise Absent("it is not installed; run `python -m benchmarks peers`")
         checkout = self._earlier(system) if system in COMMITS else ROOT
@@ -144,7 +146,7 @@ class Stage(AsyncExitStack):
         """Make a database, and return its address."""
         if self._postgresql is None:
             try:
-                self._postgresql = self.enter_context(postgresql_server())
+                self._postgresql = self.enter_context(postgresql_server(max_connections=CONNECTIONS))
             except NoServer as error:
                 raise Absent(str(error)) from error
             assert self._postgresql.process

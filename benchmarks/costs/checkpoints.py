@@ -65,17 +65,21 @@ async def filled_cluster(entries: int, *, has_disks: bool) -> AsyncIterator[tupl
             yield local, await node.spawn(props(CheckpointWriter), on=Labels(place="remote"))
 
 
+async def median_times(series: list[tuple[CheckpointWriter, CheckpointWriter | None]], rounds: int) -> list[float]:
+    """Return the microseconds of an operation in each series: a writer, and the argument of its `measure`."""
+    samples: list[list[float]] = [[] for _ in series]
+    for _ in range(rounds):
+        for (writer, other), times in zip(series, samples, strict=True):
+            times.append(statistics.median(await writer.measure(other)))
+    return [statistics.median(times) * 1e6 for times in samples]
+
+
 async def compare(rounds: int, *, has_disks: bool) -> None:
     async with (
         filled_cluster(FEW, has_disks=has_disks) as (among_few, remote),
         filled_cluster(MANY, has_disks=has_disks) as (among_many, _),
     ):
-        series = [(among_few, remote), (among_few, None), (among_many, None)]
-        samples: list[list[float]] = [[] for _ in series]
-        for _ in range(rounds):
-            for (writer, other), times in zip(series, samples, strict=True):
-                times.append(statistics.median(await writer.measure(other)))
-    call, few, many = (statistics.median(times) * 1e6 for times in samples)
+        call, few, many = await median_times([(among_few, remote), (among_few, None), (among_many, None)], rounds)
     print(f"{'with' if has_disks else 'without'} data_dir: a remote call takes {call:,.0f} µs")
     print(f"  among {FEW:,} entries: {few:,.0f} µs, {few / call:.2f} x the call{'' if has_disks else ' (goal: 3)'}")
     print(f"  among {MANY:,} entries: {many:,.0f} µs, {many / few:.2f} x that (goal: 1.2)", flush=True)

@@ -18,8 +18,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.calls.peers import DURABLE_PEERS, PEERS, Peer
-from benchmarks.calls.rows import Row, markdown
+from benchmarks.calls.rows import Row
 from benchmarks.harness import page
+from benchmarks.harness.comparison import markdown
 from benchmarks.harness.machine import machine
 from ringcast import __version__
 from tests import namespaces
@@ -91,11 +92,7 @@ def main(arguments: list[str]) -> int:
     measured = " ".join(["Measured:", "; ".join(software) + ".", *notes])
     text = f"{markdown(HEADS, lines)}\n\n{page.paragraph(measured)}"
     print(text, f"{machine()}.", sep="\n")
-    if options.page and options.rows:
-        # A row that has failed or lacks its peer keeps its earlier figures.
-        whole = [line for line in lines if line[-1] not in ("failed", "not measured")]
-        if whole:
-            page.put_rows(options.page, "durable", whole, measured, ["durable", *arguments])
-    elif options.page:
-        page.put(options.page, "durable", text, ["durable", *arguments])
+    if options.page:
+        # Named rows get a section of their own, so that no table mixes runs.
+        page.put(options.page, " ".join(["durable", *options.rows]), text, ["durable", *arguments])
     return int(has_failed)

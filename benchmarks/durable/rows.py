@@ -90,4 +90,4 @@ def _with_tables() -> dict[str, Row]:
 
 
 ROWS = _rows()
-"""Each row by its title in the manual."""
+"""Each row by its title."""

@@ -13,12 +13,11 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.calls.peers import DURABLE_PEERS, ROOT, Peer
-from benchmarks.calls.rows import markdown
 from benchmarks.harness import page
+from benchmarks.harness.comparison import markdown
 from benchmarks.harness.machine import machine
 from benchmarks.servers import postgresql_server
 from tests import namespaces
@@ -97,7 +96,6 @@ def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks jobs", description=__doc__)
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"of {', '.join(CASES)}; default all")
     parser.add_argument("--quick", action="store_true", help="use queues of at most 2,000 jobs")
-    parser.add_argument("--page", type=Path, help="also write the tables into this Markdown file")
     options = parser.parse_args(arguments)
     if unknown := set(options.cases) - set(CASES):
         parser.error(f"no such case: {', '.join(sorted(unknown))}; there are {', '.join(CASES)}")
@@ -126,6 +124,4 @@ def main(arguments: list[str]) -> int:
             has_failed = True
     text = f"{_tables(cases, results)}\n\n{page.paragraph(' '.join(notes))}"
     print(text, f"{machine()}.", sep="\n")
-    if options.page:
-        page.put(options.page, "jobs", text, ["jobs", *arguments])
     return int(has_failed)

@@ -219,12 +219,12 @@ def meets_goals(trial: Trial, goodput: Goodput) -> bool:
     return goodput.burst >= goal and goodput.after >= RECOVERED
 
 
-def plot() -> str:
+def plot(loads: tuple[float, ...] = (0.25, 0.5, 1.0, 1.5, 2.0, 5.0, 10.0)) -> str:
     """Measure the lines of the manual's plot, and return it as SVG."""
     lines: dict[str, list[tuple[float, float]]] = {}
     for label, (row, other_work) in PLOTTED.items():
         lines[label] = []
-        for load in (0.25, 0.5, 1.0, 1.5, 2.0, 5.0, 10.0):
+        for load in loads:
             goodput = run(Trial(ROWS[row], load, other_work).measure)
             lines[label].append((load, goodput.burst * min(load, 1.0) / TURN))
     return curves(

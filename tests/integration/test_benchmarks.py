@@ -7,6 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.calls.peers import ROOT
+from benchmarks.harness.page import section
+from benchmarks.report.headlines import PAGE
 from tests import namespaces, servers
 
 pytestmark = pytest.mark.slow
@@ -150,3 +153,18 @@ def test_scale_draws_its_curves(tmp_path: Path) -> None:
     for part, sizes in (("join", "200"), ("actors", "200,400"), ("simulated", "3,4")):
         done = command("scale", part, "--sizes", sizes)
         assert done.returncode == 0, done.stderr
+
+
+def test_the_page_keeps_a_table_that_fails_and_gets_the_next_one(tmp_path: Path) -> None:
+    if namespaces.run_apart(["true"]) is None:
+        pytest.skip("namespaces cannot be made here")
+    # An environment with the right Python, but without the peer's server.
+    python = tmp_path / "restate" / "bin" / "python"
+    python.parent.mkdir(parents=True)
+    python.symlink_to(sys.executable)
+    done = command("page", "restate", "checkpoints", "--quick", "--output", str(tmp_path), PEERS_HOME=str(tmp_path))
+    assert done.returncode == 1, done.stderr
+    before, after = ((root / PAGE).read_text(encoding="utf-8") for root in (ROOT, tmp_path))
+    assert section(after, "restate") == section(before, "restate")
+    assert section(after, "checkpoints").count("× |") == 2
+    assert "page checkpoints --quick`: ringcast " in section(after, "checkpoints")

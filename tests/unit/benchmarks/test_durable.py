@@ -1,14 +1,10 @@
-"""The loads of ``durable`` time nothing that is wrong, and the page shows all its rows."""
+"""The loads of ``durable`` time nothing that is wrong."""
 
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
 from benchmarks.durable.loads import CALLERS, additions, processes
-from benchmarks.durable.rows import ROWS
-
-PAGE = Path(__file__).resolve().parents[3] / "docs/reference/benchmarks.md"
 
 
 class Accounts:
@@ -43,8 +39,3 @@ async def test_a_lost_addition_is_found() -> None:
 async def test_a_process_that_skips_steps_is_found() -> None:
     with pytest.raises(RuntimeError, match="a process returned 1, not 45"):
         await processes(Accounts().add)["alone"].round(0)
-
-
-def test_the_page_has_every_row() -> None:
-    table = PAGE.read_text(encoding="utf-8").partition("<!-- begin durable -->")[2].partition("<!-- end durable -->")[0]
-    assert [line.split("|")[1].strip() for line in table.splitlines() if line.startswith("|")][2:] == list(ROWS)

@@ -1,15 +1,12 @@
-"""The tables that ``calls`` prints, and the page that shows them."""
+"""The table that ``calls`` prints."""
 
-import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
-from benchmarks.calls.rows import MEMORY, ROWS, Cost, Work, for_users, shown_to_users
+from benchmarks.calls.rows import ROWS, Cost
 from benchmarks.calls.worker import CENTS, Load
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/reference/benchmarks.md"
 BY_NAME = {row.name: row for row in ROWS}
 
 
@@ -58,28 +55,3 @@ async def test_a_load_with_a_wrong_answer_is_not_timed() -> None:
 
     with pytest.raises(RuntimeError, match=f"the answer was {CENTS + 1}"):
         await Load([wrong]).warm_up()
-
-
-def ahead_everywhere() -> dict[Work, list[Cost]]:
-    return {work: [Cost(5, 5) if work.system == "ringcast" else Cost(10, 10)] for work in shown_to_users()}
-
-
-def test_a_whole_run_measures_all_that_the_page_shows() -> None:
-    assert set(shown_to_users()) <= {work for row in ROWS for work in row.works}
-    assert MEMORY in shown_to_users()
-
-
-def test_the_page_says_where_others_are_faster() -> None:
-    assert "nothing else was faster" in for_users(ahead_everywhere())
-    text = for_users(ahead_everywhere() | {Work("local", "plain", "xoscar"): [Cost(4, 4)]})
-    assert "| A call within one process | 5.0 µs | 10.0 µs | **4.0 µs** |" in text
-    assert text.endswith("faster than ringcast:\n\n* A call within one process: xoscar.")
-
-
-def test_the_page_has_a_figure_in_every_row_that_the_command_writes() -> None:
-    def without_figures(text: str) -> list[str]:
-        rows = (line.replace("**", "") for line in text.splitlines() if line.startswith("|"))
-        return [re.sub(r"[\d,.]+ (µs|/s|KB) \|", r"\1 |", row) for row in rows]
-
-    written = PAGE.read_text(encoding="utf-8").partition("<!-- begin calls -->")[2].partition("<!-- end calls -->")[0]
-    assert without_figures(written) == without_figures(for_users(ahead_everywhere()))

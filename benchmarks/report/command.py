@@ -1,0 +1,178 @@
+"""Measure the tables of the manual, and write them with the chart and the README's figures.
+
+Use an idle machine and an optimized build of Python 3.13 or later; the peers are installed for the same build. Each
+table runs in a network namespace that has only a loopback interface, and is written as soon as it is complete. A table
+that fails stays unchanged, the others are still measured, and the exit code is 1.
+"""
+
+from __future__ import annotations
+
+import argparse
+import inspect
+import os
+import pkgutil
+import shutil
+import subprocess
+import sys
+import sysconfig
+import time
+from importlib.metadata import version
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+from benchmarks.calls.peers import DURABLE_PEERS, PAGE_PEERS, PEERS, ROOT, Peer
+from benchmarks.harness import page
+from benchmarks.harness.machine import machine
+from benchmarks.jobs.command import PEERS as JOB_PEERS
+from benchmarks.servers import postgresql_server
+from ringcast import __version__, run
+from tests import namespaces
+
+from . import headlines
+from .headlines import CHART, PAGE, README
+
+OVERLOAD_PLOT = Path("docs/pictures/goodput.svg")
+TABLE_SECONDS = 480
+"""A table that takes longer has failed."""
+
+
+class Table(NamedTuple):
+    """A table of the page.
+
+    Attributes:
+        function: Takes `is_quick`, and returns the text. It is imported only in the table's own process, because a
+            node hosts all imported actor classes.
+        software: What else affects the results, and has its version printed.
+    """
+
+    function: str
+    peers: tuple[Peer, ...] = ()
+    software: tuple[str, ...] = ("PostgreSQL", "asyncpg")
+
+
+TABLES = {
+    "actors": Table("staged:actors", (*PEERS.values(), *PAGE_PEERS.values()), ("pydantic",)),
+    "failover": Table("failover:table"),
+    "sql": Table("staged:sql"),
+    "dbos": Table("staged:dbos", (DURABLE_PEERS["dbos"],)),
+    "restate": Table("staged:restate", (DURABLE_PEERS["restate"],)),
+    "jobs": Table("stored_work:jobs", tuple(JOB_PEERS.values())),
+    "nested": Table("nested:table", (PEERS["casty"],), ("PostgreSQL", "asyncpg", "pydantic")),
+    "web": Table("staged:web", software=("PostgreSQL", "asyncpg", "FastAPI", "uvicorn", "httptools")),
+    "queries": Table("queries:table"),
+    "checkpoints": Table("checkpoints:table", software=()),
+    "backlogs": Table("stored_work:backlogs"),
+    "overload": Table("overload:plot", software=()),
+}
+
+
+def is_optimized() -> bool:
+    return "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
+
+
+def _commit() -> str:
+    def git(*arguments: str) -> str:
+        return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True).strip()
+
+    has_changes = git("status", "--porcelain", "--", "*.py")
+    return git("rev-parse", "--short=8", "HEAD") + (" plus uncommitted changes" if has_changes else "")
+
+
+def _version(software: str) -> str:
+    if software != "PostgreSQL":
+        return version(software)
+    with postgresql_server() as server:
+        return subprocess.check_output([server.command[0], "--version"], text=True).split()[2]
+
+
+def _caption(name: str, is_quick: bool) -> str:
+    table = TABLES[name]
+    software = [f"ringcast {__version__} at commit {_commit()}"]
+    software += [f"{peer.name.removesuffix('-queue')} {peer.version}" for peer in table.peers]
+    software += [f"{one} {_version(one)}" for one in table.software]
+    command = f"python -m benchmarks page {name}{' --quick' if is_quick else ''}"
+    build = "the same optimized build" if is_optimized() else "the same build"
+    return page.paragraph(f"*`{command}`: {', '.join(software)}. All Python processes ran {build} of {machine()}.*")
+
+
+def _install(peer: Peer) -> None:
+    if sys.version_info < (3, peer.minor):
+        raise RuntimeError(f"{peer.name} needs Python 3.{peer.minor} or later, and must run on ringcast's Python")
+    if not peer.has_this_python() and not (peer.install() and peer.has_this_python()):
+        raise RuntimeError(f"{peer.name} could not be installed for {sys.executable}")
+
+
+def _measure(table: Table, is_quick: bool) -> str:
+    """Run the table's function in new namespaces, whose processes all end with it."""
+    with TemporaryDirectory() as folder:
+        result = Path(folder, "result")
+        command = [sys.executable, "-m", __name__, table.function, str(result), "quick" if is_quick else "full"]
+        code = namespaces.run_apart(["timeout", "--foreground", "--signal=KILL", str(TABLE_SECONDS), *command])
+        if code is None:
+            raise RuntimeError("no network namespace can be created; this needs Linux, `unshare` and `ip`")
+        if code:
+            raise RuntimeError(f"its process ended with code {code}, after an error or the limit of {TABLE_SECONDS} s")
+        return result.read_text(encoding="utf-8")
+
+
+def _write(name: str, root: Path, is_quick: bool) -> None:
+    table = TABLES[name]
+    for peer in table.peers:
+        _install(peer)
+    caption = _caption(name, is_quick)  # before the table's own work raises the load average
+    text = _measure(table, is_quick)
+    if name == "overload":
+        (root / OVERLOAD_PLOT).write_text(text, encoding="utf-8")
+        return
+    print(text)
+    page.replace_section(root / PAGE, name, f"{text}\n\n{caption}")
+    headlines.update(root)
+
+
+def _copy_missing_pages(root: Path) -> None:
+    for path in (PAGE, CHART):
+        (root / path).parent.mkdir(parents=True, exist_ok=True)
+    for path in (README, PAGE):
+        if not (root / path).exists():
+            shutil.copy(ROOT / path, root / path)
+
+
+def main(arguments: list[str]) -> int:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks page", description=__doc__)
+    parser.add_argument("tables", nargs="*", metavar="TABLE", help=f"any of {', '.join(TABLES)}; default all")
+    parser.add_argument("--quick", action="store_true", help="only check that it works, and write to build/benchmarks")
+    parser.add_argument("--output", type=Path, help="write copies of the pages into this folder")
+    options = parser.parse_args(arguments)
+    if unknown := set(options.tables) - set(TABLES):
+        parser.error(f"no such table: {', '.join(sorted(unknown))}; there are {', '.join(TABLES)}")
+    if not options.quick and not is_optimized():
+        parser.error("this Python was not configured with --enable-optimizations; see benchmarks/README.md")
+    root = options.output or (ROOT / "build/benchmarks" if options.quick else ROOT)
+    _copy_missing_pages(root)
+
+    outcomes: list[str] = []
+    has_failed = False
+    for name in options.tables or TABLES:
+        print(f"\nMeasuring {name}", flush=True)
+        began = time.monotonic()
+        try:
+            _write(name, root, options.quick)
+            outcome = "written"
+        except Exception as error:  # Whatever went wrong, the remaining tables are still worth measuring.
+            outcome = f"FAILED: {error}"
+            has_failed = True
+        outcomes.append(f"{name:12}{time.monotonic() - began:4.0f} s  {outcome}")
+        print(outcomes[-1], flush=True)
+    print(f"\nResults in {root / PAGE}:", *outcomes, sep="\n")
+    return int(has_failed)
+
+
+def _run_function(function: str, result: str, mode: str) -> None:
+    os.environ.setdefault("RINGCAST_LOG", "error")
+    text = pkgutil.resolve_name(f"benchmarks.report.{function}")(mode == "quick")
+    Path(result).write_text(run(text) if inspect.iscoroutine(text) else text, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    _run_function(*sys.argv[1:])

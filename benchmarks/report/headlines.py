@@ -1,0 +1,86 @@
+"""Derives the README's table and the chart from the tables of the benchmarks page."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.harness import page
+
+from .chart import bars
+
+README = Path("README.md")
+PAGE = Path("docs/reference/benchmarks.md")
+CHART = Path("docs/pictures/benchmarks.svg")
+
+SOURCES = {
+    "Local call": ("actors", "Local call"),
+    "Remote call, one at a time": ("actors", "Remote call, one at a time"),
+    "Concurrent remote calls": ("actors", "Concurrent remote calls"),
+    "Remote calls with 50 pydantic models": ("nested", "Remote calls with 50 models each way"),
+    "Failover when a node is killed": ("failover", "One of three nodes is killed"),
+    "Failover when a node stops responding": ("failover", "One of three nodes stops responding"),
+    "Durable calls to one actor": ("sql", "One key"),
+    "Durable calls to one actor, sharing commits": ("sql", "One key, with `shares_commit`"),
+    "Durable calls to 10,000 actors": ("sql", "10,000 keys"),
+    "Ten-step workflows in the caller's process": ("dbos", "Concurrent ten-step workflows"),
+    "Ten-step workflows in another process": ("restate", "Concurrent ten-step workflows"),
+    "Running jobs": ("jobs", "Running jobs"),
+    "Enqueuing jobs": ("jobs", "Enqueuing jobs"),
+}
+"""For each headline, its table and the title of its rows there."""
+
+
+class Headline(NamedTuple):
+    """ringcast's own figure, and its relative speed by the name of each alternative."""
+
+    title: str
+    figure: str
+    ratios: dict[str, str]
+
+
+def read(text: str) -> list[Headline]:
+    """Return the headlines of the tables that the page has.
+
+    Raises:
+        LookupError: If one of these tables lacks a headline's row.
+    """
+    headlines: list[Headline] = []
+    for title, (table, row_title) in SOURCES.items():
+        lines = [line[2:-2].split(" | ") for line in page.section(text, table).splitlines() if line.startswith("|")]
+        if not lines:
+            continue
+        rows = [line for line in lines if line[0] == row_title]
+        if not rows:
+            raise LookupError(f"the table {table} has no row {row_title!r}: measure it again")
+        ratios: dict[str, str] = {}
+        for row in rows:
+            ratios |= _ratios(dict(zip(lines[0], row, strict=True)))
+        headlines.append(Headline(title, rows[0][1], ratios))
+    return headlines
+
+
+def _ratios(row: dict[str, str]) -> dict[str, str]:
+    """A row either names its one alternative, or has a column for each, with the ratio in parentheses."""
+    if "Compared with" in row:
+        name = row["Compared with"].partition(":")[0]
+        return {"plain SQL" if name == "one `UPDATE`" else name: row["Relative speed"]}
+    return {name: found[1] for name, cell in row.items() if (found := re.search(r"\((\S+×)\)", cell))}
+
+
+def readme_table(headlines: list[Headline]) -> str:
+    lines = ["| Workload | ringcast | ringcast's relative speed |", "| --- | ---: | --- |"]
+    for title, figure, ratios in headlines:
+        lines.append(f"| {title} | {figure} | {', '.join(f'{ratio} {name}' for name, ratio in ratios.items())} |")
+    return "\n".join(lines) if headlines else ""
+
+
+def update(root: Path) -> None:
+    """Rewrite the README's table and the chart in the checkout at `root`."""
+    headlines = read((root / PAGE).read_text(encoding="utf-8"))
+    page.replace_section(root / README, "headlines", readme_table(headlines))
+    if groups := {one.title: one.ratios for one in headlines if one.ratios}:
+        (root / CHART).write_text(bars(groups), encoding="utf-8")
+        image = f"![A bar chart of the main ratios in the tables below](../pictures/{CHART.name})"
+        page.replace_section(root / PAGE, "chart", image)

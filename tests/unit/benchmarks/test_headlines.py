@@ -1,0 +1,55 @@
+"""The README and the chart show the figures of the benchmarks page, with all ratios in one direction."""
+
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from benchmarks.calls.peers import ROOT
+from benchmarks.harness import page
+from benchmarks.harness.comparison import Comparison, comparison_table, duration, relative_speed
+from benchmarks.report import chart, headlines
+from benchmarks.report.headlines import CHART, PAGE, README
+
+
+@pytest.mark.parametrize(
+    ("theirs", "shown"), [(0.0314, "0.031×"), (0.5, "0.50×"), (1, "1.0×"), (9.97, "10×"), (1234, "1,200×")]
+)
+def test_a_ratio_has_two_significant_digits(theirs: float, shown: str) -> None:
+    assert relative_speed(1, theirs) == shown
+
+
+def test_times_and_rates_have_the_same_ratio() -> None:
+    table = comparison_table([Comparison("Rate", 10, "SQL", 20), Comparison("Time", 10, "SQL", 20, duration)])
+    assert table.splitlines()[2:] == [
+        "| Rate | 100,000 /s | SQL: 50,000 /s | 2.0× |",
+        "| Time | 10.0 µs | SQL: 20.0 µs | 2.0× |",
+    ]
+
+
+def test_wins_and_losses_reach_the_readme_and_the_chart(tmp_path: Path) -> None:
+    for path in (PAGE, CHART):
+        (tmp_path / path).parent.mkdir(parents=True)
+    rows = [
+        Comparison("Running jobs", 10, "A", 20),
+        Comparison("Running jobs", 10, "B & C", 5),
+        Comparison("Enqueuing jobs", 10, "A", 0.1),
+    ]
+    page.replace_section(tmp_path / PAGE, "jobs", comparison_table(rows))
+    headlines.update(tmp_path)
+    assert "| Running jobs | 100,000 /s | 2.0× A, 0.50× B & C |" in (tmp_path / README).read_text(encoding="utf-8")
+    drawn = ElementTree.parse(tmp_path / CHART).getroot()
+    assert [one.get("stroke") for one in drawn if one.get("stroke-width")] == [chart.FASTER, chart.SLOWER, chart.SLOWER]
+
+
+def test_a_renamed_row_does_not_silently_leave_the_readme() -> None:
+    table = comparison_table([Comparison("Running jobs", 1, "A", 1)])
+    with pytest.raises(LookupError, match="Enqueuing jobs"):
+        headlines.read(f"<!-- begin jobs -->\n{table}\n<!-- end jobs -->")
+
+
+def test_the_readme_agrees_with_the_page() -> None:
+    text = (ROOT / PAGE).read_text(encoding="utf-8")
+    shown = page.section((ROOT / README).read_text(encoding="utf-8"), "headlines")
+    assert shown == headlines.readme_table(headlines.read(text))
+    assert "--quick" not in text
