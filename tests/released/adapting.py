@@ -45,8 +45,10 @@ def _is_private(module: str) -> bool:
 
 class _PrivateImports(ast.NodeTransformer):
     def visit_ImportFrom(self, node: ast.ImportFrom) -> ast.stmt | list[ast.stmt]:
-        is_moved = node.module == "ringcast" and all(one.name in _MOVED_MODULES for one in node.names)
-        if not is_moved and not _is_private(node.module or ""):
+        if node.module == "ringcast" and all(one.name in _MOVED_MODULES for one in node.names):
+            moved = ast.ImportFrom("ringcast._timing", node.names, 0)
+            return ast.parse(f"try: {ast.unparse(node)}\nexcept ImportError: {ast.unparse(moved)}").body
+        if not _is_private(node.module or ""):
             return node
         lines = [f"{one.asname or one.name} = {_PLUGIN}.private({node.module!r}, {one.name!r})" for one in node.names]
         return ast.parse("\n".join(lines)).body
