@@ -62,6 +62,12 @@ def module_of_caller(*, skip: str) -> str:
     return str(frame.f_globals.get("__name__"))
 
 
+def place_of_exception_handler() -> tuple[CodeType, int] | None:
+    """Return the code and the present line of the innermost ``except`` or ``finally`` that handles an exception."""
+    _, _, raised = sys.exc_info()
+    return None if raised is None else (raised.tb_frame.f_code, raised.tb_frame.f_lineno)
+
+
 def format_frames(frames: Sequence[FrameType]) -> str:
     """Return frames, which are given innermost first, in the text and the order of a traceback."""
     summary = traceback.StackSummary.extract((frame, frame.f_lineno) for frame in reversed(frames))

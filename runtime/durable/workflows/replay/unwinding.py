@@ -30,6 +30,7 @@ from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ringcast.errors import RunCancelled
+from ringcast.interpreter.frames import place_of_exception_handler
 
 from ...turn.stored_errors import causes, leaves
 from ..history.records import APPROVAL, LOCK, SLEEP, UNTIL
@@ -134,17 +135,21 @@ class CancellationState:
         deadlock_raises: How often the latest cancellation was raised in a deadlocked wait of it.
         is_ending: Whether its own code has ended.
         reaction: What it has done in the block that `is_handling` means.
+        block: Identifies that block, by the place in the code of its first pause.
+        left_blocks: The blocks that it has left after only pausing, although the run was meant to end.
         has_swallowed: Whether rule 4 applies to it.
         refused_pauses: How many of its pauses that rule has ended.
     """
 
     __slots__ = (
+        "block",
         "deadlock_raises",
         "got_cancelled_at",
         "has_swallowed",
         "is_ending",
         "is_handling",
         "is_step_first_reaction",
+        "left_blocks",
         "reaction",
         "refused_pauses",
         "sleep",
@@ -162,6 +167,8 @@ class CancellationState:
         self.deadlock_raises = 0
         self.is_ending = False
         self.reaction = Reaction.NOTHING
+        self.block: object = None
+        self.left_blocks: set[object] = set()
         self.has_swallowed = False
         self.refused_pauses = 0
 
@@ -269,7 +276,10 @@ class Unwinding:
         # A task may catch the exception, and compensate behind the block. That looks just like a loop which has
         # swallowed it and carries on, so the others wait for one such step only, and not for a wait of any length.
         state.is_step_first_reaction = not is_wait and state.got_cancelled_at == self._order.position
-        if state.has_swallowed and (is_first_pause or not state.works_for_handler):
+        # Only a loop comes back to the same block. Any other may be a compensation that begins with a pause.
+        is_looping = is_first_pause and state.is_handling and state.block in state.left_blocks
+        state.has_swallowed |= is_looping
+        if state.has_swallowed and (is_looping or not state.works_for_handler):
             state.refused_pauses += is_pause
             if not is_pause or state.refused_pauses <= REFUSED_PAUSES_MAX:
                 task.set_cancellation_pending(True)
@@ -282,10 +292,16 @@ class Unwinding:
         state.is_handling = self._is_in_compensation_block()
         if state.works_for_handler:
             has_only_paused = is_pause and state.is_handling and state.reaction is not Reaction.ACTED
+            if has_only_paused and state.reaction is Reaction.NOTHING:
+                state.block = place_of_exception_handler()
             state.reaction = Reaction.PAUSED if has_only_paused else Reaction.ACTED
             return
-        if self._stops_loops and state.reaction is Reaction.PAUSED and (task.is_cancellation_pending or self._held):
-            state.has_swallowed = True
+        if self._stops_loops and state.reaction is Reaction.PAUSED:
+            # A pending cancellation raises in the next step anyway, and the task may yet react properly to that one.
+            if self._held or state.left_blocks:
+                state.has_swallowed = True
+            if state.has_swallowed or task.is_cancellation_pending:
+                state.left_blocks.add(state.block)
         state.reaction = Reaction.NOTHING
 
     def sleep_began(self, task: Task, timer: object) -> None:

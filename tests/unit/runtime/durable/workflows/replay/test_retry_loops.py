@@ -89,3 +89,45 @@ async def test_a_run_that_release_0_5_has_cancelled_replays_as_before(monkeypatc
         await cancel(c, 2)
         await deploy(c, script)
         assert acts == ["send 0", "send 2", "last"]
+
+
+async def work_with_grace_period(trip: Trip) -> None:
+    try:
+        await trip._do("work", 20)
+    except RunCancelled:
+        await trip.context.sleep(30, name="grace")
+
+
+@pytest.mark.parametrize("has_siblings", [False, True])
+@simulated()
+async def test_a_later_compensation_may_begin_with_a_pause(has_siblings: bool) -> None:
+    async def pay(trip: Trip) -> None:
+        try:
+            await work_with_grace_period(trip)
+            await trip._do("next")
+        finally:
+            await trip.context.sleep(1, name="settle")
+            await trip._do("refund")
+
+    async def with_siblings(trip: Trip) -> None:
+        await asyncio.gather(pay(trip), trip._do("report", 20), retry(trip, pause=60))
+
+    use(with_siblings if has_siblings else pay)
+    async with cluster(1, hosts=[MODULE], replay=True) as c:
+        run = await cancel(c, 1 if has_siblings else 2)
+        assert (await run.status(), acts[-1]) == ("cancelled", "refund")
+        assert "next" not in acts
+
+
+@simulated()
+async def test_steps_work_again_after_a_second_cancellation_that_no_loop_has_swallowed() -> None:
+    async def script(trip: Trip) -> None:
+        await work_with_grace_period(trip)
+        with contextlib.suppress(RunCancelled):
+            await trip._do("next")
+        await trip._do("clean up")
+
+    use(script)
+    async with cluster(1, hosts=[MODULE], replay=True) as c:
+        run = await cancel(c, 2)
+        assert (await run.status(), acts) == ("done", ["work", "clean up"])
