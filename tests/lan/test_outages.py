@@ -47,7 +47,7 @@ class Pump(Actor, name="outages.Pump", placement=Labels(bench="pump")):
         self.run_out = seconds
 
 
-class Ledger(DurableActor[int], name="outages.Ledger", placement=Labels(bench="pump")):
+class Reader(Actor, name="outages.Reader", placement=Labels(bench="pump")):
     async def query(self, seconds: float) -> None:
         try:
             await asyncio.sleep(seconds)
@@ -55,6 +55,10 @@ class Ledger(DurableActor[int], name="outages.Ledger", placement=Labels(bench="p
             await asyncio.sleep(20)  # like a rollback on a dead connection
             events.append("rolled back")
             raise
+
+
+class Ledger(Reader, DurableActor[int], name="outages.Ledger", placement=Labels(bench="pump")):
+    pass
 
 
 class LedgerWithHook(Ledger, name="outages.LedgerWithHook", placement=Labels(bench="pump")):
@@ -129,9 +133,11 @@ async def test_a_board_that_boots_with_an_old_clock_yields_to_the_survivor() -> 
         assert events == []
 
 
-@pytest.mark.parametrize(("cls", "before_start"), [(Ledger, []), (LedgerWithHook, ["rolled back", "off"])])
+@pytest.mark.parametrize(
+    ("cls", "before_start"), [(Reader, []), (Ledger, []), (LedgerWithHook, ["rolled back", "off"])]
+)
 @simulated
-async def test_a_durable_actor_waits_only_if_it_has_hooks(cls: type[Ledger], before_start: list[str]) -> None:
+async def test_an_actor_waits_only_if_it_has_hooks(cls: type[Reader], before_start: list[str]) -> None:
     async with cluster(2) as c:
         here = await c.add(labels={"bench": "pump"})
         await tell(here.ref(cls, 1).query, 100)

@@ -28,9 +28,12 @@ class FencedActors:
 
     def add(self, cell: Cell) -> None:
         """Record that a cell with a running actor was fenced."""
-        has_cleanup = cell.actor_class.actor.cls.on_stop is not Actor.on_stop or cell.lifespan is not None
-        if cell.actor_class.is_durable and not has_cleanup:
-            # Its saves are refused anyway. A handler that hangs on a dead connection must not delay the next start.
+        cls = cell.actor_class.actor.cls
+        has_cleanup = cls.on_stop is not Actor.on_stop or cell.lifespan is not None
+        # A task or a handler may release what `on_start` has opened. A durable actor's saves are refused anyway.
+        may_own_device = not cell.actor_class.is_durable and cls.on_start is not Actor.on_start
+        if not has_cleanup and not may_own_device:
+            # A handler that hangs on a dead connection must not delay the next start.
             return
         deadline = monotonic() + cell.host.supervision.stop_timeout_of(cell) + CANCELLATION_GRACE
         self.stopping[cell.actor_class.name, cell.key] = cell.epoch, deadline
