@@ -14,6 +14,7 @@ from types import CodeType, FunctionType
 from typing import Literal
 
 from .code_objects import nested_code
+from .frames import package_of
 
 _IMPORT_NAME = dis.opmap["IMPORT_NAME"]
 _VARIABLE_LOADS = "LOAD_FAST", "LOAD_DEREF", "LOAD_NAME", "LOAD_GLOBAL"
@@ -79,6 +80,24 @@ def first_use_of_attribute(
         if instruction.opname == "STORE_ATTR" and owner == parameter:
             return "write"
     return None
+
+
+def caller_discards_awaited_value() -> bool:
+    """Return whether the nearest caller outside ringcast drops what it awaits, like ``async with`` without ``as``."""
+    frame = sys._getframe(1)
+    while frame.f_back is not None and package_of(frame) == "ringcast":
+        frame = frame.f_back
+    return _discards_awaited_value(frame.f_code, frame.f_lasti)
+
+
+@functools.lru_cache(256)
+def _discards_awaited_value(code: CodeType, offset: int) -> bool:
+    instructions = list(dis.get_instructions(code))
+    running = next(one for one in reversed(instructions) if one.offset <= offset)
+    if running.opname != "SEND":
+        return False
+    following = (one.opname for one in instructions if one.offset >= running.argval and one.opname != "END_SEND")
+    return next(following) == "POP_TOP"
 
 
 def imports_in(code: CodeType) -> Iterator[str]:

@@ -160,6 +160,7 @@ class InertRunHost:
     execution: Execution
     may_continue = True
     has_events = False
+    lock_releases = 0
     can_be_woken_by_child = False
 
     def __init__(self, run: StoredRun, look_ahead: LookAheadState) -> None:
@@ -226,6 +227,9 @@ class InertRunHost:
     def block(self, reason: str) -> None:
         self.blocked_reason = reason
         self.execution.evict()
+
+    def restart_without_locks(self) -> None:
+        self.restart()
 
     def restart(self) -> None:
         self.wants_restart = True

@@ -37,6 +37,7 @@ class WorkflowRun:
         is_held: Whether it is queued, and is to get an execution as soon as it no longer is.
         progress_before_replay: For ``cluster(replay=True)``: how far its previous execution had come.
         look_ahead: What its executions have found out about a possible rollback, if one has looked.
+        lock_releases: How often it has released its locks in this activation, to end a possible deadlock.
         ended_as: The status with which it is ending, once that is decided.
         unstored: If its result cannot be stored, the error that is stored in its place.
         extras: Further stored facts, such as its round and the features that a node needs to execute it.
@@ -60,6 +61,7 @@ class WorkflowRun:
     is_held: bool = False
     progress_before_replay: ExecutionProgress | None = None
     look_ahead: LookAheadState | None = None
+    lock_releases: int = 0
     ended_as: str | None = None
     unstored: Exception | None = None
 

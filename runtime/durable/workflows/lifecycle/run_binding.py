@@ -210,6 +210,16 @@ class RunBinding:
         else:
             save()
 
+    @property
+    def lock_releases(self) -> int:
+        """How often `restart_without_locks` was called in this activation."""
+        return self._run.lock_releases
+
+    def restart_without_locks(self) -> None:
+        """Restart a run whose execution was evicted to end a possible deadlock."""
+        self._run.lock_releases += 1
+        self.restart()
+
     def restart(self) -> None:
         """Start a new execution from the stored history."""
         self._runner.restart(self._run)

@@ -71,10 +71,6 @@ class CallWork(Protocol):
         """Whether the step calls a child workflow."""
         ...
 
-    def renew_fence(self, recorded: int, new: int) -> None:
-        """Replace a lock's recorded fence in the call's arguments."""
-        ...
-
     def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that cancels the step's child workflow, or None if there is no child to cancel."""
         ...

@@ -21,7 +21,6 @@ class LockBlock:
         is_lost: Whether the history says that the lock was lost during the block.
         has_cancelled: Whether `LockBlocks.repeat_losses` has cancelled the task.
         reacquiring: The task that takes the lock back after a move or a crash, and returns the new fence.
-        recorded_fence: In that case, the fence in the history.
     """
 
     what: str
@@ -32,15 +31,15 @@ class LockBlock:
     is_lost: bool = False
     has_cancelled: bool = False
     reacquiring: asyncio.Task[int] | None = None
-    recorded_fence: int = 0
 
-    async def reacquired(self) -> int | None:
-        """Wait until the lock is taken back, and return its new fence. Return None if the block has ended first."""
+    async def reacquired(self) -> None:
+        """Wait until the lock is taken back, or the block has ended."""
         task = self.reacquiring
         assert task is not None
         if not task.done():
             await asyncio.wait([task])
-        return None if task.cancelled() else task.result()
+        if not task.cancelled():
+            task.result()
 
 
 reentered_blocks: ContextVar[tuple[LockBlock, ...]] = ContextVar("ringcast_reentered_blocks", default=())

@@ -170,6 +170,15 @@ class RunHost(Protocol):
         """
         ...
 
+    @property
+    def lock_releases(self) -> int:
+        """How often `restart_without_locks` was called in this activation."""
+        ...
+
+    def restart_without_locks(self) -> None:
+        """Restart a run whose execution was evicted to end a possible deadlock."""
+        ...
+
     def restart(self) -> None:
         """Start a new execution from the stored history. The present one must have been evicted."""
         ...

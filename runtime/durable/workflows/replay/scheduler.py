@@ -137,6 +137,11 @@ class ReplayScheduler:
         return bool(self._steps.inserted)
 
     @property
+    def runs_inserted_step(self) -> bool:
+        """Whether such a step is executing, and not just waiting."""
+        return self._steps.runs_inserted_step
+
+    @property
     def has_undelivered_cancellation(self) -> bool:
         """Whether the run was cancelled at a place in the history that the handler has not come to yet."""
         return self._history.last_cancellation > self.order.position

@@ -193,15 +193,13 @@ async def _work_until_saved(execution: Execution, step: ActiveStep, work: Work, 
 
 
 async def _wait_for_locks(execution: Execution, step: ActiveStep) -> None:
-    """Hold a step up until the run has taken back the locks of the blocks around it, and give it their new fences."""
+    """Hold a step up until the run has taken back the locks of the blocks around it."""
     if step.record.kind in (SLEEP, UNTIL):
         return  # These do not act, and a condition must not miss a state meanwhile.
     for block in reentered_blocks.get():
         with execution.idle_tracker.waiting(step, LOCK_WAIT):
-            fence = await block.reacquired()
+            await block.reacquired()
         execution.check_open(step)
-        if fence is not None and step.call is not None:
-            step.call.renew_fence(block.recorded_fence, fence)
 
 
 def _warn_of_skipped_step(execution: Execution, step: ActiveStep) -> None:

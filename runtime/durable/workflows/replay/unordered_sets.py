@@ -39,10 +39,10 @@ def _parts(value: object) -> Iterable[object]:
         return cast("dict[object, object]", value).values()
     if isinstance(value, list | tuple):
         return cast("list[object]", value)
-    return (field for _, field in fields_of(value))
+    return (field for _, field in _fields_of(value))
 
 
-def fields_of(value: object) -> Iterable[tuple[str, Any]]:
+def _fields_of(value: object) -> Iterable[tuple[str, Any]]:
     """Return the names and values of the fields of a dataclass, a struct or a pydantic model. Others have none."""
     cls = type(value)
     if hasattr(cls, "__pydantic_validator__") and hasattr(value, "__dict__"):

@@ -9,9 +9,10 @@ So from the first cancellation on, four rules apply:
    When none is compensating, the deepest held tasks in the tree of tasks go on. So a run unwinds from the inside out.
 2. **A step that starts while `RunCancelled` is being handled is spared** by further cancellations.
 3. **If the tasks only wait for each other**, on the run's own queues and events, they get `RunCancelled` there.
-4. **A block that only pauses is no compensation**, as in ``except Exception: sleep``. If a task leaves one while a
-   further cancellation is pending or any task is held, it has *swallowed* the cancellation. From then on its steps
-   outside such a block raise `RunCancelled`, and so does the pause after each, which ends a retry loop.
+4. **A block that only pauses is no compensation**, as in ``except Exception: sleep``. A task has *swallowed* the
+   cancellation if it leaves one while any task is held, or if a further cancellation ends in such a block too. From
+   then on its steps outside a block raise `RunCancelled`. So does the pause of a block that it comes back to, which
+   ends a retry loop.
 
 A task counts as compensating only while it is in a step or in `asyncio.sleep`. Those end without the help of a held
 task, except for an ``until``, whose condition may need another compensation. So that holds only the tasks whose end

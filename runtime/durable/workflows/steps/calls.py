@@ -32,7 +32,6 @@ from ..replay.execution import Execution
 from .argument_copies import ArgumentCopies
 from .children import cancel_child_of_step
 from .durable_asks import ask_until_answered
-from .fences import FenceRenewal
 from .outages import (
     LONGEST_PAUSE,
     LONGEST_PAUSE_OF_FUNCTION,
@@ -100,16 +99,6 @@ class StepCall:
     def has_child(self) -> bool:
         """Whether the step calls a child workflow."""
         return self._target.is_child
-
-    def renew_fence(self, recorded: int, new: int) -> None:
-        """Replace a lock's recorded fence in the call's arguments."""
-        renewal = FenceRenewal(recorded, new)
-        self._target.call = renewal.renewed(self._target.call)
-        if renewal.has_seen_text:
-            self._execution.warn_once(
-                "a step gets a string with a fence from before a move or a crash",
-                advice="pass the fence itself to the step, and build the string there",
-            )
 
     def cancel_child(self, step: ActiveStep) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that cancels the step's child, if it has one and a new cancellation is meant for that."""

@@ -2,8 +2,11 @@
 
 A replay must enter the block at its recorded place, or the tasks would run in another order than before. It pauses
 there, so that ``as fence`` gets the new fence. But a paused run keeps its other slots, and two such runs may wait for
-each other. So if other tasks are held up, the pause is limited. The replay then continues with the recorded fence, and
-the steps inside the block wait instead. They get the new fence in place of the recorded one.
+each other. What ends such a pause depends on the block:
+
+* Without ``as fence``, the replay continues, and only the steps inside the block wait.
+* With it, the handler may compute anything from the fence, so it cannot continue without the new one. The run releases
+  what it holds instead, and is replayed again.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import unix_time
+from ringcast.interpreter.instructions import caller_discards_awaited_value
 
 from .....actors.turn import set_turn
 from ..history.format import NOTE_ORDER
@@ -35,7 +39,10 @@ SLOT_PAUSE_MAX = 1.0
 """Seconds for which a run's other tasks stand still for a slot of a semaphore."""
 
 LOCK_PAUSE_MAX = 30.0
-"""The same for a lock, if the run holds something else. Its fence protects data, so it is worth a longer pause."""
+"""The same for a lock, if the run holds something else."""
+
+RELEASE_AFTER = 2.0
+"""The least seconds for which a run that needs a new fence keeps the locks and slots of its other tasks."""
 
 
 class Reacquisition:
@@ -48,13 +55,14 @@ class Reacquisition:
         self._acquire = acquire
         self._outer_blocks = reentered_blocks.get()
         self._is_pausing = True
+        self._is_first = not execution.lock_blocks.holds_lock
         self._record = StepRecord(f"{block.name} again", LOCK).timed(unix_time(), is_over=False)
         """Shows the wait to operators. Its order is that of a note, so no replay waits for it."""
         shown = execution.run.records.get(self._record.name)
         self._is_shown = shown is not None and shown.is_open
 
     async def enter(self, recorded_fence: int) -> int:
-        """Pause the replay for as long as it may, and return the new fence, or else the recorded one."""
+        """Pause the replay for as long as it may, and return the new fence, unless the handler ignores it."""
         execution = self._execution
         scheduler = execution.scheduler
         block = self._block
@@ -64,7 +72,7 @@ class Reacquisition:
             method=execution.message.name,
             lock=block.what,
         )
-        block.recorded_fence = recorded_fence
+        needs_fence = not caller_discards_awaited_value()
         scheduler.locks_awaited += 1
         try:
             with AsTurn(execution.engine_turn):  # Otherwise the task and the timers would be the workflow's own.
@@ -72,6 +80,8 @@ class Reacquisition:
                 context.run(set_turn, execution.engine_turn)
                 task = block.reacquiring = execution.actor.loop.create_task(self._take(), context=context)
                 execution.run.began_waiting()
+                if needs_fence:
+                    await self._wait_or_release(task)
                 seconds = 0.0
                 while not task.done() and seconds < self._pause_limit():
                     await asyncio.wait([task], timeout=SLOT_PAUSE_MAX)
@@ -89,15 +99,36 @@ class Reacquisition:
         reentered_blocks.set((*self._outer_blocks, block))
         return recorded_fence
 
-    def _pause_limit(self) -> float:
-        """Return the seconds for which the whole run may stand still."""
+    async def _wait_or_release(self, task: asyncio.Task[int]) -> None:
+        """Wait for the task that takes the lock. If that may be a deadlock, end this execution and start another."""
         execution = self._execution
-        block = self._block
-        if block.is_lock:
-            has_others = any(
-                other.reacquiring is not None and other.task is not block.task for other in execution.lock_blocks
-            )
-            return LOCK_PAUSE_MAX if has_others else math.inf
+        while not task.done():
+            await asyncio.wait([task], timeout=self._backoff())
+            # An eviction would cut off a step that a deployment has inserted.
+            is_replaceable = not (execution.is_shutting_down or execution.scheduler.runs_inserted_step)
+            if not task.done() and self._holds_up_others and is_replaceable:
+                execution.evict()
+                execution.run.restart_without_locks()
+                raise asyncio.CancelledError
+
+    def _backoff(self) -> float:
+        """Return seconds that double with each release, so that a run also outlasts long holders of the lock."""
+        execution = self._execution
+        return RELEASE_AFTER * 2.0**execution.run.lock_releases * execution.actor.rng.uniform(1, 2)
+
+    @property
+    def _holds_up_others(self) -> bool:
+        """Whether another task of the run holds a lock or a slot, or is about to."""
+        own_task = self._block.task
+        return any(
+            block.reacquiring is not None and block.task is not own_task for block in self._execution.lock_blocks
+        )
+
+    def _pause_limit(self) -> float:
+        """Return the seconds for which the whole run may stand still, if the handler ignores the fence."""
+        execution = self._execution
+        if self._block.is_lock:
+            return LOCK_PAUSE_MAX if self._holds_up_others else math.inf
         if execution.lock_blocks.has_entered_early:
             return 0.0  # Or a run with a hundred slots would pause a hundred times.
         is_alone = len(execution.scheduler.tasks.alive) == 1
@@ -108,6 +139,9 @@ class Reacquisition:
         execution = self._execution
         timer = execution.actor.loop.call_later(QUIET, self._show_wait)
         try:
+            if execution.run.lock_releases and self._is_first:
+                # Let a rival collect all its slots. Runs that all came back at once would deadlock again.
+                await asyncio.sleep(self._backoff())
             for outer in self._outer_blocks:  # Another order than the program's could deadlock.
                 await outer.reacquired()
             while True:

@@ -3,34 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
-from functools import partial
-from typing import Any, NamedTuple
+import contextlib
+from typing import Any
 
-import msgspec
-import pydantic
 import pytest
 
 from ringcast import RunCancelled, RunHandle, start, using
-from ringcast.testing import Cluster, cluster, simulated
-from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, log_entries, use
-
-
-@dataclass(frozen=True, slots=True)
-class Write:
-    fence: int
-
-
-class WriteModel(pydantic.BaseModel, frozen=True):
-    fence: int
-
-
-class WriteStruct(msgspec.Struct, frozen=True):
-    fence: int
-
-
-class WriteTuple(NamedTuple):
-    fence: int
+from ringcast.testing import Cluster, cluster, run, simulated
+from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, use
 
 
 async def begin(c: Cluster, key: int) -> None:
@@ -62,13 +42,9 @@ async def restart_with_a_rival(c: Cluster, is_taken: asyncio.Event) -> asyncio.F
 @pytest.mark.parametrize("has_sibling", [False, True])
 @pytest.mark.parametrize("is_cancelled", [False, True])
 @simulated()
-async def test_only_the_block_waits_and_its_steps_get_the_new_fence(has_sibling: bool, is_cancelled: bool) -> None:
-    fences: list[int] = []
+async def test_only_the_block_waits_if_it_ignores_its_fence(has_sibling: bool, is_cancelled: bool) -> None:
     is_taken = asyncio.Event()
     is_taken.set()
-
-    def write(request: Any) -> None:
-        fences.append(request.fence)
 
     async def sibling(trip: Trip) -> None:
         await trip._wait("go on")
@@ -76,21 +52,11 @@ async def test_only_the_block_waits_and_its_steps_get_the_new_fence(has_sibling:
 
     async def script(trip: Trip) -> None:
         await is_taken.wait()
-        step = trip.context.step
         others = [asyncio.create_task(sibling(trip))] if has_sibling else []
-        async with trip.context.semaphore("s", 1) as fence:
+        async with trip.context.semaphore("s", 1):
             await trip._do("first")
             await trip._wait("go")
-            headers = {"fence": fence}
-            await asyncio.gather(
-                step("argument", fences.append, fence),
-                step("nested", partial(fences.extend, [fence])),
-                step("closure", lambda: fences.append(fence)),
-                step("enclosed", lambda: fences.append(headers["fence"])),
-                step("default", lambda bound=fence: fences.append(bound)),
-                step("text", len, f"fence={fence}"),
-                *[step(cls.__name__, write, cls(fence=fence)) for cls in (Write, WriteModel, WriteStruct, WriteTuple)],
-            )
+            await trip._do("second")
         await asyncio.gather(*others)
 
     use(script)
@@ -101,18 +67,73 @@ async def test_only_the_block_waits_and_its_steps_get_the_new_fence(has_sibling:
         await c.ref(Trip, 1).note("go")
         await c.ref(Trip, 1).note("go on")
         await asyncio.sleep(10)
-        assert (acts, fences) == (["first", "sibling"][: 1 + has_sibling], [])
+        assert acts == ["first", "sibling"][: 1 + has_sibling]
         assert await handle(c, 1).status() == "waiting"
         assert await lock_waits(c, 1) == [("semaphore 's' 1 again", "waiting")]
         if is_cancelled:
             await handle(c, 1).cancel()
             with pytest.raises(RunCancelled):
                 await handle(c, 1).result(5)
-        rivals_fence = await rival
+        await rival
         await asyncio.sleep(1)
-        assert [fence > rivals_fence for fence in fences] == ([] if is_cancelled else [True] * 9)
-        assert bool(log_entries(c, "a step gets a string with a fence")) == (has_sibling and not is_cancelled)
+        assert ("second" in acts) != is_cancelled
         assert await lock_waits(c, 1) == []
+
+
+@pytest.mark.parametrize("sibling_has_lock", [False, True])
+@simulated()
+async def test_whatever_the_handler_computes_from_a_fence_is_new(sibling_has_lock: bool) -> None:
+    headers: list[str] = []
+    is_taken = asyncio.Event()
+    is_taken.set()
+
+    async def sibling(trip: Trip) -> None:
+        async with trip.context.lock("l") if sibling_has_lock else contextlib.nullcontext():
+            await trip._wait("go on")
+
+    async def writer(trip: Trip) -> None:
+        await trip._do("first", 0.5)
+        async with trip.context.semaphore("s", 1) as fence:
+            await trip._wait("go")
+            await trip.context.step("write", headers.append, hex(fence))
+
+    async def script(trip: Trip) -> None:
+        await is_taken.wait()
+        await asyncio.gather(sibling(trip), writer(trip))
+
+    use(script)
+    async with cluster(1, hosts=[MODULE]) as c:
+        await begin(c, 1)
+        await asyncio.sleep(2)
+        rival = await restart_with_a_rival(c, is_taken)
+        await c.ref(Trip, 1).note("go")
+        await c.ref(Trip, 1).note("go on")
+        rivals_fence = await rival
+        await handle(c, 1).result(60)
+        assert [int(header, 16) > rivals_fence for header in headers] == [True]
+        assert acts == ["first"]
+
+
+@pytest.mark.parametrize("seed", [3, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 8)]])
+def test_a_deployment_does_not_deadlock_runs_that_need_several_fences(seed: int) -> None:
+    async def copy(trip: Trip, file: int) -> None:
+        async with trip.context.semaphore("s", 5) as fence:
+            await trip.context.step(f"copy {file}", asyncio.sleep, 5 + file % 4, str(fence))
+
+    async def main() -> None:
+        async with cluster(3, hosts=[MODULE]) as c:
+            await c.degrade_store(delay=0.005)
+            for key in range(6):
+                await begin(c, key)
+            for index in range(3):
+                await asyncio.sleep(3)
+                await c.leave(index)
+                await c.start(index)
+                await c.settled()
+            await asyncio.gather(*(handle(c, key).result(300) for key in range(6)))
+
+    use(lambda trip: asyncio.gather(*(copy(trip, file) for file in range(8))))
+    run(main, seed)
 
 
 @simulated()
