@@ -1,7 +1,8 @@
 """Rolls patches back under drawn workflows that are not strict, or removes the calls of `patched`.
 
-The promise: of a step and the one that a patch puts in its place, at most one takes effect. A run that a rollback has
-blocked ends once the patch is back. Removing the call and adding an unrelated step blocks nothing.
+The promise: of a step and the one that a patch puts in its place, at most one takes effect, unless the node warns of that
+very patch. A run that a rollback has blocked ends once the patch is back. Removing the call and adding an unrelated
+step blocks nothing.
 
     python -m tests.simulation.workflows.deployments --rollbacks --first 0 --count 100
 """
@@ -76,7 +77,8 @@ async def _play(c: Cluster, rng: Random, count: int) -> list[Violation]:
     found = [("blocked-without-cause", name) for name in blocked if releases[name] == "tidied"]
     statuses = await deploy(dict.fromkeys(blocked, "patched"), 150)
     found += [("run-stopped", f"{name}: {status}") for name, status in statuses.items() if status != "done"]
-    replaced = [name for name, node in log.nodes.items() if node.kind == "replaced"]
+    doubts = {entry.values.get("patch") for entry in c.sim.log if entry.event.startswith("a new step may replace")}
+    replaced = [name for name, node in log.nodes.items() if node.kind == "replaced" and name not in doubts]
     return found + [("both-sides-acted", name) for name in replaced if len(set(log.effects[name])) > 1]
 
 

@@ -74,7 +74,7 @@ def test_a_cancelled_step_that_one_deployment_adds_and_the_next_removes_is_no_vi
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
-def test_no_rollback_lets_both_sides_of_a_patch_act(seed: int) -> None:
+def test_no_rollback_lets_both_sides_of_a_patch_act_unnoticed(seed: int) -> None:
     assert not rollbacks.violations(seed, count=10 if seed else 4)
 
 

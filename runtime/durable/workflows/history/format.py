@@ -196,9 +196,9 @@ def patch_name(name: str) -> str:
     return f"{INTERNAL}{PATCH} {name}"
 
 
-def patch_record(name: str, is_patched: bool, position: float = 0.0) -> StepRecord:
-    """Return the note with the answer of ``context.patched(name)``, which was asked at a `position` in the history."""
-    outcome = encode({"is_patched": is_patched, "position": position})
+def patch_record(name: str, is_patched: bool, position: float = 0.0, task: int = 0) -> StepRecord:
+    """Return the note with the answer of ``context.patched(name)``. `TakenPatch` explains its place."""
+    outcome = encode({"is_patched": is_patched, "position": position, "task": task})
     return StepRecord(patch_name(name), PATCH, StepStatus.DONE, outcome=outcome, order=NOTE_ORDER)
 
 
@@ -211,20 +211,22 @@ class TakenPatch(NamedTuple):
     """A call of ``patched`` that was answered True.
 
     Attributes:
-        position: The order of the last outcome that the handler had got. It is 0 if release 0.5 has recorded the patch.
+        position: The order of the last outcome that the handler had got.
         name: The name that the handler has given.
+        task: The path of the task that has asked.
     """
 
     position: float
     name: str
+    task: int
 
 
 def taken_patch(record: StepRecord) -> TakenPatch | None:
-    """Return the patch of a `patch_record`, or None if its answer is False or unreadable."""
+    """Return the patch of a `patch_record`. None if it is False or unreadable, or has no place, as in release 0.5."""
     try:
         fields = decode(record.outcome)
-        patch = TakenPatch(float(fields.get("position", 0)), record.name.removeprefix(patch_name("")))
-    except (AttributeError, TypeError, ValueError):
+        patch = TakenPatch(float(fields["position"]), record.name.removeprefix(patch_name("")), int(fields["task"]))
+    except (LookupError, TypeError, ValueError):
         return None
     return patch if fields.get("is_patched") else None
 

@@ -109,8 +109,9 @@ class Execution:
         self.scheduler = ReplayScheduler(actor.loop, self, run.id, run.records, outline, self.reached, self.deviations)
         if outline.taken_patches and not self.deviations.is_strict:
             literals = partial(literals_of, self.message.function, type(actor.instance))
+            warn = partial(actor.log.warning, actor=actor.name, method=self.message.name, id=run.id)
             self.scheduler.rollback_guard = RollbackGuard(
-                run, outline.taken_patches, self.reached, self.evict, literals
+                run, outline.taken_patches, self.reached, self.evict, literals, warn
             )
         self.lock_blocks = LockBlocks()
         self.idle_tracker = IdleTracker(

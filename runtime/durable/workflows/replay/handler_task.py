@@ -84,6 +84,10 @@ async def _hide_look_ahead(execution: Execution, function: Any, /, *args: Any, *
         result = await function(*args, **kwargs)
         is_complete = True
         return result
+    except Exception as error:
+        # These are how code fails on a value of the wrong kind. Any other exception is the handler's own decision.
+        is_complete = not isinstance(error, TypeError | ValueError | AttributeError | LookupError | ExceptionGroup)
+        raise
     finally:
         if execution.scheduler.look_ahead is not None and not execution.is_shutting_down:
             execution.scheduler.look_ahead.conclude(is_complete=is_complete)

@@ -36,6 +36,8 @@ class LookAheadState:
         guess: The truth that the next look-ahead assumes for the results of new steps, or None if they return None.
         suspects: The recorded steps that new ones may replace, by name.
         reached: The recorded steps that any of the look-aheads has reached.
+        passed: The suspects beyond which one has got, to a later recorded step, without any decision on a placeholder.
+        doubtful: The suspects to which a real result might lead, on a path that no look-ahead takes.
         asked: The patches that any of them has asked for.
         checked_until: New steps may run in front of the records up to this order.
     """
@@ -43,6 +45,8 @@ class LookAheadState:
     guess: bool | None = True
     suspects: dict[str, Suspect] = field(default_factory=dict[str, "Suspect"])
     reached: set[str] = field(default_factory=set[str])
+    passed: set[str] = field(default_factory=set[str])
+    doubtful: set[str] = field(default_factory=set[str])
     asked: set[str] = field(default_factory=set[str])
     checked_until: float = 0.0
 

@@ -1,37 +1,35 @@
-"""What the look-aheads of `rollbacks` know about a recorded step that a new one may replace."""
+"""Finds the recorded steps that `rollbacks` protects: the first one after each patch."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import defaultdict, deque
+from collections.abc import Iterable
 from typing import NamedTuple
 
+from ..history.format import TakenPatch
 from ..history.records import StepRecord
+from .task_identity import path_and_ancestors
 
 
-class Replacement(NamedTuple):
-    """A new step at which the handler has arrived, where the history has another step.
-
-    Attributes:
-        recorded: The step in the history.
-        new: The new step.
-        previous: The order of the last recorded step that the new step's task has passed, or 0.
-    """
+class Suspect(NamedTuple):
+    """A new step at which the handler has arrived, where the history has the first step after a patch."""
 
     recorded: StepRecord
     new: StepRecord
-    previous: float
 
 
-@dataclass(slots=True)
-class Suspect:
-    """What the look-aheads have found out about a recorded step that they have not reached.
+def patches_by_step(patches: Iterable[TakenPatch], steps: Iterable[StepRecord]) -> dict[str, list[str]]:
+    """Return the names of the patches, by the name of the first step after each. `steps` are in recorded order.
 
-    Attributes:
-        replacement: That step, and the new one.
-        is_passed: Whether one has reached a later step of the same task.
-        is_conclusive: Whether the first has ended without raising, and without a visible decision on a placeholder.
+    Only the steps of the task that has asked for the patch count, and those of the tasks that it has started.
     """
-
-    replacement: Replacement
-    is_passed: bool = False
-    is_conclusive: bool = False
+    by_task: dict[int, deque[TakenPatch]] = defaultdict(deque)
+    for patch in sorted(patches):
+        by_task[patch.task].append(patch)
+    found: dict[str, list[str]] = {}
+    for step in steps:
+        for task in path_and_ancestors(step.task):
+            waiting = by_task[task]
+            while waiting and waiting[0].position < step.order:
+                found.setdefault(step.name, []).append(waiting.popleft().name)
+    return found

@@ -106,6 +106,11 @@ def _paths_from_top(path: int) -> list[int]:
     return [*_paths_from_top(path // _BASE), path] if path else []
 
 
+def path_and_ancestors(path: int) -> list[int]:
+    """Return the paths of the handler, of a task's other ancestors, and of the task itself."""
+    return [0, *_paths_from_top(path)]
+
+
 def recorded_paths(identities: list[TaskIdentity]) -> list[int]:
     """Return the paths that some tasks had in earlier executions, as far as that can be told.
 

@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import start
 from ringcast.testing import cluster, simulated
-from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, use
+from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, log_entries, use
 
 
 def walk(node: Any) -> bool:
@@ -32,6 +32,7 @@ def assign(order: Any) -> bool:
 
 USES: dict[str, tuple[object, Callable[[Any], object]]] = {
     "none": (None, lambda problem: problem is None),
+    "identity": (True, lambda answer: answer is True),
     "class": (1, lambda number: isinstance(number, int)),
     "parse": ("[1]", json.loads),
     "unpack": ([1, 2], unpack),
@@ -41,6 +42,9 @@ USES: dict[str, tuple[object, Callable[[Any], object]]] = {
     "walk": ({"parent": None}, walk),
 }
 """The result of a step, and the test by which the handler continues after it."""
+
+warnings: list[Any] = []
+"""The warnings of a possible rollback in the latest deployment."""
 
 
 async def is_accepted(trip: Trip, how: str) -> bool:
@@ -66,6 +70,7 @@ async def outcome_of(first: Script, second: Script, **options: Any) -> tuple[lis
         await asyncio.sleep(5)
         acts.clear()
         await deploy(c, second)
+        warnings[:] = log_entries(c, "a new step may replace")
         return [found.status async for found in c.runs(Trip)], list(acts)
 
 
@@ -80,7 +85,7 @@ async def test_a_step_may_be_added_just_before_a_patch(how: str, rest: Script) -
     assert await outcome_of(patched, script) == (["waiting"], ["other"])
 
 
-@pytest.mark.parametrize("how", USES)
+@pytest.mark.parametrize("how", ["none", "identity", "assign", "truth"])
 @simulated()
 async def test_a_rollback_is_blocked(how: str) -> None:
     async def script(trip: Trip) -> None:
@@ -90,20 +95,29 @@ async def test_a_rollback_is_blocked(how: str) -> None:
     assert await outcome_of(patched, script) == (["blocked"], [])
 
 
-@pytest.mark.parametrize("how", ["none", "assign", "truth", "walk"])
 @simulated()
-async def test_a_rollback_is_blocked_some_steps_after_the_patch(how: str) -> None:
-    async def first(trip: Trip) -> None:
-        await trip.context.patched("provider")
-        await trip._do("reserve")
-        await tidied(trip)
+async def test_a_rollback_is_blocked_if_it_checks_the_result_and_passes_it_on() -> None:
+    async def script(trip: Trip) -> None:
+        reply = await trip._do("other")
+        if not reply["ok"]:
+            raise RuntimeError("declined")
+        await trip.context.step("receipt", trip.note, reply["id"])
+        await trip._wait("end")
 
-    async def second(trip: Trip) -> None:
-        await trip._do("reserve")
+    assert await outcome_of(patched, script) == (["blocked"], [])
+
+
+@pytest.mark.parametrize("how", ["class", "parse", "unpack", "mixed", "walk"])
+@simulated()
+async def test_a_step_that_no_look_ahead_can_reach_only_causes_a_warning(how: str) -> None:
+    async def script(trip: Trip) -> None:
         if await is_accepted(trip, how):
-            await trip._wait("end")
+            await trip._do("CHARGE".lower())  # The handler's strings do not show this name.
+        await trip._wait("end")
 
-    assert await outcome_of(first, second) == (["blocked"], [])
+    assert await outcome_of(patched, script) == (["waiting"], ["other"])
+    # None is the one result with which a look-ahead gets through the walk.
+    assert [warning["patch"] for warning in warnings] == ([] if how == "walk" else ["provider"])
 
 
 @pytest.mark.parametrize("how", ["none", "parse"])

@@ -70,9 +70,9 @@ async def is_blocked_by(first: str, second: str) -> tuple[bool, list[str]]:
 @pytest.mark.parametrize(
     ("first", "second"),
     [
-        *[(PATCHED, f"a {how}:old b wait:end") for how in ("", "stop-if", "parse", "lock", "both")],
+        *[(PATCHED, f"a {how}:old b wait:end") for how in ("", "stop-if", "lock", "both")],
         (PATCHED, "a pause:2 old pause:500 b wait:end"),
-        ("patch:p a new wait:end", "a read:old wait:end"),
+        ("a patch:p both:new wait:end", "a old wait:end"),
         ("a patch:p lock:new wait:end", "a old wait:end"),
         ("a patch:p wait:end", "a old"),
     ],
@@ -87,9 +87,10 @@ async def test_a_rollback_blocks_the_run_until_the_patch_is_back(first: str, sec
     [
         ("a b wait:end x", ["x"]),
         ("w a x new y b z wait:end", ["w", "x", "y", "z"]),
-        *[(f"a {how}:x new b wait:end", ["x"]) for how in ("read", "stop-if", "stop-unless", "lock")],
+        *[(f"a {how}:x new b wait:end", ["x"]) for how in ("read", "parse", "stop-if", "stop-unless", "lock")],
         ("a new parse:x b parse:y wait:end", ["x", "y"]),
         ("a new poll:x b wait:end", ["x0"]),
+        ("a new renamed wait:end", ["renamed"]),
         ("renamed new b wait:end", ["renamed"]),
         ("a x patch:p renamed b wait:end", ["x", "renamed"]),
     ],
@@ -100,13 +101,13 @@ async def test_other_changes_fit(second: str, expected: list[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("second", "expected"), [("a old b wait:end", (True, [])), ("x a new b wait:end", (False, ["x"]))]
+    ("second", "expected"), [("a old b wait:end", (False, ["old"])), ("x a new b wait:end", (False, ["x"]))]
 )
 @simulated()
 async def test_a_patch_that_release_0_5_has_recorded_has_no_position(
     second: str, expected: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def as_before(name: str, answer: bool, position: float) -> object:
+    def as_before(name: str, answer: bool, position: float, task: int) -> object:
         return patch_record(name, answer)._replace(outcome=encode({"is_patched": answer}))
 
     monkeypatch.setattr(patches, "patch_record", as_before)
