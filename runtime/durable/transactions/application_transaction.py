@@ -39,7 +39,17 @@ from ringcast.errors import (
 
 from ..turn.write_carrier import NotCommitted, WriteCarrier, mark_interruption
 from . import sources
-from .rules import FIRST_WITH_TIME_LIMIT, Fate, Phase, Symptoms, Verdict, fate_of, judge, parse_time_limit
+from .rules import (
+    FIRST_WITH_TIME_LIMIT,
+    Fate,
+    Phase,
+    Symptoms,
+    Verdict,
+    fate_of,
+    judge,
+    parse_time_limit,
+    time_limit_set_by,
+)
 from .silence_watch import SilenceWatch
 
 if TYPE_CHECKING:
@@ -172,6 +182,14 @@ class ApplicationTransaction(WriteCarrier):
             limit = parse_time_limit(await self._driver.fetch_value("SHOW transaction_timeout", ()))
             self._pools.time_limits[self._handler_name] = limit
         self._time_limit = limit
+        self._driver.watch_statements(self._follow_time_limit)
+
+    def _follow_time_limit(self, statement: str) -> None:
+        """Notice a limit that the handler sets itself. It matters only once the connection is lost."""
+        limit = time_limit_set_by(statement)
+        # The server starts or stops its timer for a new value, but does not change a timer that is running.
+        if limit is not None and math.inf in (limit, self._time_limit):
+            self._time_limit = limit
 
     def _not_awaited(self) -> RuntimeError:
         return RuntimeError(

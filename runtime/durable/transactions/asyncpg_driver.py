@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, cast
 
 import asyncpg
@@ -51,6 +51,7 @@ class AsyncpgDriver(TransactionDriver):
         self.pool = pool
         self._transaction: Any = None
         """None unless a rollback is still owed."""
+        self._query_logger: Callable[[Any], None] | None = None
 
     async def connect(self) -> None:
         self.session = await self.pool.acquire()
@@ -62,6 +63,10 @@ class AsyncpgDriver(TransactionDriver):
         await transaction.start()
         self._transaction = transaction
         await self.session.execute(idle_limit(idle_seconds))
+
+    def watch_statements(self, listener: Callable[[str], None]) -> None:
+        self._query_logger = lambda logged: listener(logged.query)
+        self.session.add_query_logger(self._query_logger)
 
     async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
         return await self.session.fetchval(statement, *parameters)
@@ -75,6 +80,8 @@ class AsyncpgDriver(TransactionDriver):
         if self.session is None:
             return
         try:
+            if self._query_logger is not None and not self.is_disconnected:
+                self.session.remove_query_logger(self._query_logger)
             if self._transaction is not None and not self.is_disconnected:
                 await self._transaction.rollback()
         except BaseException:

@@ -72,6 +72,9 @@ class TransactionDriver(abc.ABC):
             ConfigError: If the connection commits each statement by itself.
         """
 
+    def watch_statements(self, listener: Callable[[str], None]) -> None:  # noqa: B027 - only asyncpg needs it
+        """Pass on the text of each further statement, if the library hides why the server ends a connection."""
+
     async def flush(self) -> None:  # noqa: B027 - only an ORM holds statements back
         """Send the statements that the session still holds back."""
 

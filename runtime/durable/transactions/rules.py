@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import math
+import re
 import string
 from dataclasses import dataclass
 
@@ -15,6 +16,20 @@ FIRST_WITH_TIME_LIMIT = 17
 """The first major version of PostgreSQL that has ``transaction_timeout``."""
 
 _SECONDS_PER_UNIT = {"": 0.001, "ms": 0.001, "s": 1.0, "min": 60.0, "h": 3600.0, "d": 86400.0}
+_SETS_TIME_LIMIT = re.compile(
+    r"""(?: \bset \s+ (?:(?:local|session)\s+)? transaction_timeout \s* (?:=|to)
+          | \bset_config \( \s* 'transaction_timeout' \s* , )
+        \s* '? (?P<number>\d{1,10}(?:\.\d+)?) \s* (?P<unit>(?:ms|s|min|h|d)?) \b""",
+    re.IGNORECASE | re.VERBOSE | re.ASCII,
+)
+
+
+def time_limit_set_by(statement: str) -> float | None:
+    """Return the seconds to which a statement sets ``transaction_timeout`` with a literal, or None if it does not."""
+    found = _SETS_TIME_LIMIT.search(statement) if "transaction_timeout" in statement.lower() else None
+    if found is None:
+        return None
+    return float(found["number"]) * _SECONDS_PER_UNIT[found["unit"].lower()] or math.inf
 
 
 def parse_time_limit(shown: str) -> float:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -108,6 +108,14 @@ class SQLAlchemyDriver(TransactionDriver):
         from .psycopg_driver import PsycopgLink
 
         return PsycopgLink(connection)
+
+    def watch_statements(self, listener: Callable[[str], None]) -> None:
+        def executed(connection: Connection, cursor: object, statement: str, *_: object) -> None:
+            listener(statement)
+
+        assert self._connection is not None
+        if self._engine.driver == "asyncpg":
+            event.listen(self._connection.sync_connection, "after_cursor_execute", executed)
 
     async def flush(self) -> None:
         await self.session.connection()  # begins again if the handler has ended with a rollback

@@ -5,13 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
 import psycopg_pool
 import pytest
-from packaging.version import Version
 from psycopg.rows import dict_row
 from sqlalchemy import event
 from sqlalchemy.exc import IntegrityError, InvalidRequestError
@@ -524,15 +522,10 @@ async def test_sources_and_stores_that_cannot_commit_together_are_refused(
 @pytest.mark.parametrize("where", ["in a statement", "between statements"])
 @pytest.mark.parametrize("set_by", ["database", "handler"])
 async def test_exceeding_the_transaction_timeout_uses_a_try(
-    library: str, where: str, set_by: str, database: Database, request: pytest.FixtureRequest
+    library: str, where: str, set_by: str, database: Database
 ) -> None:
     if database.connection.get_server_version().major < 17:
         pytest.skip("transaction_timeout needs PostgreSQL 17: put the folder of its programs into TESTS_POSTGRESQL_BIN")
-    if set_by == "handler" and library.endswith("asyncpg"):
-        is_recent = Version(version("asyncpg")) >= Version("0.32")
-        if where == "between statements" or not is_recent:
-            reason = "asyncpg discards the server's last error, which the manual lists as a limit"
-            request.applymarker(pytest.mark.xfail(reason=reason, raises=pytest.fail.Exception, strict=is_recent))
     attempts: list[None] = []
 
     async def dawdle(ledger: Ledger, session: Any) -> None:

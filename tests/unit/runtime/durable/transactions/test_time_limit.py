@@ -6,7 +6,7 @@ A stand-in raises what asyncpg raises, so these tests need no PostgreSQL 17. The
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -39,12 +39,23 @@ class Report(DurableActor[None], name="time_limits.Report"):
 
 
 @pytest.mark.parametrize(
-    ("setting", "closing_sqlstate", "uses_a_try"),
-    [("1s", None, True), ("0", "25P04", True), ("1min", None, False), ("0", None, False), ("0", "57P01", False)],
+    ("setting", "statement", "closing_sqlstate", "uses_a_try"),
+    [
+        ("1s", "SELECT 1", None, True),
+        ("0", "SELECT 1", "25P04", True),
+        ("1min", "SELECT 1", None, False),
+        ("0", "SELECT 1", None, False),
+        ("0", "SELECT 1", "57P01", False),
+        ("0", "SET LOCAL transaction_timeout = '1s'", None, True),
+        ("0", "set transaction_timeout to 1500;", None, True),
+        ("0", "SELECT set_config('transaction_timeout', '1.5 s', true)", None, True),
+        ("0", "SET LOCAL transaction_timeout = '1min'", None, False),
+        ("1s", "SET LOCAL transaction_timeout = 0", None, False),
+    ],
 )
 @simulated
 async def test_only_a_connection_that_the_limit_has_ended_uses_a_try(
-    setting: str, closing_sqlstate: str | None, uses_a_try: bool, monkeypatch: pytest.MonkeyPatch
+    setting: str, statement: str, closing_sqlstate: str | None, uses_a_try: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class DriverWithLimit(CallableDriver):
         async def begin(self, idle_seconds: float) -> None:
@@ -52,6 +63,9 @@ async def test_only_a_connection_that_the_limit_has_ended_uses_a_try(
             link = SimpleNamespace(server_version=17, is_closed=False, has_left_transaction=False, may_be_waiting=False)
             self.link = cast("Any", link)
             self.session.link = link
+
+        def watch_statements(self, listener: Callable[[str], None]) -> None:
+            listener(statement)
 
         async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
             return setting
