@@ -1,8 +1,8 @@
 """Rolls patches back under drawn workflows that are not strict, or removes the calls of `patched`.
 
-The promise: of a step and the one that a patch puts in its place, at most one takes effect, unless the node warns of that
-very patch. A run that a rollback has blocked ends once the patch is back. Removing the call and adding an unrelated
-step blocks nothing.
+The promise: of a step and the one that a patch puts in its place, at most one takes effect, unless the node warns of
+that very patch. A run that a rollback has blocked ends once the patch is back. Removing the call and adding an
+unrelated step blocks nothing.
 
     python -m tests.simulation.workflows.deployments --rollbacks --first 0 --count 100
 """
