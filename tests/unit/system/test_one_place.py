@@ -42,14 +42,15 @@ import ringcast.runtime.cli.commands, ringcast.testing
 
 
 def test_no_other_module_knows_the_operating_system() -> None:
-    packages = (
+    files = (
         file
-        for part in ("actors", "discovery", "runtime", "security", "ringcast/_timing")
+        for part in ("actors", "discovery", "runtime", "security", "ringcast")
         for file in (ROOT / part).rglob("*.py")
+        if file.parent != ROOT / "ringcast/system"
     )
     found = {
         f"{file.relative_to(ROOT).as_posix()}: {sign[0]}"
-        for file in (*(ROOT / "ringcast").glob("*.py"), *packages)
+        for file in files
         for sign in SIGNS.finditer(file.read_text("utf-8"))
     }
     assert found == set()

@@ -63,9 +63,9 @@ def test_a_wrong_address_does_not_show_its_password() -> None:
 def test_a_driver_that_is_missing_is_named_with_its_extra(
     scheme: str, package: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in [name for name in sys.modules if name == package or name.startswith(f"{package}.")]:
+    packages = (f"{package}.", f"ringcast.runtime.stores.{scheme}.")
+    for module in [name for name in sys.modules if f"{name}.".startswith(packages)]:
         monkeypatch.delitem(sys.modules, module)
-    monkeypatch.delitem(sys.modules, f"ringcast.runtime.stores.{scheme}", raising=False)
     monkeypatch.setitem(sys.modules, package, None)
     with pytest.raises(ConfigError, match=rf"pip install 'ringcast\[{scheme}\]'"):
         store_at(f"{scheme}://host/0")
