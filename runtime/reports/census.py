@@ -66,7 +66,8 @@ class Census:
             "by_value": "@" in actor_class.name,
             "actors": len(actor_class.cells),
             "spawned": 0,
-            "turns": actor_class.ended_turns,  # read first, so that an activation that ends meanwhile is not counted twice
+            # Read first, so that an activation that ends meanwhile is not counted twice.
+            "turns": actor_class.ended_turns,
             "failures": actor_class.failures,
             "errors": actor_class.handler_errors,
             "remote_messages": actor_class.remote_messages,
