@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 PARTS = ("ringcast", "actors", "discovery", "runtime", "security")
 PROGRAM = """
-import asyncio, ringcast
+import asyncio, os, ringcast
 
 class Counter(ringcast.Actor):
     async def double(self, n: int) -> int:
@@ -23,7 +23,7 @@ class Counter(ringcast.Actor):
 
 async def main():
     async with ringcast.Node(discovery=[]) as node:
-        print(await node.ref(Counter, "c").double(21), ringcast.__file__)
+        print(await node.ref(Counter, "c").double(21), os.path.realpath(ringcast.__file__))
 
 asyncio.run(main())
 """
@@ -56,16 +56,26 @@ class Environment:
         assert "ringcast" in self.run("python", "-m", "ringcast", "--version")
 
     def check_copy(self) -> None:
-        """Check that the installed package works, and has each file of the source, unchanged."""
+        """Check that the installed package has its command and exactly the files of the source, unchanged."""
         package = self.packages / "ringcast"
-        self.check(package)
+        assert (self.folder / "bin/ringcast").is_file()
         source = {
             file.relative_to(checkout.ROOT / part if part == "ringcast" else checkout.ROOT): file.read_bytes()
             for part in PARTS
             for file in (checkout.ROOT / part).rglob("*.*")
             if file.suffix in {".py", ".typed", ".html", ".css", ".js"}
         }
+        installed = [file for file in package.rglob("*") if file.is_file() and file.parent.name != "__pycache__"]
+        assert {file.relative_to(package) for file in installed} == set(source)
+        others = {path.name for path in self.packages.iterdir() if path.suffix != ".dist-info"}
+        assert others == {"ringcast", "libraries.pth"}
         assert [name for name, content in source.items() if (package / name).read_bytes() != content] == []
+
+
+def build(option: str, source: Path, folder: Path) -> Path:
+    subprocess.run([sys.executable, "-m", "build", "--no-isolation", option, "--outdir", folder, source], check=True)
+    [built] = folder.iterdir()
+    return built
 
 
 @pytest.fixture(scope="module")
@@ -73,9 +83,11 @@ def origin(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return checkout.repository(tmp_path_factory.mktemp("origin"))
 
 
-@pytest.fixture
-def plain(origin: Path, tmp_path: Path) -> Path:
-    return checkout.clone(origin, tmp_path / "a checkout")
+@pytest.fixture(scope="module", params=["with links", "without links"])
+def source(request: pytest.FixtureRequest, origin: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    if request.param == "with links":
+        return origin
+    return checkout.clone(origin, tmp_path_factory.mktemp("clone") / "a checkout")
 
 
 @pytest.fixture
@@ -83,30 +95,40 @@ def environment(tmp_path: Path) -> Environment:
     return Environment(tmp_path / "venv")
 
 
-def test_from_a_wheel(plain: Path, environment: Environment) -> None:
-    build = [sys.executable, "-m", "build", "--no-isolation"]  # by way of a source distribution
-    subprocess.run(build, cwd=plain, check=True)
-    environment.install(next(plain.glob("dist/*.whl")))
+def test_from_a_wheel(source: Path, environment: Environment, tmp_path: Path) -> None:
+    environment.install(build("--wheel", source, tmp_path / "dist"))
+    environment.check_copy()
+    environment.check(environment.packages / "ringcast")  # the other ways install the same bytes
+
+
+def test_from_an_sdist(source: Path, environment: Environment, tmp_path: Path) -> None:
+    environment.install(build("--sdist", source, tmp_path / "dist"))  # pip builds a wheel from it
     environment.check_copy()
 
 
-def test_from_a_git_url(origin: Path, environment: Environment) -> None:
-    as_on_windows = "'core.symlinks=false' 'core.autocrlf=true'"
-    environment.install(f"ringcast @ git+file://localhost{origin}", GIT_CONFIG_PARAMETERS=as_on_windows)
+@pytest.mark.parametrize("settings", ["'core.symlinks=true'", "'core.symlinks=false' 'core.autocrlf=true'"])
+def test_from_a_git_url(origin: Path, environment: Environment, settings: str) -> None:
+    environment.install(f"ringcast @ git+file://localhost{origin}", GIT_CONFIG_PARAMETERS=settings)
     environment.check_copy()
 
 
-def test_from_a_checkout(plain: Path, environment: Environment) -> None:
-    environment.install(plain)
+@pytest.mark.parametrize("name", ["main.tar.gz", "main.zip"])
+def test_from_a_source_archive(origin: Path, environment: Environment, tmp_path: Path, name: str) -> None:
+    environment.install(f"ringcast @ {checkout.archive(origin, tmp_path / name).as_uri()}")
     environment.check_copy()
-    assert "ringcast" in environment.run("python", "-m", "ringcast", "--version", cwd=plain)
 
 
-def test_from_a_checkout_that_stays_editable_and_runs_its_tests(plain: Path, environment: Environment) -> None:
-    environment.install("--editable", plain)
-    environment.check(plain / "ringcast")
+def test_from_a_checkout(source: Path, environment: Environment) -> None:
+    environment.install(source)
+    environment.check_copy()
+    assert "ringcast" in environment.run("python", "-m", "ringcast", "--version", cwd=source)
+
+
+def test_from_a_checkout_that_stays_editable_and_runs_its_tests(source: Path, environment: Environment) -> None:
+    environment.install("--editable", source)
+    environment.check(source / "ringcast")
     tests = (
         "tests/unit/ringcast/test_exports.py",
         "tests/project/test_house.py::test_checkout_shows_the_same_names_as_the_wheel",
     )
-    assert " passed" in environment.run("python", "-m", "pytest", *tests, cwd=plain)
+    assert " passed" in environment.run("python", "-m", "pytest", *tests, cwd=source)

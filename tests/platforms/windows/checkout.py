@@ -26,5 +26,11 @@ def clone(origin: Path, folder: Path) -> Path:
     return folder
 
 
+def archive(origin: Path, file: Path) -> Path:
+    """Write a repository's source archive as GitHub does, in the format that the file's name gives."""
+    _git(origin, "archive", "--prefix=ringcast-main/", f"--output={file}", "HEAD")
+    return file
+
+
 def _git(folder: Path, *arguments: str) -> str:
     return subprocess.run(["git", *arguments], cwd=folder, stdout=subprocess.PIPE, text=True, check=True).stdout

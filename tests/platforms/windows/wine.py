@@ -50,7 +50,8 @@ def on_windows(path: Path) -> str:
 def install() -> None:
     """Install whatever is missing. The libraries are installed again when pyproject.toml asks for others."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
-    project, builder = settings["project"], settings["build-system"]["requires"]
+    project = settings["project"]
+    builder = [*settings["build-system"]["requires"], "editables"]  # hatchling asks for it in an editable install
     libraries = "\n".join([*project["dependencies"], *project["optional-dependencies"]["test"], *builder, "fastapi"])
     HOME.mkdir(parents=True, exist_ok=True)
     with (HOME / "lock").open("w") as lock:
