@@ -13,6 +13,11 @@ from typing import TYPE_CHECKING
 if os.path.isfile(os.path.join(__path__[0], "actors")):  # a checkout in which git made plain files of the links
     __path__.append(os.path.dirname(__path__[0]))
 
+if os.getpid() == 1:  # before the other imports, during which a container would lose its SIGTERM
+    from .system import first_process as _first_process
+
+    _first_process.exit_on_sigterm_as_server()
+
 from .actors.actor import Actor
 from .actors.approvals import Decision
 from .actors.concurrency import Concurrency

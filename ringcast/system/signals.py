@@ -8,7 +8,7 @@ import signal
 import sys
 from collections.abc import Callable
 
-__all__ = ["STOPPING", "ask_self_to_stop", "exit_on_sigterm_as_init", "handle", "reset", "resume_calls_after"]
+__all__ = ["STOPPING", "ask_self_to_stop", "handle", "reset", "resume_calls_after"]
 
 STOPPING = tuple(signal.Signals[name] for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name))
 
@@ -26,12 +26,6 @@ def handle(number: int, callback: Callable[[], object]) -> None:
         signal.signal(number, relay)
     else:
         loop.add_signal_handler(number, callback)
-
-
-def exit_on_sigterm_as_init() -> None:
-    """Let SIGTERM end the first process of a container, to which Linux delivers only signals that have a handler."""
-    if os.getpid() == 1 and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-        signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(0))
 
 
 def reset(number: int) -> None:

@@ -28,7 +28,6 @@ import ringcast
 from ringcast.errors import ConfigError, RingcastError
 from ringcast.system import signals
 from ringcast.system.lifelines import take_lifeline, until_closed
-from ringcast.system.signals import exit_on_sigterm_as_init
 
 from ...actors.props import props
 from ...actors.supervisor import Supervisor
@@ -218,7 +217,6 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
 
     On SIGTERM or Ctrl-C the node leaves the cluster gracefully. A second signal stops it immediately.
     """
-    exit_on_sigterm_as_init()  # until the node handles it, since the application's imports can take seconds
     if options["application"] is not None:  # that node reads the environment itself, where its code lets it
         source = click.get_current_context().get_parameter_source
         options = {name: None if source(name) is ParameterSource.ENVIRONMENT else options[name] for name in options}
