@@ -196,9 +196,9 @@ def patch_name(name: str) -> str:
     return f"{INTERNAL}{PATCH} {name}"
 
 
-def patch_record(name: str, is_patched: bool, position: float = 0.0, task: int = 0, children: int = 0) -> StepRecord:
-    """Return the note with the answer of ``context.patched(name)``. `TakenPatch` explains its place."""
-    outcome = encode({"is_patched": is_patched, "position": position, "task": task, "children": children})
+def patch_record(name: str, is_patched: bool, position: float = 0.0) -> StepRecord:
+    """Return the note with the answer of ``context.patched(name)``, which was asked at a `position` in the history."""
+    outcome = encode({"is_patched": is_patched, "position": position})
     return StepRecord(patch_name(name), PATCH, StepStatus.DONE, outcome=outcome, order=NOTE_ORDER)
 
 
@@ -211,25 +211,20 @@ class TakenPatch(NamedTuple):
     """A call of ``patched`` that was answered True.
 
     Attributes:
-        position: The order of the last outcome that the handler had got.
+        position: The order of the last outcome that the handler had got. It is 0 if release 0.5 has recorded the patch.
         name: The name that the handler has given.
-        task: The path of the task that has asked.
-        children: How many tasks that one had started.
     """
 
     position: float
     name: str
-    task: int
-    children: int
 
 
 def taken_patch(record: StepRecord) -> TakenPatch | None:
-    """Return the patch of a `patch_record`. None if it is False or unreadable, or has no place, as in release 0.5."""
+    """Return the patch of a `patch_record`, or None if its answer is False or unreadable."""
     try:
         fields = decode(record.outcome)
-        name = record.name.removeprefix(patch_name(""))
-        patch = TakenPatch(float(fields["position"]), name, int(fields["task"]), int(fields["children"]))
-    except (LookupError, TypeError, ValueError):
+        patch = TakenPatch(float(fields.get("position", 0)), record.name.removeprefix(patch_name("")))
+    except (AttributeError, TypeError, ValueError):
         return None
     return patch if fields.get("is_patched") else None
 

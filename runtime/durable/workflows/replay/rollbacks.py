@@ -1,8 +1,8 @@
 """`RollbackGuard`: keeps code from before a ``patched`` from acting on a run that has taken the patch.
 
 A run without ``strict=True`` is blocked if all three hold: the code does not ask for a patch that was answered True, it
-skips the first step that was recorded after that patch, and a new step would run in its place. Later steps may be
-unrelated to the patch, so they can be renamed like any others.
+skips a step that was recorded after that patch, and a new step would run in its place. Every later step counts, because
+a handler may ask at its start and use the answer much later.
 
 When the replay arrives at the new step, that looks the same as a harmless deployment which has removed an old call of
 ``patched``, and has added a step. They differ only in whether the recorded step is reached afterwards. So the execution
@@ -18,8 +18,10 @@ from __future__ import annotations
 
 import asyncio
 import bisect
+from collections import deque
 from collections.abc import Callable, Container, Iterable
 from functools import cached_property
+from typing import NamedTuple
 
 from ..history.format import TakenPatch
 from ..history.records import StepRecord
@@ -27,10 +29,16 @@ from .active_step import ActiveStep
 from .deviations import describe
 from .placeholder import Placeholder
 from .run_host import RunHost
-from .suspects import Suspect, patches_by_step
 
 PLACEHOLDER_USES_MAX = 10_000
 """Ends a look-ahead in a loop that only a real result would end. Each recorded step allows some more."""
+
+
+class Suspect(NamedTuple):
+    """A new step at which the handler has arrived, where the history has another step after a patch."""
+
+    recorded: StepRecord
+    new: StepRecord
 
 
 class RollbackGuard:
@@ -54,7 +62,7 @@ class RollbackGuard:
         self._reached = reached
         self._evict = evict
         self._warn = warn
-        self._patches = patches
+        self._patches = deque(sorted(patches))
         self._asked: set[str] = set()
         self._suspects: dict[str, Suspect] = {}
         self._last_suspect = 0.0
@@ -68,10 +76,6 @@ class RollbackGuard:
     def _recorded_steps(self) -> list[StepRecord]:
         steps = (record for record in self._run.records.values() if not record.is_internal)
         return sorted(steps, key=lambda record: record.order)
-
-    @cached_property
-    def _patches_by_step(self) -> dict[str, list[str]]:
-        return patches_by_step(self._patches, self._recorded_steps)
 
     def patch_asked(self, name: str) -> None:
         """Record that the code knows a patch."""
@@ -94,10 +98,14 @@ class RollbackGuard:
         return True
 
     def _unasked_patch(self, step: str) -> str | None:
-        """Return a patch that was taken just before a recorded step, if the code has got to neither of them."""
-        if step in self._reached:
+        """Return a patch that was taken before a recorded step, if the code has got to neither of them."""
+        while self._patches and self._patches[0].name in self._asked:
+            self._patches.popleft()
+        recorded = self._run.records.get(step)
+        if not self._patches or recorded is None or step in self._reached:
             return None
-        return next((patch for patch in self._patches_by_step.get(step, ()) if patch not in self._asked), None)
+        earliest = self._patches[0]
+        return earliest.name if earliest.position < recorded.order else None
 
     # ---- the look-ahead ----
 

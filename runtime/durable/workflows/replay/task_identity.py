@@ -70,11 +70,6 @@ class TaskIdentity:
         return f"{what} {self._count(what)} of task {self.path:x}"
 
     @property
-    def child_count(self) -> int:
-        """How many tasks it has started so far."""
-        return self._counts.get("task", 0)
-
-    @property
     def sibling_count(self) -> int:
         """How many tasks its parent has started so far. If a replay finds another number, paths may have shifted."""
         return 0 if self.parent is None else self.parent._counts["task"]
@@ -109,11 +104,6 @@ class TaskIdentity:
 def _paths_from_top(path: int) -> list[int]:
     """Return the paths of a task's ancestors below the handler, and then its own."""
     return [*_paths_from_top(path // _BASE), path] if path else []
-
-
-def ancestors_of(path: int) -> list[tuple[int, int]]:
-    """Return the path of each ancestor of a task, with the number of its child that leads to that task."""
-    return [divmod(descendant, _BASE) for descendant in _paths_from_top(path)]
 
 
 def recorded_paths(identities: list[TaskIdentity]) -> list[int]:

@@ -37,11 +37,9 @@ async def is_patched(execution: Execution, name: str) -> bool:
     if scheduler.look_ahead is not None:
         return answer
     position = scheduler.order.position
-    task = scheduler.tasks.running_identity()
-    note = patch_record(name, answer, position, task.path, task.child_count)
 
     def stage() -> None:
-        run.stage_record(note, NOTE_ORDER)
+        run.stage_record(patch_record(name, answer, position), NOTE_ORDER)
         if answer:  # a node that cannot ask would run the old code, which this run has left behind
             run.stage_extras(need=NEEDS_PATCHED)
 

@@ -140,3 +140,19 @@ async def test_middleware_sees_no_result_or_exception_of_a_look_ahead(how: str) 
     assert await outcome_of(patched, script, middleware=[audit]) == (["waiting"], ["other"])
     assert seen
     assert not [one for one in seen if one == "refused" or isinstance(one, TypeError)]
+
+
+@pytest.mark.parametrize("how", ["none", "assign", "truth"])
+@simulated()
+async def test_a_rollback_is_blocked_some_steps_after_the_patch(how: str) -> None:
+    async def first(trip: Trip) -> None:
+        await trip.context.patched("provider")
+        await trip._do("reserve")
+        await tidied(trip)
+
+    async def second(trip: Trip) -> None:
+        await trip._do("reserve")
+        if await is_accepted(trip, how):
+            await trip._wait("end")
+
+    assert await outcome_of(first, second) == (["blocked"], [])

@@ -16,7 +16,6 @@ from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, deplo
 
 async def play(words: str, trip: Trip) -> None:
     """Play a script of words. A bare word is a step, and ``how:name`` does something with a step or its result."""
-    background: list[asyncio.Task[str]] = []
     for word in words.split():
         how, _, name = word.rpartition(":")
         match how:
@@ -41,10 +40,6 @@ async def play(words: str, trip: Trip) -> None:
             case "lock":
                 async with trip.context.lock("l"):
                     await trip._do(name)
-            case "start":
-                background.append(asyncio.create_task(trip._do(name)))
-            case "slow":
-                await trip._do(name, 1)
             case "both":
                 await asyncio.gather(trip._do(f"{name}1"), trip._do(f"{name}2"))
             case _:
@@ -77,8 +72,8 @@ async def is_blocked_by(first: str, second: str) -> tuple[bool, list[str]]:
     [
         *[(PATCHED, f"a {how}:old b wait:end") for how in ("", "stop-if", "lock", "both")],
         (PATCHED, "a pause:2 old pause:500 b wait:end"),
+        ("patch:p a new wait:end", "a old wait:end"),
         ("a patch:p both:new wait:end", "a old wait:end"),
-        ("start:a patch:p slow:new wait:end", "start:a old wait:end"),
         ("a patch:p lock:new wait:end", "a old wait:end"),
         ("a patch:p wait:end", "a old"),
     ],
@@ -96,7 +91,6 @@ async def test_a_rollback_blocks_the_run_until_the_patch_is_back(first: str, sec
         *[(f"a {how}:x new b wait:end", ["x"]) for how in ("read", "parse", "stop-if", "stop-unless", "lock")],
         ("a new parse:x b parse:y wait:end", ["x", "y"]),
         ("a new poll:x b wait:end", ["x0"]),
-        ("a new renamed wait:end", ["renamed"]),
         ("renamed new b wait:end", ["renamed"]),
         ("a x patch:p renamed b wait:end", ["x", "renamed"]),
     ],
@@ -107,13 +101,13 @@ async def test_other_changes_fit(second: str, expected: list[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("second", "expected"), [("a old b wait:end", (False, ["old"])), ("x a new b wait:end", (False, ["x"]))]
+    ("second", "expected"), [("a old b wait:end", (True, [])), ("x a new b wait:end", (False, ["x"]))]
 )
 @simulated()
 async def test_a_patch_that_release_0_5_has_recorded_has_no_position(
     second: str, expected: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def as_before(name: str, answer: bool, *place: float) -> object:
+    def as_before(name: str, answer: bool, position: float) -> object:
         return patch_record(name, answer)._replace(outcome=encode({"is_patched": answer}))
 
     monkeypatch.setattr(patches, "patch_record", as_before)
