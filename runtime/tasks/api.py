@@ -35,7 +35,7 @@ class MapKeywords(TypedDict, total=False):
 
 
 class _Submission:
-    """The `Sink` of one `submit`."""
+    """The `OutcomeReceiver` of one `submit`."""
 
     __slots__ = ("_dispatcher", "_outcome", "is_cancelled")
 
@@ -99,11 +99,14 @@ class TaskMethods:
         options = self._options_for(fn)
         dispatcher = self._on_loop()
         if dispatcher.waiting >= WAITING_MAX:
-            what = f"{WAITING_MAX} submitted tasks are waiting already: use map(fn, items), which reads items as needed"
-            raise MailboxFull(what, certainty=NOT_SENT)
+            message = (
+                f"{WAITING_MAX} submitted tasks are waiting already: use map(fn, items), which reads items as needed"
+            )
+            raise MailboxFull(message, certainty=NOT_SENT)
         submission = _Submission(dispatcher)
         span = dispatcher.packing.call(fn, args, kwargs, options, submission)
         result = dispatcher.loop.create_task(submission.result(), name=span.job.name)
+        # A callback also notices a cancellation that comes before the asyncio task has started.
         result.add_done_callback(submission.on_done)
         dispatcher.add(span)
         return result
@@ -171,7 +174,8 @@ class TaskMethods:
         """
         options = self._options_for(fn)
         dispatcher = self._on_loop()
-        return Results(dispatcher, dispatcher.packing.job(fn, options), items, ordered, return_exceptions, progress)
+        job = dispatcher.packing.job(fn, options)
+        return Results(dispatcher, job, items, ordered, return_exceptions, progress)
 
     async def put(self, value: T) -> Kept[T]:
         """Keep a copy of a value on this node. When passed to tasks, it is sent to each other node only once."""
@@ -229,6 +233,7 @@ class TaskMethods:
         return Tasks(self._task_dispatcher, self._task_keywords | options)
 
     def _options_for(self, fn: object) -> TaskOptions:
+        """Return the options for a function. Those given to `tasks` override those of its declaration."""
         check_function(fn)
         declaration = declaration_of(fn)
         if declaration is None or not declaration.given:
@@ -236,6 +241,7 @@ class TaskMethods:
         return checked_options(declaration.given | self._task_keywords)
 
     def _on_loop(self) -> Dispatcher:
+        """Return the dispatcher, or raise `RuntimeError` if the caller is not on its event loop."""
         dispatcher = self._task_dispatcher()
         if running_loop() is not dispatcher.loop:
             raise RuntimeError("tasks are submitted on the node's event loop; other threads use node.executor()")

@@ -11,8 +11,11 @@ from typing import Any
 from .kept import Kept
 from .scheduling.jobs import FILE_BYTES
 
-SNAPSHOT_BYTES, SNAPSHOTS_MAX = 1 << 20, 32
-"""The size below which a writable array is compared with its earlier content, and how many arrays are remembered."""
+SNAPSHOT_BYTES = 1 << 20
+"""A writable array below this size is compared with its earlier content."""
+
+SNAPSHOTS_MAX = 32
+"""The number of arrays whose content is remembered."""
 
 
 class ArraySharing:
@@ -23,7 +26,7 @@ class ArraySharing:
         self._shared_bytes = shared_bytes
         self._put = put
         self._kept: dict[int, tuple[weakref.ref[Any], Kept[Any]]] = {}
-        self._parts: dict[int, tuple[Any, Any, Any]] = {}
+        self._masked_parts: dict[int, tuple[Any, Any, Any]] = {}
         """Masked arrays with their data and masks, which are new objects each time that they are asked for."""
         self._snapshots: dict[int, tuple[object, Kept[Any] | None]] = {}
         """The content of recent writable arrays by their ids, each with its stored copy once it has come again."""
@@ -33,28 +36,40 @@ class ArraySharing:
         if not isinstance(value, getattr(sys.modules.get("numpy"), "ndarray", ())):
             return None
         if isinstance(value, sys.modules["numpy"].memmap) and value.mode in ("r+", "w+"):
-            return _read_only, (self._reduce_array(value) or value.__reduce_ex__(4))  # writes would miss the file
+            # Writes to the worker's copy would never reach the file, so they must fail.
+            return _read_only, (self._reduce_array(value) or value.__reduce_ex__(4))
         return self._reduce_array(value)
 
-    def _reduce_array(self, value: Any) -> Any:
-        if value.nbytes < self._shared_bytes:
-            if (stored := self._stored_if_repeated(value)) is not None:
+    def _reduce_array(self, array: Any) -> Any:
+        if array.nbytes < self._shared_bytes:
+            stored = self._stored_if_repeated(array)
+            if stored is not None:
                 return _copy, (stored,)
-            return value.__reduce_ex__(4)  # this protocol copies the data into the pickle
+            return array.__reduce_ex__(4)  # this protocol copies the data into the pickle
         if self._put is None:
             return None
-        if type(value) is getattr(sys.modules.get("numpy.ma"), "MaskedArray", None):
-            masked = partial(value.__class__, fill_value=value.fill_value, hard_mask=value.hardmask, copy=False)
-            return masked, tuple(self._parts.setdefault(id(value), (value, value.data, value.mask))[1:])
+        if type(array) is getattr(sys.modules.get("numpy.ma"), "MaskedArray", None):
+            return self._reduce_masked(array)
+
+        shared = self._store_once(array, self._put)
+        if _is_view(array):
+            return sys.modules["numpy"].ndarray.view, (shared, type(array))
+        return _same, (shared,)
+
+    def _reduce_masked(self, array: Any) -> Any:
+        """Split a masked array into its data and its mask, which are then shared like other arrays."""
+        rebuild = partial(array.__class__, fill_value=array.fill_value, hard_mask=array.hardmask, copy=False)
+        _, data, mask = self._masked_parts.setdefault(id(array), (array, array.data, array.mask))
+        return rebuild, (data, mask)
+
+    def _store_once(self, array: Any, put: Callable[[Any], Kept[Any]]) -> Kept[Any]:
         kept = self._kept
-        key = id(value)
+        key = id(array)
         if key not in kept:
-            kept[key] = weakref.ref(value, lambda _: kept.pop(key, None)), self._put(_plain(value))
-        return (
-            (sys.modules["numpy"].ndarray.view, (kept[key][1], type(value)))
-            if _is_view(value)
-            else (_same, (kept[key][1],))
-        )
+            # The entry ends with the array, because another array may then get its id.
+            watcher = weakref.ref(array, lambda _: kept.pop(key, None))
+            kept[key] = (watcher, put(_shareable(array)))
+        return kept[key][1]
 
     def _stored_if_repeated(self, array: Any) -> Kept[Any] | None:
         """Store a writable array that comes again unchanged, as comparing it costs far less than sending it."""
@@ -64,7 +79,10 @@ class ArraySharing:
         snapshots = self._snapshots
         content = (array.dtype, array.shape, array.strides, array.tobytes("A"))
         before, stored = snapshots.pop(id(array), (None, None))
-        stored = (stored or self._put(array)) if content == before else None
+        if content != before:
+            stored = None
+        elif stored is None:
+            stored = self._put(array)
         if len(snapshots) >= SNAPSHOTS_MAX:
             del snapshots[next(iter(snapshots))]
         snapshots[id(array)] = content, stored
@@ -73,7 +91,7 @@ class ArraySharing:
     def release(self) -> None:
         """Release the shared copies, once the tasks that use them have ended."""
         self._kept.clear()
-        self._parts.clear()
+        self._masked_parts.clear()
         self._snapshots.clear()
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -89,11 +107,13 @@ def _is_view(array: Any) -> bool:
     return cls is not base and all(getattr(cls, name) is getattr(base, name) for name in hooks)
 
 
-def _plain(array: Any) -> Any:
+def _shareable(array: Any) -> Any:
     """Return an array in a form whose data is stored beside the pickle, where workers share it."""
     base = sys.modules["numpy"].ndarray
     plain = base.view(array, base) if _is_view(array) else array
-    return plain.copy() if type(plain) is base and not plain.flags.forc else plain
+    if type(plain) is base and not plain.flags.forc:
+        return plain.copy()  # NumPy keeps only contiguous data out of the pickle
+    return plain
 
 
 def reduce_writable(value: Any) -> Any:
@@ -101,6 +121,9 @@ def reduce_writable(value: Any) -> Any:
     if type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:
         return value.copy("K").__reduce_ex__(5)
     return None
+
+
+# Pickles refer to the following functions by their names.
 
 
 def _read_only(make: Callable[..., Any], args: tuple[Any, ...], state: object = None) -> object:

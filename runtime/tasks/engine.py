@@ -1,10 +1,5 @@
 """`Engine`: creates the parts that submit and run a member's tasks, and connects them.
 
-Waiting tasks stay on the node that submitted them (`submitter`, with its rules in `backlog`). That node offers work to
-the members, and a member with free slots requests a *chunk*, or batch, of tasks (`runner`, with its rules in `slots`).
-The two sides talk over reliable `channels`. Large values are `files`, which `transfers` copies between nodes.
-The submitter's own modules go ahead of its tasks as source (`programs`), and what they print comes back (`output`).
-
 `service` imports and creates the engine on first use.
 """
 
@@ -50,21 +45,26 @@ class Engine:
         self, host: Host, calls: NodeCalls, codec: Codec, hello: Hello, task_bytes: int, data_dir: str | None
     ) -> None:
         """Create the parts; `install` must be called next. `codec` must not use pickle."""
-        self._me = me = host.node_id
-        self._pool = pool = WorkerPool(me, data_dir)
-        self._packer = packer = Packer(me, pool.files, host.classes.ref_by_name)
-        self.channels = channels = Channels(host, calls, codec, lambda node: self.roster.answered(node))
-        apps = installed_apps(tuple(map(str, sys.path)) if pool.has_processes else ())  # a simulation reads no files
+        self._me = host.node_id
+        self._pool = WorkerPool(self._me, data_dir)
+        self._packer = Packer(self._me, self._pool.files, host.classes.ref_by_name)
+
+        is_real = self._pool.has_processes
+        import_path = tuple(map(str, sys.path)) if is_real else ()  # a simulation reads no files
+        apps = installed_apps(import_path)
         hello = hello.with_apps({name: app.digest for name, app in apps.items()})
-        self.roster: Roster = Roster(me, hello, channels, self._on_lost, self._on_members_changed)
-        self._transfers = Transfers(host, pool.files, channels, self.roster)
-        self._programs = programs = Programs(
-            channels, self.roster, packer, self._transfers, apps, is_real=pool.has_processes
-        )
-        shared = host, channels, self.roster, self._transfers, packer, Plain(packer, codec), programs
-        self.submitter = Submitter(*shared, task_bytes)
-        self.runner = Runner(*shared, pool)
-        self.dask = DaskHost(host, channels, self.roster, packer, programs, pool, self.reserve)
+
+        # Each of the following parts registers the handlers of its own messages with the channels.
+        self.channels = Channels(host, calls, codec, on_refused=lambda node: self.roster.answered(node))
+        self.roster: Roster = Roster(self._me, hello, self.channels, self._on_lost, self._on_members_changed)
+        self._transfers = Transfers(host, self._pool.files, self.channels, self.roster)
+        self._programs = Programs(self.channels, self.roster, self._packer, self._transfers, apps, is_real=is_real)
+
+        plain = Plain(self._packer, codec)
+        common = (host, self.channels, self.roster, self._transfers, self._packer, plain, self._programs)
+        self.submitter = Submitter(*common, task_bytes)
+        self.runner = Runner(*common, self._pool)
+        self.dask = DaskHost(host, self.channels, self.roster, self._packer, self._programs, self._pool, self.reserve)
         notify_after_fork(self)
 
     def install(self, view: View) -> None:

@@ -45,6 +45,7 @@ class TaskFuture(concurrent.futures.Future[R]):
         self._executor = executor
         self.is_cancelled = False
         self._may_run: bool | None = None
+        """None until `begin` is first called. A retry calls it again, but a future can be set running only once."""
 
     def result(self, timeout: float | None = None) -> R:
         """Wait for the result. On the node's own event loop, raise `RuntimeError` instead of waiting."""
@@ -69,13 +70,13 @@ class TaskFuture(concurrent.futures.Future[R]):
             self._executor._post(self._withdraw)
 
     def begin(self) -> bool:
-        """See `Sink`."""
+        """See `OutcomeReceiver`."""
         if self._may_run is None:
             self._may_run = self.set_running_or_notify_cancel()
         return self._may_run and not self.is_cancelled
 
     def deliver(self, index: int, outcomes: list[Any], size: int) -> None:
-        """See `Sink`."""
+        """See `OutcomeReceiver`."""
         (outcome,) = outcomes
         if self.begin():
             self._may_run = False
@@ -98,6 +99,7 @@ class TaskFuture(concurrent.futures.Future[R]):
         self.set_exception(as_in_a_pool(error))
 
     def _withdraw(self) -> None:
+        """End the future and cancel its task. This runs on the event loop."""
         self.deliver(0, [Failed(concurrent.futures.CancelledError())], 0)
         self._executor._dispatcher.cancel(self)
 
@@ -123,6 +125,7 @@ class TaskExecutor(concurrent.futures.Executor):
         self._futures: dict[TaskFuture[Any], None] = {}
         self._maps: dict[BlockingMap, None] = {}
         self._inbox: list[Span] = []
+        """The tasks that other threads have submitted, and that the event loop has not queued yet."""
         self._is_shut_down = False
 
     def __enter__(self) -> Self:
@@ -185,7 +188,7 @@ class TaskExecutor(concurrent.futures.Executor):
             self._require_open()
             self._futures[future] = None
             self._inbox.append(span)
-            if len(self._inbox) == 1:
+            if len(self._inbox) == 1:  # otherwise the loop has been woken already
                 self._post(self._queue_inbox)
         return future
 
@@ -208,12 +211,15 @@ class TaskExecutor(concurrent.futures.Executor):
         """
         if buffersize is not None and not isinstance(buffersize, int):
             raise TypeError("buffersize must be an integer or None")
-        if chunksize < 1 or (buffersize is not None and buffersize < 1):
-            raise ValueError("chunksize must be >= 1" if chunksize < 1 else "buffersize must be None or > 0")
+        if chunksize < 1:
+            raise ValueError("chunksize must be >= 1")
+        if buffersize is not None and buffersize < 1:
+            raise ValueError("buffersize must be None or > 0")
         self._require_open()
         deadline = None if timeout is None else monotonic() + timeout
         job = self._dispatcher.packing.job(fn, self._options_for(fn))
-        job.least, job.spreads = chunksize, len(iterables) != 1
+        job.least = chunksize
+        job.spreads = len(iterables) != 1
         return BlockingMap(self._dispatcher, job, iterables, buffersize, self._maps).results(deadline)
 
     def put(self, value: R) -> Kept[R]:
@@ -263,14 +269,17 @@ class TaskExecutor(concurrent.futures.Executor):
         return bool(self._maps or (self._group and self._group.name))
 
     def _finish(self, is_in_background: bool) -> None:
+        """Wait for all tasks, end the group's workers, and raise the first error that no reader of a map will see."""
         errors = [unfinished.finish(is_in_background=is_in_background) for unfinished in list(self._maps)]
         with self._emptied:
             if running_loop() is not self._dispatcher.loop:
                 self._emptied.wait_for(lambda: not self._futures)
-        if (group := self._group) is not None and group.name:
+        group = self._group
+        if group is not None and group.name:
             self._post(lambda: self._dispatcher.disband(group))
-        for error in filter(None, errors):
-            raise error
+        for error in errors:
+            if error is not None:
+                raise error
 
     def _let_idle_workers_begin(self) -> None:
         """Give the loop two turns: one queues the submitted tasks, and one hands them to this node's free workers."""
@@ -294,6 +303,7 @@ class TaskExecutor(concurrent.futures.Executor):
             raise NodeStopped(self._dispatcher.stopped, certainty=NOT_SENT)
 
     def _post(self, function: Callable[[], object]) -> None:
+        """Call a function on the node's event loop."""
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._dispatcher.loop.call_soon_threadsafe(function)
 

@@ -19,7 +19,7 @@ from .application.sources import is_sourceless
 from .options import unwrapped
 from .scheduling.jobs import NUMBERS
 
-_CONSTANT = NUMBERS | {str, bytes, ModuleType}
+_IMMUTABLE_TYPES = NUMBERS | {str, bytes, ModuleType}
 
 
 def captured(fn: Any) -> list[object] | None:
@@ -30,13 +30,15 @@ def captured(fn: Any) -> list[object] | None:
     found: list[Any] = [fn]
     expanded: set[int] = set()
     for value in found:  # grows while it is read
-        kind = value.__class__
-        if kind in _CONSTANT or kind is CodeType or id(value) in expanded or _is_importable(value):
+        value_type = value.__class__
+        if value_type in _IMMUTABLE_TYPES or value_type is CodeType or id(value) in expanded or _is_importable(value):
             continue
-        if kind is not FunctionType or value.__closure__ or value.__dict__ or value.__kwdefaults__:
+        if value_type is not FunctionType or value.__closure__ or value.__dict__ or value.__kwdefaults__:
             return None
         expanded.add(id(value))
-        found += [value.__code__, *(value.__defaults__ or ()), *map(value.__globals__.get, names_in(value.__code__))]
+        found.append(value.__code__)
+        found += value.__defaults__ or ()
+        found += map(value.__globals__.get, names_in(value.__code__))
     return found
 
 
@@ -54,16 +56,17 @@ def reduce_sourceless(pickler: Any, value: Any) -> Any:
         names = {name: part for name, part in vars(value).items() if name != "__builtins__"}
         return library.dynamic_subimport, (value.__name__, names)
     if isinstance(value, FunctionType | type) and is_sourceless(value.__module__):
-        return (
-            library._dynamic_class_reduce(value) if isinstance(value, type) else pickler._dynamic_function_reduce(value)
-        )
+        if isinstance(value, type):
+            return library._dynamic_class_reduce(value)
+        return pickler._dynamic_function_reduce(value)
     return None
 
 
 def _is_importable(value: object) -> bool:
-    if not isinstance(value, BuiltinFunctionType) and (
-        not isinstance(value, (FunctionType, type)) or is_script(value.__module__)
-    ):
+    """Return whether a value is a function or a class that a worker can find by its name."""
+    if not isinstance(value, (BuiltinFunctionType, FunctionType, type)):
+        return False
+    if not isinstance(value, BuiltinFunctionType) and is_script(value.__module__):
         return False
     return getattr(sys.modules.get(value.__module__), value.__name__, None) is value
 
@@ -79,6 +82,7 @@ def digest_of(fn: object) -> str:
 def differs(fn: object, digest: str) -> bool:
     """Return whether the code of `fn` is known to differ from the code with this digest."""
     own = digest_of(fn)
+    # Bytecode can be compared only between equal versions of Python.
     return own != digest and own.partition(":")[0] == digest.partition(":")[0]
 
 
@@ -91,9 +95,8 @@ def own_modules(missing: str) -> list[str]:
         for name, module in list(sys.modules.items())
         if f"{name}.".startswith(f"{missing}.") and getattr(module, "__name__", None) == name
     }
-    return (
-        list(files) if all(file.endswith(".py") and f"-packages{os.sep}" not in file for file in files.values()) else []
-    )
+    are_all_own = all(file.endswith(".py") and f"-packages{os.sep}" not in file for file in files.values())
+    return list(files) if are_all_own else []
 
 
 @contextlib.contextmanager
@@ -111,6 +114,7 @@ def by_value(names: Iterable[str]) -> Iterator[None]:
 
 def is_cached(fn: object) -> bool:
     """Return whether a value is a function with `functools.lru_cache`."""
+    # The class has no public name, so it is taken from a function that is known to be cached.
     return type(fn) is type(names_in)
 
 
@@ -123,4 +127,5 @@ def reduce_cached(fn: Any) -> tuple[Any, ...] | None:
 
 
 def _cached(fn: Any, parameters: dict[str, Any]) -> object:
+    """Wrap a received function in a new cache. Pickles refer to this function by its name."""
     return functools.lru_cache(parameters["maxsize"], parameters["typed"])(fn)

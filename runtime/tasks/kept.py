@@ -4,16 +4,30 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from ringcast.errors import NOT_SENT, NodeStopped
 
-if TYPE_CHECKING:
-    from .service import TaskService
-
 T_co = TypeVar("T_co", covariant=True)
 
-fetchers: weakref.WeakKeyDictionary[TaskService, None] = weakref.WeakKeyDictionary()
+
+class ValueFetcher(Protocol):
+    """A node through which kept values can be fetched."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the node runs on the caller's event loop."""
+        ...
+
+    def closeness(self, node: str) -> int:
+        """Return a number that is the higher, the more directly this node can fetch from `node`."""
+        ...
+
+    async def fetch(self, handle: str) -> Any:
+        """Return a copy of a kept value."""
+
+
+fetchers: weakref.WeakKeyDictionary[ValueFetcher, None] = weakref.WeakKeyDictionary()
 """The nodes of this process. A handle that arrives in a message is bound to none, and looks one up here."""
 
 

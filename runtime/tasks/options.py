@@ -53,13 +53,15 @@ def checked_options(given: dict[str, Any]) -> TaskOptions:
     for name, value in given.items():
         if name not in OPTIONS:
             raise ConfigError(f"tasks have no option {name!r}; they take {', '.join(OPTIONS)}")
-        if not OPTIONS[name][0](value):
-            raise ConfigError(f"task option {name}={value!r}: it takes {OPTIONS[name][1]}")
+        is_valid, expected = OPTIONS[name]
+        if not is_valid(value):
+            raise ConfigError(f"task option {name}={value!r}: it takes {expected}")
     fields = dict(given)
     on = fields.pop("on", None)
     if fields.get("timeout"):
         fields["timeout"] = min(float(fields["timeout"]), TIMEOUT_MAX)
-    return TaskOptions(labels=on.wanted if isinstance(on, Labels) else (), is_local=isinstance(on, Local), **fields)
+    labels = on.wanted if isinstance(on, Labels) else ()
+    return TaskOptions(labels=labels, is_local=isinstance(on, Local), **fields)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +130,9 @@ def name_of(fn: object) -> str:
     inner = unwrapped(fn)[0]
     named: Any = inner if hasattr(inner, "__qualname__") else inner.__class__
     module = getattr(named, "__module__", None) or "builtins"
-    return f"{(main_module_name() or module) if module in MAIN_MODULES else module}:{named.__qualname__}"
+    if module in MAIN_MODULES:
+        module = main_module_name() or module  # the name under which other nodes import the script
+    return f"{module}:{named.__qualname__}"
 
 
 def is_async(fn: object) -> bool:

@@ -48,12 +48,16 @@ from .storage.files import Files
 _SERIALIZED = (bytes, list, bytearray)
 _SCALARS = NUMBERS | {str}
 _FLAT_MAX = 100
+"""A longer container is not checked for whether plain `pickle` would do."""
+
 _ALIGNMENT = 64
+"""Each part of a file begins at a multiple of this, so that mapped arrays are aligned."""
+
 _TEXT_MAX = 4096
 """A longer str is pickled, so that it can become a file."""
 
-_STAND_INS = {"_ref": "_make_ref", "_class": "_load_class", "_kept": "_load_kept"}
-_OF_SCRIPTS = {
+_PACKER_METHODS = {"_ref": "_make_ref", "_class": "_load_class", "_kept": "_load_kept"}
+_SCRIPT_STATE_METHODS = {
     ("cloudpickle.cloudpickle", "_make_function"): "make_function",
     ("cloudpickle.cloudpickle", "_function_setstate"): "set_function_state",
     (__name__, "_set_class_state"): "set_class_state",
@@ -113,15 +117,19 @@ class Packer:
             return Packed(value, PAYLOAD_BYTES)
         if file_bytes and type(value) is str and len(value) <= _TEXT_MAX:
             return Packed(value, PAYLOAD_BYTES + (len(value) if value.isascii() else sys.getsizeof(value)))
-        if _is_flat(value) and len(body := pickle.dumps(value, 5)) < file_bytes:
-            return Packed(body, PAYLOAD_BYTES + len(body))
-        output = _Output()
-        pickler = _Pickler(output, is_argument, output.take_buffer, None if is_result else Stamper(self.node))
+        if _is_flat(value):
+            body = pickle.dumps(value, 5)
+            if len(body) < file_bytes:
+                return Packed(body, PAYLOAD_BYTES + len(body))
+
+        output = _PickleOutput()
+        stamper = None if is_result else Stamper(self.node)
+        pickler = _Pickler(output, is_argument, output.take_buffer, stamper)
         pickler.classes = classes
         pickler.is_result = is_result
         pickler.run(value)
         holds = tuple(pickler.holds)
-        handles = [one._handle for one in holds if isinstance(one, Kept)]
+        handles = [held._handle for held in holds if isinstance(held, Kept)]
         if not output.buffers and output.size < file_bytes:
             body = b"".join(output.pieces)
             return Packed([body, *handles] if handles else body, PAYLOAD_BYTES + output.size, holds)
@@ -143,14 +151,16 @@ class Packer:
         unpickler = _Unpickler(io.BytesIO(pickled), buffers=buffers)
         unpickler.packer = self
         try:
-            return unpickler.load() if self.scripts is None else self.scripts.load(unpickler, is_kept=is_kept)
+            if self.scripts is None:
+                return unpickler.load()
+            return self.scripts.load(unpickler, is_kept=is_kept)
         except (CodecError, Unreachable):
             raise
         except ModuleNotFoundError as error:
             raise MissingModule(f"a value does not load on node {self.node}: {error}", error.name) from error
         except (Exception, SystemExit) as error:
-            why = _PROXY_ELSEWHERE if type(error).__name__ == "AuthenticationError" else ""
-            raise CodecError(f"a value does not load on node {self.node}: {error!r}{why}") from error
+            hint = _PROXY_ELSEWHERE if type(error).__name__ == "AuthenticationError" else ""
+            raise CodecError(f"a value does not load on node {self.node}: {error!r}{hint}") from error
 
     def dump_error(self, error: BaseException) -> Payload:
         """Return the payload of a failure. This succeeds for any exception."""
@@ -177,12 +187,16 @@ class Packer:
         return self.load(data)
 
     def forget_classes(self) -> None:
-        """Load the classes of the following values anew."""
+        """Empty the cache of classes, so that the following values load theirs again."""
         self._load_class.cache_clear()
 
     def _open(self, payload: Payload) -> list[Any]:
+        """Return the pickle of a payload, followed by its buffers."""
         body = payload[0] if payload.__class__ is list else payload
-        return [body] if type(body) is bytes else _parts(self._view(body) if type(body) is str else memoryview(body))
+        if type(body) is bytes:
+            return [body]
+        content = self._view(body) if type(body) is str else memoryview(body)
+        return _split_file(content)
 
     def _class_from(self, serial: int, pickled: bytes) -> object:
         """Load a class. `serial` makes the cache miss for each new map, as the class may have changed in between."""
@@ -197,22 +211,16 @@ class Packer:
         except OSError as error:
             raise Unreachable(f"{Kept[Any](handle)!r} cannot be read on node {self.node}: {error.strerror}") from None
 
-    def _store(self, output: _Output) -> str:
-        sizes = [output.size, *map(len, output.buffers)]
-        pieces: list[bytes | memoryview] = [struct.pack(f"<{len(sizes) + 1}Q", len(sizes), *sizes)]
-        end = len(pieces[0])
-        parts: list[Iterable[bytes | memoryview]] = [output.pieces]
-        parts += ([buffer] for buffer in output.buffers)
-        for part, size in zip(parts, sizes, strict=True):
-            pieces += [bytes(-end % _ALIGNMENT), *part]
-            end += -end % _ALIGNMENT + size
-        handle = f"{end}.{secrets.token_hex(12)}.{self.node}"
+    def _store(self, output: _PickleOutput) -> str:
+        """Write a pickle and its buffers to a new file, and return its handle."""
+        pieces, size = _lay_out_file(output)
+        handle = f"{size}.{secrets.token_hex(12)}.{self.node}"
         try:
             self.files.create(handle)
             self.files.write(handle, 0, pieces)
         except OSError as error:
             self.files.remove(handle)
-            raise CodecError(f"node {self.node} cannot store a value of {end} bytes: {error}") from error
+            raise CodecError(f"node {self.node} cannot store a value of {size} bytes: {error}") from error
         return handle
 
 
@@ -236,30 +244,50 @@ def cached_load(payload: Payload, serial: int) -> CallOnLoad:
 
 
 def _pickled(value: object, stamper: Stamper | None = None) -> bytes:
-    output = _Output()
+    output = _PickleOutput()
     _Pickler(output, False, None, stamper).run(value)
     return b"".join(output.pieces)
 
 
 def _is_flat(value: Any) -> bool:
     """Return whether a value is a small container of numbers and text, which needs no special pickler."""
-    kind = value.__class__
-    if kind not in (tuple, list, dict) or len(value) > _FLAT_MAX:
+    container_type = value.__class__
+    if container_type not in (tuple, list, dict) or len(value) > _FLAT_MAX:
         return False
-    return _SCALARS.issuperset(map(type, [*value, *value.values()] if kind is dict else value))
+    return _SCALARS.issuperset(map(type, [*value, *value.values()] if container_type is dict else value))
 
 
-def _parts(content: memoryview) -> list[memoryview]:
+def _lay_out_file(output: _PickleOutput) -> tuple[list[bytes | memoryview], int]:
+    """Return the pieces that make up the file of a value, and their total size."""
+    sizes = [output.size, *map(len, output.buffers)]
+    header = struct.pack(f"<{len(sizes) + 1}Q", len(sizes), *sizes)
+    parts: list[Iterable[bytes | memoryview]] = [output.pieces]
+    parts += ([buffer] for buffer in output.buffers)
+
+    pieces: list[bytes | memoryview] = [header]
+    end = len(header)
+    for part, size in zip(parts, sizes, strict=True):
+        padding = -end % _ALIGNMENT
+        pieces += [bytes(padding), *part]
+        end += padding + size
+    return pieces, end
+
+
+def _split_file(content: memoryview) -> list[memoryview]:
+    """Return the pickle and the buffers in a file, without copying them."""
     (count,) = struct.unpack_from("<Q", content)
+    sizes = struct.unpack_from(f"<{count}Q", content, 8)
     parts: list[memoryview] = []
     end = 8 * (count + 1)
-    for size in struct.unpack_from(f"<{count}Q", content, 8):
-        end += -end % _ALIGNMENT + size
-        parts.append(content[end - size : end])
+    for size in sizes:
+        padding = -end % _ALIGNMENT
+        start = end + padding
+        end = start + size
+        parts.append(content[start:end])
     return parts
 
 
-class _Output:
+class _PickleOutput:
     """Collects a pickle and its large buffers without copying them."""
 
     def __init__(self) -> None:
@@ -280,14 +308,21 @@ class _Output:
 
 
 class _Pickler(ByValuePickler):
+    """Pickles one value, and collects in `holds` what must stay alive until it has been loaded."""
+
     def __init__(
-        self, output: _Output, is_argument: bool, take_buffer: Callable[[Any], bool] | None, stamper: Stamper | None
+        self,
+        output: _PickleOutput,
+        is_argument: bool,
+        take_buffer: Callable[[Any], bool] | None,
+        stamper: Stamper | None,
     ) -> None:
         cast("Any", super()).__init__(output, protocol=5, buffer_callback=take_buffer)
         self.holds: list[Kept[Any] | Proxy] = []
         self._stamper = stamper
         self.classes: Classes | None = None
-        self.is_result = self._has_code = False
+        self.is_result = False
+        self._has_code = False
         self._is_argument = is_argument
         self._sharing: ArraySharing | None = None
 
@@ -311,6 +346,7 @@ class _Pickler(ByValuePickler):
         return self._reduce_object(obj) or self._reduce_code(obj)
 
     def _reduce_object(self, obj: object) -> Any:
+        """Return the reduction of an instance that needs special treatment, and otherwise None."""
         if type(obj) is ArraySharing:
             self._sharing = obj
         elif self._sharing is not None and (array := self._sharing.reduce(obj)) is not None:
@@ -323,7 +359,8 @@ class _Pickler(ByValuePickler):
         if isinstance(obj, ActorRef):
             return _ref, (obj._type_name, obj._key, obj._node)
         if self._is_argument and cast("Any", obj).__class__ is Kept:
-            self.holds.append(kept := cast("Any", obj))
+            kept = cast("Any", obj)
+            self.holds.append(kept)
             return _kept, (kept._handle,)
         if isinstance(obj, getattr(sys.modules.get("multiprocessing.managers"), "BaseProxy", ())):
             self.holds.append(Proxy(obj))
@@ -337,10 +374,14 @@ class _Pickler(ByValuePickler):
     def _reduce_code(self, obj: object) -> Any:
         """Reduce as cloudpickle does, which sends by value what cannot be imported."""
         reduced = cast("Any", super()).reducer_override(obj)
-        return (reduce_sourceless(self, obj) or NotImplemented) if reduced is NotImplemented else reduced
+        if reduced is not NotImplemented:
+            return reduced
+        return reduce_sourceless(self, obj) or NotImplemented
 
     def _reduce_function(self, fn: FunctionType) -> Any:
-        reduced: Any = NotImplemented if fn.__module__ == __name__ else self._reduce_code(fn)
+        if fn.__module__ == __name__:
+            return NotImplemented  # the placeholders below always travel by name
+        reduced = self._reduce_code(fn)
         if reduced is not NotImplemented:
             self._has_code = True
             restore_received(fn, reduced)
@@ -354,26 +395,31 @@ class _Pickler(ByValuePickler):
         reduced = self._reduce_code(cls)
         if reduced is NotImplemented or len(reduced) != 6:  # by name
             return reduced
-        if self.classes is not None and len(pickled := _pickled(cls, self._stamper)) < FILE_BYTES:
-            return _class, self.classes.setdefault(cls, (next(_serials), pickled))
-        _is_own.setdefault(cls, True)
+        if self.classes is not None:
+            pickled = _pickled(cls, self._stamper)
+            if len(pickled) < FILE_BYTES:
+                return _class, self.classes.setdefault(cls, (next(_serials), pickled))
+        _is_defined_here.setdefault(cls, True)
         make, args, state, _, _, set_state = reduced
         stamp = self._stamper and self._stamper.of_class(cls, state[0])
         return make, args, (set_state, state, stamp), None, None, _set_class_state
 
 
 class _Unpickler(pickle.Unpickler):
+    """Replaces the placeholders in a pickle with methods of its packer."""
+
     packer: Packer
 
     def find_class(self, module: str, name: str, /) -> Any:
         packer = self.packer
-        if module == __name__ and name in _STAND_INS:
-            return getattr(packer, _STAND_INS[name])
+        if module == __name__ and name in _PACKER_METHODS:
+            return getattr(packer, _PACKER_METHODS[name])
         try:
             found = super().find_class(module, name)
         except AttributeError as error:
+            # This node has another version of the module. Like a missing one, that leaves the task to other nodes.
             raise ModuleNotFoundError(str(error), name=module) from error
-        if packer.scripts is not None and (method := _OF_SCRIPTS.get((module, name))) is not None:
+        if packer.scripts is not None and (method := _SCRIPT_STATE_METHODS.get((module, name))) is not None:
             return functools.partial(getattr(packer.scripts, method), found)
         return found
 
@@ -391,14 +437,15 @@ def _class(serial: int, pickled: bytes) -> None:
 
 
 _serials = itertools.count(1 << 16)  # from here on, all have the same length in a pickle
-_is_own: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
+_is_defined_here: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
 """For each class that has travelled by value, whether this process defined it."""
 
 
 def _set_class_state(cls: type, how: tuple[Any, ...]) -> None:
     """Fill in a received class. When one of our own returns, cloudpickle would replace its methods with copies."""
-    if not _is_own.setdefault(cls, False):
-        how[0](cls, how[1])
+    if not _is_defined_here.setdefault(cls, False):
+        set_state, state = how[:2]
+        set_state(cls, state)
 
 
 @functools.lru_cache(maxsize=1024)

@@ -26,6 +26,7 @@ def as_in_a_pool(error: BaseException) -> BaseException:
         vars(cause)["__notes__"] = vars(error).get("__notes__", [])
         return cause
     if type(error) in _AS_IN_A_POOL:
+        # Changing the class keeps the traceback, the notes and the fields.
         error.__class__ = _AS_IN_A_POOL[type(error)]
     return error
 

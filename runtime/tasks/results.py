@@ -44,14 +44,16 @@ class Results(Generic[R]):
         label = progress if isinstance(progress, str) else job.name
         length = length_of(items, is_wanted=bool(progress))
         display = Progress(label, length) if progress else None
-        self._changed = changed = asyncio.Event()
+        changed = asyncio.Event()
+        self._changed = changed
 
         def on_change() -> None:  # must not refer to `self`, or the map would never be collected
             changed.set()
             if display is not None and (live := watched()) is not None:
                 display.update(live.done, is_finished=live.is_finished)
 
-        self._run = run = MapRun(dispatcher, job, on_change, length, is_ordered=ordered)
+        run = MapRun(dispatcher, job, on_change, length, is_ordered=ordered)
+        self._run = run
         watched = weakref.ref(run)
         self._returns_exceptions = return_exceptions
         self._taken: deque[Any] = deque()
@@ -92,6 +94,7 @@ class Results(Generic[R]):
             self._run.cancel()
 
     def _pop(self) -> R:
+        """Return the next result that has been taken. A failure is raised, unless exceptions count as results."""
         result: Any = self._taken.popleft()
         if type(result) is Failed:
             if not self._returns_exceptions:
@@ -122,6 +125,9 @@ class Results(Generic[R]):
         results: list[R] = []
         async with self:
             while await self._fill():
-                results += [self._pop() for _ in range(len(self._taken))] if self._has_failures else self._taken
+                if self._has_failures:
+                    results += [self._pop() for _ in range(len(self._taken))]
+                else:
+                    results += self._taken
                 self._taken.clear()
         return results

@@ -29,8 +29,24 @@ if TYPE_CHECKING:
     from .snapshots import SlotCounts, TaskRow, TasksWithoutNode
 
 
+def _hello_of(config: NodeConfig, trust: Trust) -> Hello:
+    machine, cores, memory = hardware()
+    return Hello(
+        machine=machine,
+        cores=cores,
+        machine_memory=memory,
+        slots=config.task_slots,
+        reserved=0,
+        memory=config.task_memory,
+        places=config.async_tasks,
+        allows_pickle=config.allows_pickle(is_encrypted=trust.is_encrypted),
+        max_message_bytes=config.max_message_bytes,
+        revision=REVISION,
+    )
+
+
 class TaskService:
-    """The tasks of one run of a node."""
+    """The tasks of a node, from its start to its end."""
 
     def __init__(
         self,
@@ -50,10 +66,7 @@ class TaskService:
         self._data_dir = data_dir
         self._engine: Engine | None = None
         self._relay: Relay | None = None
-        allows_pickle = config.allows_pickle(is_encrypted=trust.is_encrypted)
-        limits = config.task_slots, 0, config.task_memory, config.async_tasks
-        machine, cores, memory = hardware()
-        self._hello = Hello(machine, cores, memory, *limits, allows_pickle, config.max_message_bytes, REVISION)
+        self._hello = _hello_of(config, trust)
         self.features = {} if trust.is_limited else {rpc.TASKS: self._hello.summary}
         calls.serve(rpc.DELIVER_PIECE, self._deliver)
         fetchers[self] = None
@@ -73,16 +86,11 @@ class TaskService:
     def dispatcher(self) -> Dispatcher:
         """Return the dispatcher for this node's tasks. May be called from any thread."""
         if self._trust.is_limited:
-            if self._relay is None:
-                send = through_members(self._host, self._calls, self._make_codec())
-                self._relay = Relay(self._host, self._make_codec(), send, self._config.task_bytes)
-            return self._relay
+            return self._started_relay()
         if self._engine is None and self._host.ended is None and not self.is_current:
-
-            async def on_loop() -> Dispatcher:
-                return self.dispatcher()
-
-            return asyncio.run_coroutine_threadsafe(on_loop(), self._host.loop).result(self._config.ask_timeout)
+            # The engine must be created on the node's event loop.
+            created = asyncio.run_coroutine_threadsafe(self._dispatcher_on_loop(), self._host.loop)
+            return created.result(self._config.ask_timeout)
         return self.submitter()
 
     def submitter(self) -> Dispatcher:
@@ -94,7 +102,7 @@ class TaskService:
         return await self._started().fetch(handle)
 
     def make_up(self, slots: int) -> None:
-        """See `Roster.make_up`."""
+        """Add slots to this node until the cluster has `slots`, unless the node's number is configured."""
         if not self._trust.is_limited:
             self._started().roster.make_up(slots)
 
@@ -139,7 +147,10 @@ class TaskService:
 
     async def leave(self, seconds: float, actors: Awaitable[object]) -> None:
         """Wait for `actors` to drain, and let running tasks finish within `seconds`."""
-        await (actors if self._engine is None else self._engine.leave(seconds, actors))
+        if self._engine is None:
+            await actors
+        else:
+            await self._engine.leave(seconds, actors)
 
     async def stop(self, why: str) -> None:
         """Fail all tasks, and end the workers."""
@@ -149,7 +160,17 @@ class TaskService:
         if self._engine is not None:
             await self._engine.stop(why)
 
+    async def _dispatcher_on_loop(self) -> Dispatcher:
+        return self.dispatcher()
+
+    def _started_relay(self) -> Relay:
+        if self._relay is None:
+            send = through_members(self._host, self._calls, self._make_codec())
+            self._relay = Relay(self._host, self._make_codec(), send, self._config.task_bytes)
+        return self._relay
+
     def _started(self) -> Engine:
+        """Return the engine, which is created on first use."""
         host = self._host
         if host.ended is not None:
             raise NodeStopped(host.ended, certainty=NOT_SENT, node=host.node_id)
@@ -167,4 +188,5 @@ class TaskService:
         return self._engine
 
     async def _deliver(self, node: str, session: str, offset: int, piece: bytes) -> bool:
+        """Take a piece of a member's channel. The first one starts this node's engine."""
         return node in self._host.classes.members and self._started().channels.receive(node, session, offset, piece)

@@ -95,6 +95,7 @@ def task_rows(
             row = add(map_run.job.name, "waiting", node_id)
             row["items_left"] = min((row["items_left"] or 0) + items_left, ITEMS_MAX)
     for run in runner.runs.values():
+        # A worker runs one task of its chunk at a time, and the others wait.
         running = int(run.task is not None)
         for state, count in (("running", running), ("waiting", run.remaining - running)):
             if count > 0:

@@ -1,7 +1,7 @@
 """Finds the installed packages that are applications, and takes digests of their content.
 
 An installed package does not travel with a task. A library's version says what it contains. An application's does not:
-most releases keep the version, and an image installs each of them anew. So these are compared by content.
+most releases keep the version, and an image installs each of them again. So these are compared by content.
 
 A package counts as an application if it depends on ringcast, or if it was installed from a folder, a file or a
 repository, and not from an index. The digest comes from the hashes that the installer has written to ``RECORD``.

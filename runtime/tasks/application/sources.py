@@ -46,7 +46,7 @@ class Survey(NamedTuple):
     versions: dict[str, str]
 
 
-class _File(NamedTuple):
+class _ModuleFile(NamedTuple):
     """A module as it was read. `version` is its spec if it was imported, and otherwise the state of its file."""
 
     version: object
@@ -56,7 +56,7 @@ class _File(NamedTuple):
 
 
 def survey() -> Survey:
-    """Sort the imported modules."""
+    """Sort the imported modules into the application's own and installed ones."""
     found = Survey({}, {})
     for name, module in sys.modules.copy().items():
         names = _globals_of(module)
@@ -67,7 +67,7 @@ def survey() -> Survey:
             if file.endswith(".py"):
                 found.own[name] = names
         elif "." not in name and name not in sys.stdlib_module_names:
-            version = _distributions(_root_of(name, file)).get(name.lower()) or names.get("__version__")
+            version = _installed_versions(_root_of(name, file)).get(name.lower()) or names.get("__version__")
             if type(version) is str:
                 found.versions[name] = version
     return found
@@ -75,7 +75,10 @@ def survey() -> Survey:
 
 def is_sourceless(name: object) -> bool:
     """Return whether a module was made in memory, so that no other process can import it."""
-    if type(name) is not str or not (module := _globals_of(sys.modules.get(name))) or module.get("__file__"):
+    if type(name) is not str:
+        return False
+    module = _globals_of(sys.modules.get(name))
+    if not module or module.get("__file__"):
         return False
     top = name.partition(".")[0]
     if top in sys.stdlib_module_names or top in sys.builtin_module_names or top in _NEVER_OWN:
@@ -94,10 +97,12 @@ class Sources:
     def __init__(self) -> None:
         self.modules: dict[str, Sent] = {}
         self.versions: dict[str, str] = {}
-        self._files: dict[str, _File] = {}
+        self._files: dict[str, _ModuleFile] = {}
         self._imported: list[tuple[str, object, dict[str, Any], object]] = []
+        """The name, the module, the globals and the spec of each imported module. A reload replaces the spec."""
         self._unimported: dict[str, object] = {}
-        self._counts = (0, 0)
+        """The state of each file that was read although its module is not imported, by its path."""
+        self._import_counts = (0, 0)
         self._fresh_until = 0.0
         self._script_imports: list[str] | None = None
         self._named_packages: set[str] = set()
@@ -110,39 +115,58 @@ class Sources:
 
     def refresh(self) -> None:
         """Follow imports, reloads and edits. Without any, this is quick."""
+        if self._is_outdated():
+            self._scan()
+
+    def _is_outdated(self) -> bool:
         modules = sys.modules
-        for name, module, names, spec in self._imported:
-            if modules.get(name) is not module or names.get("__spec__") is not spec:
-                return self._scan()
-        if self._counts != (len(modules), len(wanted)):
-            return self._scan()
+        for name, module, module_globals, spec in self._imported:
+            if modules.get(name) is not module or module_globals.get("__spec__") is not spec:
+                return True
+        if self._import_counts != (len(modules), len(wanted)):
+            return True
         if self._unimported and monotonic() > self._fresh_until:
             self._fresh_until = monotonic() + FRESH_SECONDS
-            if any(_state_of(path) != state for path, state in self._unimported.items()):
-                return self._scan()
-        return None
+            return any(_state_of(path) != state for path, state in self._unimported.items())
+        return False
 
     def _scan(self) -> None:
-        self._counts = (len(sys.modules), len(wanted))
+        self._import_counts = (len(sys.modules), len(wanted))
         self._unimported = {}
         own, versions = survey()
         self._imported = [(name, sys.modules.get(name), names, names.get("__spec__")) for name, names in own.items()]
-        files: dict[str, _File] = {}
-        for name, _, names, spec in self._imported:
-            self._read(files, name, names["__file__"], spec, "__path__" in names)
+        files: dict[str, _ModuleFile] = {}
+        for name, _, module_globals, spec in self._imported:
+            self._read(files, name, module_globals["__file__"], spec, "__path__" in module_globals)
+        self._follow_import_statements(files)
+        self._files = files
+
+        # Callers detect a change by identity, so equal content keeps its object.
+        modules = {name: file.sent for name, file in files.items() if not file.is_local}
+        if modules != self.modules:
+            self.modules = modules
+        if versions != self.versions:
+            self.versions = versions
+
+    def _follow_import_statements(self, files: dict[str, _ModuleFile]) -> None:
+        """Add the modules to `files` that the application names, but has not imported."""
         if self._script_imports is None:
             self._script_imports = _script_imports()
-        named = [*self._script_imports, *wanted.copy(), *(name for file in files.values() for name in file.imports)]
+        to_find = [*self._script_imports, *wanted.copy()]
+        for file in files.values():
+            to_find += file.imports
         folders: dict[str, list[str]] = {}
-        for name in named:  # grows while it is read
-            self._find(files, folders, name, named)
-        self._named_packages = {name.partition(".")[0] for name in named}
-        self._files, modules = files, {name: file.sent for name, file in files.items() if not file.is_local}
-        self.modules = self.modules if modules == self.modules else modules
-        self.versions = self.versions if versions == self.versions else versions
+        for name in to_find:  # grows while it is read
+            self._find(files, folders, name, to_find)
+        self._named_packages = {name.partition(".")[0] for name in to_find}
 
-    def _find(self, files: dict[str, _File], folders: dict[str, list[str]], name: str, more: list[str]) -> list[str]:
-        """Read an own module without importing it, and return the folders of its submodules."""
+    def _find(
+        self, files: dict[str, _ModuleFile], folders: dict[str, list[str]], name: str, to_find: list[str]
+    ) -> list[str]:
+        """Add a module of the application to `files` without importing it, and return the folders of its submodules.
+
+        `folders` caches the results, and the names that the module imports are appended to `to_find`.
+        """
         if name in folders:
             return folders[name]
         parent, _, leaf = name.rpartition(".")
@@ -155,32 +179,40 @@ class Sources:
             return found
         if not leaf or name in sys.stdlib_module_names or name in _NEVER_OWN:
             return found
-        for folder in self._find(files, folders, parent, more) if parent else map(str, sys.path):
+        search_path = self._find(files, folders, parent, to_find) if parent else map(str, sys.path)
+        for folder in search_path:
             base = os.path.abspath(os.path.join(folder, leaf))
             path = next(filter(os.path.isfile, (os.path.join(base, "__init__.py"), f"{base}.py")), None)
             if path is None:
-                found += [base] if os.path.isdir(base) else []
+                if os.path.isdir(base):  # a namespace package, unless a later folder has a regular one
+                    found.append(base)
                 continue
             found.clear()
             if not _is_installed(name, path):
                 is_package = path != f"{base}.py"
-                self._unimported[path] = state = _state_of(path)
-                more += self._read(files, name, path, state, is_package)
-                found += [base] if is_package else []
+                state = _state_of(path)
+                self._unimported[path] = state
+                to_find += self._read(files, name, path, state, is_package)
+                if is_package:
+                    found.append(base)
             break
         return found
 
-    def _read(self, files: dict[str, _File], name: str, path: str, version: Any, is_package: bool) -> list[str]:
+    def _read(self, files: dict[str, _ModuleFile], name: str, path: str, version: Any, is_package: bool) -> list[str]:
         """Add a module to `files` if it can be read, and return the names that it imports."""
         file = self._files.get(name)
         if file is None or not (file.version is version or (version.__class__ is tuple and file.version == version)):
             try:
-                source = getattr(getattr(version, "loader", None), "get_data", _content)(path)
+                loader = getattr(version, "loader", None)
+                read = getattr(loader, "get_data", _read_bytes)  # a loader can also read from an archive
+                source = read(path)
             except OSError:
                 return []
-            sent = hashlib.sha256(source).hexdigest()[:32], os.fsencode(os.path.abspath(path)), is_package, source
-            imports = list(_imports_in(source, name if is_package else name.rpartition(".")[0]))
-            file = _File(version, sent, imports, LOCAL.search(source) is not None)
+            digest = hashlib.sha256(source).hexdigest()[:32]
+            sent = (digest, os.fsencode(os.path.abspath(path)), is_package, source)
+            package = name if is_package else name.rpartition(".")[0]
+            imports = list(_imports_in(source, package))
+            file = _ModuleFile(version, sent, imports, LOCAL.search(source) is not None)
         files[name] = file
         return file.imports
 
@@ -190,9 +222,15 @@ def _imports_in(source: bytes, package: str) -> Iterator[str]:
     for origin, listed in _IMPORT.findall(source):
         names = _NAME.findall(_COMMENT.sub("", listed.decode(errors="replace")))
         base = origin.decode(errors="replace")
-        if dots := len(base) - len(base.lstrip(".")):
-            base = f"{package.rsplit('.', dots - 1)[0]}.{base[dots:]}".strip(".")
-        yield from (base, *(f"{base}.{name}" for name in names)) if base else names
+        dots = len(base) - len(base.lstrip("."))
+        if dots:  # a relative import
+            anchor = package.rsplit(".", dots - 1)[0]
+            base = f"{anchor}.{base[dots:]}".strip(".")
+        if base:
+            yield base
+            yield from (f"{base}.{name}" for name in names)
+        else:
+            yield from names
 
 
 def _script_imports() -> list[str]:
@@ -200,16 +238,17 @@ def _script_imports() -> list[str]:
     file = names.get("__file__")
     if type(file) is str and os.path.isfile(file):
         with contextlib.suppress(OSError):
-            return list(_imports_in(_content(file), names.get("__package__") or ""))
+            return list(_imports_in(_read_bytes(file), names.get("__package__") or ""))
     return []
 
 
-def _content(path: str) -> bytes:
+def _read_bytes(path: str) -> bytes:
     with open(path, "rb") as file:
         return file.read()
 
 
 def _state_of(path: str) -> tuple[object, ...]:
+    """Return a value that changes when a file is edited or removed."""
     try:
         status = os.stat(path)
     except OSError:
@@ -226,7 +265,7 @@ def _globals_of(module: object) -> dict[str, Any]:
 def _is_installed(name: str, file: str) -> bool:
     if _PACKAGES.search(file) or file.startswith(_standard_library()):
         return True
-    return name.partition(".")[0] in _recorded(_root_of(name, file))
+    return name.partition(".")[0] in _installed_names(_root_of(name, file))
 
 
 @functools.cache
@@ -236,11 +275,15 @@ def _standard_library() -> tuple[str, ...]:
 
 def _root_of(name: str, file: str) -> str:
     """Return the entry of the import path under which a module's file lies."""
-    return file.rsplit(os.sep, name.count(".") + 1 + os.path.basename(file).startswith("__init__."))[0]
+    depth = name.count(".") + 1
+    if os.path.basename(file).startswith("__init__."):
+        depth += 1
+    return file.rsplit(os.sep, depth)[0]
 
 
 @functools.cache
 def _metadata_in(root: str) -> list[str]:
+    """Return ``name-version`` for each package that is installed in a folder."""
     try:
         return [name.removesuffix(".dist-info") for name in os.listdir(root) if name.endswith(".dist-info")]
     except OSError:
@@ -248,16 +291,16 @@ def _metadata_in(root: str) -> list[str]:
 
 
 @functools.cache
-def _distributions(root: str) -> dict[str, str]:
+def _installed_versions(root: str) -> dict[str, str]:
     return {name.lower(): version for name, _, version in (entry.partition("-") for entry in _metadata_in(root))}
 
 
 @functools.cache
-def _recorded(root: str) -> frozenset[str]:
+def _installed_names(root: str) -> frozenset[str]:
     """Return the top-level names that an installer has put into a folder, as ``pip install --target`` does."""
     names: set[str] = set()
     for entry in _metadata_in(root):
         with contextlib.suppress(OSError):
-            record = _content(os.path.join(root, f"{entry}.dist-info", "RECORD"))
+            record = _read_bytes(os.path.join(root, f"{entry}.dist-info", "RECORD"))
             names.update(re.findall(r"^\w+", record.decode(errors="replace"), re.M))
     return frozenset(names)

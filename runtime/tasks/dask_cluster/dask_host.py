@@ -39,8 +39,10 @@ if TYPE_CHECKING:
     from ...activation.host import Host
 
 START_SECONDS = 30.0
+"""How long the owner waits for the members' workers to start."""
+
 STOP_SECONDS = 5.0
-"""How long the owner waits for the members' workers to start, and to end or take new modules."""
+"""How long it waits for them to end, or to take new modules."""
 
 RESTART_SECONDS = 0.5
 RESTART_SECONDS_MAX = 30.0
@@ -49,7 +51,12 @@ RESTART_SECONDS_MAX = 30.0
 
 @dataclass
 class _Cluster:
-    """A cluster that this node owns. `workers` has the state of each member that was sent `request`."""
+    """A cluster that this node owns.
+
+    Attributes:
+        request: What members need to start a worker: the scheduler's address, the certificate, its key, and the slots.
+        workers: The state of each member that was asked: ``starting``, ``running`` or ``ended``.
+    """
 
     request: tuple[str, str, str, int | None]
     workers: dict[str, str] = field(default_factory=dict[str, str])
@@ -69,7 +76,18 @@ class _Server:
 
     def send(self, function: Callable[..., object], *args: object) -> None:
         call = self._packer.pack((function, args, dict[str, Any]()))
-        self.process.start(Order(f"Dask {self.kind}", None, "", False, False, False, False, None, [call]))
+        order = Order(
+            name=f"Dask {self.kind}",
+            function=None,
+            digest="",
+            is_map=False,
+            spreads=False,
+            is_chunked=False,
+            keep=False,
+            timeout=None,
+            payloads=[call],
+        )
+        self.process.start(order)
 
     def call(self, function: Callable[[], object]) -> asyncio.Event:
         """Call a function behind what was sent before. The event is set when it has returned, or the process ended."""
@@ -78,11 +96,14 @@ class _Server:
         return self._calls[-1]
 
     async def ended(self) -> object:
+        """Wait until the process ends, and return its `Death`. Meanwhile, complete the calls that return."""
         try:
-            while not isinstance(event := await self.process.next_event(), Death):
+            while True:
+                event = await self.process.next_event()
+                if isinstance(event, Death):
+                    return event
                 if isinstance(event, Report):
                     self._calls.popleft().set()
-            return event
         finally:
             while self._calls:
                 self._calls.pop().set()
@@ -94,17 +115,17 @@ class _ImportWatch:
     def __init__(self, loop: asyncio.AbstractEventLoop, on_import: Callable[[], None]) -> None:
         self._loop = loop
         self._on_import = on_import
-        self._is_due = False
+        self._is_scheduled = False
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         wanted.add(name)  # on another thread, the import may not have got further when the loop looks
-        if not self._is_due:
-            self._is_due = True
+        if not self._is_scheduled:
+            self._is_scheduled = True
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(self._call)
 
     def _call(self) -> None:
-        self._is_due = False
+        self._is_scheduled = False
         self._on_import()
 
 
@@ -128,52 +149,52 @@ class DaskHost:
         self._pool = pool
         self._reserve = reserve
         self._programs = programs
-        programs.on_received = self._follow
+        programs.on_received = self._update_modules
         self._servers: list[_Server] = []
-        self._shared: object = None
-        self._behind: dict[int, set[str]] = {}
+        self._shared_modules: object = None
+        self._members_behind: dict[int, set[str]] = {}
         """For each change of the modules, the members whose workers do not have it yet."""
         self._numbers = itertools.count()
         self._clusters: dict[int, _Cluster] = {}
         self._workers: dict[tuple[str, int], asyncio.Task[None]] = {}
+        """The tasks that keep this node's Dask workers running, by the owner and the number of their cluster."""
         self._schedulers: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()
-        channels.handlers.update(dask_start=self._on_start, dask_stop=self._on_stop, dask_state=self._on_state)
-        channels.handlers.update(dask_sync=self._on_sync, dask_synced=self._on_synced)
+        channels.handlers.update(
+            dask_start=self._on_start,
+            dask_stop=self._on_stop,
+            dask_state=self._on_state,
+            dask_sync=self._on_sync,
+            dask_synced=self._on_synced,
+        )
 
     @contextlib.asynccontextmanager
     async def cluster(self, certificate: str, key: str, slots: int | None) -> AsyncIterator[str]:
         """Own a cluster for the duration of a block, which is given the scheduler's address."""
         async with self._scheduler(certificate, key) as address:
             number = next(self._numbers)
-            cluster = self._clusters[number] = _Cluster((address, certificate, key, slots))
-            states = cluster.workers.values()
-            sys.meta_path.insert(0, watch := _ImportWatch(self._host.loop, self._on_import))
+            cluster = _Cluster((address, certificate, key, slots))
+            self._clusters[number] = cluster
+            watch = _ImportWatch(self._host.loop, self._on_import)
+            sys.meta_path.insert(0, watch)
             try:
-                self.members_changed()
-                self._on_import()
-                await self._until(lambda: not self._roster.awaited and "starting" not in states, START_SECONDS)
-                if "running" not in states:
-                    self._host.log.warning("Dask has no worker yet: no member has Dask and a free slot")
+                await self._start_workers(cluster)
                 yield address
             finally:
                 cluster.is_open = False
                 sys.meta_path.remove(watch)
-                try:
-                    for node in list(cluster.workers):
-                        self._channels.send(node, "dask_stop", number)
-                    await self._until(lambda: set(states) <= {"ended"}, STOP_SECONDS)
-                finally:
-                    del self._clusters[number]
+                await self._close_cluster(number, cluster)
 
     def members_changed(self) -> None:
         """Ask new members for a worker. Only those that may run this node's code learn the key."""
-        for (number, cluster), node in itertools.product(self._clusters.items(), self._roster.capacities):
-            has_slots = self._roster.capacities[node].resources.slots > 0
-            if cluster.is_open and node not in cluster.workers and has_slots and self._roster.pickles_with(node):
-                cluster.workers[node] = "starting"
-                self._programs.send(node)
-                self._channels.send(node, "dask_start", number, *cluster.request)
+        for number, cluster in self._clusters.items():
+            if not cluster.is_open:
+                continue
+            for node, capacity in self._roster.capacities.items():
+                if node not in cluster.workers and capacity.resources.slots > 0 and self._roster.pickles_with(node):
+                    cluster.workers[node] = "starting"
+                    self._programs.send(node)
+                    self._channels.send(node, "dask_start", number, *cluster.request)
         self._changed.set()
 
     def lost(self, node: str) -> None:
@@ -194,7 +215,24 @@ class DaskHost:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
+    async def _start_workers(self, cluster: _Cluster) -> None:
+        self.members_changed()
+        self._on_import()
+        states = cluster.workers.values()  # a live view
+        await self._until(lambda: not self._roster.awaited and "starting" not in states, START_SECONDS)
+        if "running" not in states:
+            self._host.log.warning("Dask has no worker yet: no member has Dask and a free slot")
+
+    async def _close_cluster(self, number: int, cluster: _Cluster) -> None:
+        try:
+            for node in list(cluster.workers):
+                self._channels.send(node, "dask_stop", number)
+            await self._until(lambda: all(state == "ended" for state in cluster.workers.values()), STOP_SECONDS)
+        finally:
+            del self._clusters[number]
+
     async def _until(self, condition: Callable[[], bool], seconds: float) -> None:
+        """Wait until a condition is true, or give up silently after `seconds`."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while not condition():
@@ -202,29 +240,34 @@ class DaskHost:
                     await self._changed.wait()
 
     def _on_import(self) -> None:
+        """If the application's modules have changed, pause the schedulers until all workers have them."""
         modules = self._programs.own().modules
-        if modules is not self._shared and self._host.ended is None:
-            self._shared = modules
+        if modules is not self._shared_modules and self._host.ended is None:
+            self._shared_modules = modules
             schedulers = [server for server in self._servers if server.kind == "Scheduler" and server.is_started]
             for scheduler in schedulers:
                 scheduler.call(pause)
-            self._follow(self._roster.me)
-            self._host.background(self._share(schedulers))
+            self._update_modules(self._roster.me)
+            self._host.background(self._share_modules(schedulers))
 
-    async def _share(self, paused: list[_Server]) -> None:
+    async def _share_modules(self, paused: list[_Server]) -> None:
         members = {node for cluster in self._clusters.values() for node in cluster.workers}
-        behind = self._behind[number := next(self._numbers)] = set(filter(self._roster.is_current, members))
+        behind = set(filter(self._roster.is_current, members))  # earlier releases would not answer
+        number = next(self._numbers)
+        self._members_behind[number] = behind
         try:
             for node in sorted(behind):
                 self._programs.send(node)
                 self._channels.send(node, "dask_sync", number)
             await self._until(lambda: behind.isdisjoint(self._roster.hellos), STOP_SECONDS)
         finally:
-            del self._behind[number]
+            del self._members_behind[number]
             for scheduler in paused:
                 scheduler.call(resume)
 
     def _on_sync(self, owner: str, number: int) -> None:
+        """Tell an owner when its processes on this node have taken the modules that it has sent."""
+        # A process handles its messages in order, so the return of any call proves that. `int` has no effect.
         calls = [server.call(int) for server in self._servers if server.owner == owner and server.is_started]
 
         async def answer() -> None:
@@ -235,18 +278,20 @@ class DaskHost:
         self._host.background(answer())
 
     def _on_synced(self, node: str, number: int) -> None:
-        self._behind.get(number, set()).discard(node)
+        self._members_behind.get(number, set()).discard(node)
         self._changed.set()
 
-    def _follow(self, owner: str) -> None:
+    def _update_modules(self, owner: str) -> None:
         """Give the processes of an owner's clusters its current modules."""
         for server in self._servers:
             if server.owner == owner:
                 server.process.enter(self._scope(owner))
 
     def _scope(self, owner: str) -> Scope:
-        program = self._programs.of(owner)  # without levels, because Dask configures logging itself
-        return Scope(owner, program and program._replace(levels=None), "Dask", False, False, partial(show, None))
+        program = self._programs.of(owner)
+        if program is not None:
+            program = program._replace(levels=None)  # Dask configures logging itself
+        return Scope(owner, program, group="Dask", is_redirected=False, is_remote=False, deliver=partial(show, None))
 
     def _on_state(self, node: str, number: int, state: str, why: str = "") -> None:
         if why:
@@ -267,7 +312,8 @@ class DaskHost:
                 if self._host.ended is None and owner in self._roster.hellos:
                     report("ended", "" if task.cancelled() else repr(task.exception()))
 
-        task = self._workers[owner, number] = self._host.background(self._run_worker(owner, report, *request))
+        task = self._host.background(self._run_worker(owner, report, *request))
+        self._workers[owner, number] = task
         task.add_done_callback(on_done)
 
     def _on_stop(self, owner: str, number: int) -> None:
@@ -280,14 +326,16 @@ class DaskHost:
         async with self._reserve(slots) as count:
             if not count:
                 raise ConfigError("another Dask cluster has all of its slots")
-            rest = self._roster.capacities[self._roster.me].resources
-            options = {"scheduler_ip": scheduler, "nthreads": count, "name": self._roster.me}
-            options["memory_limit"] = rest.memory * count // (count + rest.slots)
-            start = partial(self._process, owner, "Worker", certificate, key, options)
+            # The worker gets the same share of the node's memory as of its slots.
+            left_for_tasks = self._roster.capacities[self._roster.me].resources
+            memory = left_for_tasks.memory * count // (count + left_for_tasks.slots)
+            options = {"scheduler_ip": scheduler, "nthreads": count, "name": self._roster.me, "memory_limit": memory}
+            start = partial(self._server_process, owner, "Worker", certificate, key, options)
             await self._supervise("worker", start, lambda _: report("running"))
 
     @contextlib.asynccontextmanager
     async def _scheduler(self, certificate: str, key: str) -> AsyncIterator[str]:
+        """Keep a scheduler running for the duration of a block, which is given its address."""
         options = {"port": 0}
         started: asyncio.Future[str] = self._host.loop.create_future()
 
@@ -295,7 +343,7 @@ class DaskHost:
             options["port"] = int(address.rpartition(":")[2])  # clients reconnect to it after a restart
             started.set_result(address)
 
-        start = partial(self._process, self._roster.me, "Scheduler", certificate, key, options)
+        start = partial(self._server_process, self._roster.me, "Scheduler", certificate, key, options)
         task = self._host.background(self._supervise("scheduler", start, on_started))
         self._schedulers.add(task)
         task.add_done_callback(self._schedulers.discard)
@@ -305,7 +353,7 @@ class DaskHost:
             if task.cancelled():
                 raise NodeStopped("the node stopped while Dask's scheduler was starting", node=self._roster.me)
             if task.done():
-                task.result()
+                task.result()  # raises the reason why it did not start
             yield started.result()
         finally:
             task.cancel()
@@ -318,7 +366,7 @@ class DaskHost:
         on_started: Callable[[str], None],
     ) -> None:
         """Keep a process running. Only a failure of its first start is raised."""
-        pauses: Iterator[float] | None = None
+        pauses: Iterator[float] | None = None  # until the first start has succeeded
         while True:
             try:
                 async with start() as (address, ended):
@@ -335,31 +383,42 @@ class DaskHost:
             self._host.log.warning("a Dask process has ended and is started again", role=role, reason=how)
 
     @contextlib.asynccontextmanager
-    async def _process(
+    async def _server_process(
         self, owner: str, kind: str, certificate: str, key: str, options: dict[str, Any]
     ) -> AsyncIterator[tuple[str, Callable[[], Awaitable[object]]]]:
         """Run a Dask server. The block is given its address, and a function that waits for its end."""
-        me = self._roster.me
-        packer = self._packer
         worker = await self._pool.acquire(1, 1, is_for_dask=True, scope=self._scope(owner))
         if not isinstance(worker, ProcessWorker):
             raise ConfigError("Dask needs real processes, so it does not run in a simulated cluster")
-        self._servers.append(server := _Server(worker, owner, kind, packer))
-        with contextlib.ExitStack() as stack:
+        server = _Server(worker, owner, kind, self._packer)
+        self._servers.append(server)
+        with contextlib.ExitStack() as stack:  # it removes the folder only after the process has been killed
             try:
-                self._follow(owner)
+                self._update_modules(owner)
                 folder = tempfile.TemporaryDirectory(dir=self._pool.disk_folder, ignore_cleanup_errors=True)
-                host = join_address(split_address(self._roster.address)[0], 0).removesuffix(":0")
-                options = {**options, "host": host, "local_directory": stack.enter_context(folder)}
+                options = {**options, "host": self._own_host(), "local_directory": stack.enter_context(folder)}
                 server.send(start_server, kind, certificate, key, options)
-                while isinstance(event := await worker.next_event(), Notice):
-                    self._channels.send(owner, "notice", *event)
-                if not isinstance(event, Report):
-                    raise WorkerLost(f"Dask's {kind.lower()} ended while it was starting: {event}", node=me)
-                if not isinstance(outcome := event.results[0], str):
-                    raise packer.load_error(outcome)
+                address = await self._wait_for_address(server)
                 server.is_started = True
-                yield outcome, server.ended
+                yield address, server.ended
             finally:
                 self._servers.remove(server)
                 self._pool.release(worker, is_usable=False)
+
+    def _own_host(self) -> str:
+        """Return this node's address without its port. An IPv6 address keeps its brackets."""
+        host, _ = split_address(self._roster.address)
+        return join_address(host, 0).removesuffix(":0")
+
+    async def _wait_for_address(self, server: _Server) -> str:
+        """Return the result of `start_server` in a process, or raise its error."""
+        event = await server.process.next_event()
+        while isinstance(event, Notice):
+            self._channels.send(server.owner, "notice", *event)
+            event = await server.process.next_event()
+        if not isinstance(event, Report):
+            raise WorkerLost(f"Dask's {server.kind.lower()} ended while it was starting: {event}", node=self._roster.me)
+        outcome = event.results[0]
+        if not isinstance(outcome, str):
+            raise self._packer.load_error(outcome)
+        return outcome

@@ -35,9 +35,7 @@ def start_server(kind: str, certificate: str, key: str, options: dict[str, Any])
     config = importlib.import_module("dask.config")
     if not config.get("logging", None):
         logging.getLogger("distributed").setLevel(logging.WARNING)
-    roles = ("client", "scheduler", "worker")
-    pems = {f"tls_{role}_{part}": pem for role in roles for part, pem in (("cert", certificate), ("key", key))}
-    security = distributed.Security(require_encryption=True, tls_ca_file=certificate, **pems)
+    security = _security(distributed, certificate, key)
     server_type = getattr(distributed, kind)
     # Dask always starts an HTTP server, which would show logs and call stacks without authentication.
     config.set({f"distributed.{kind.lower()}.http.routes": []})
@@ -52,9 +50,8 @@ def start_server(kind: str, certificate: str, key: str, options: dict[str, Any])
             return
         _loops.append(asyncio.get_running_loop())
         address.set_result(server.address)
-        fraction = config.get("distributed.worker.memory.terminate", None)
-        if kind == "Worker" and fraction and (limit := server.memory_manager.memory_limit):
-            threading.Thread(target=_end_above, args=(fraction * limit,), name="ringcast-nanny", daemon=True).start()
+        if kind == "Worker":
+            _watch_memory(server, config.get("distributed.worker.memory.terminate", None))
         await server.finished()
         os._exit(0)
 
@@ -62,7 +59,23 @@ def start_server(kind: str, certificate: str, key: str, options: dict[str, Any])
     return address.result()
 
 
-def _end_above(limit: float) -> None:
+def _security(distributed: Any, certificate: str, key: str) -> Any:
+    """Return Dask's TLS settings. All roles use one certificate, which is also their only authority."""
+    pems: dict[str, str] = {}
+    for role in ("client", "scheduler", "worker"):
+        pems[f"tls_{role}_cert"] = certificate
+        pems[f"tls_{role}_key"] = key
+    return distributed.Security(require_encryption=True, tls_ca_file=certificate, **pems)
+
+
+def _watch_memory(worker: Any, fraction: float | None) -> None:
+    """Start a thread that ends the process at this fraction of the worker's memory limit, if both are set."""
+    if fraction and worker.memory_manager.memory_limit:
+        limit = fraction * worker.memory_manager.memory_limit
+        threading.Thread(target=_exit_above, args=(limit,), name="ringcast-nanny", daemon=True).start()
+
+
+def _exit_above(limit: float) -> None:
     """End the process when it uses more than `limit` bytes, as Dask's nanny would. Its node starts another."""
     process = importlib.import_module("psutil").Process()
     while (used := process.memory_info().rss) <= limit:

@@ -23,7 +23,7 @@ from .mapping import MapRun, length_of
 READ_AHEAD = 64
 """The least number of a generator's items to keep submitted, as more are read only when the caller returns."""
 
-UNREAD_TIMES = 16
+SHUTDOWN_LIMIT_FACTOR = 16
 """At a shutdown, the unread results of an input without a length may take this many times the usual limit."""
 
 _SEQUENCES = (list, tuple, range)
@@ -41,9 +41,10 @@ class BlockingMap:
         unfinished: dict[BlockingMap, None],
     ) -> None:
         """Start the map, which is listed in `unfinished` while it has tasks."""
-        self._is_finite = any(isinstance(one, Sized) for one in iterables)
-        self._is_read_on_loop = buffersize is None and all(type(one) in _SEQUENCES for one in iterables)
-        copies = [tuple(one) if one.__class__ is list else one for one in iterables]
+        self._is_finite = any(isinstance(items, Sized) for items in iterables)
+        self._is_read_on_loop = buffersize is None and all(type(items) in _SEQUENCES for items in iterables)
+        # The standard executors read a list at once, so the caller is free to change it afterwards.
+        copies = [tuple(items) if items.__class__ is list else items for items in iterables]
         self._items = zip(*copies, strict=False) if job.spreads else iter(copies[0])
         self._buffersize = buffersize
         self._yielded = 0
@@ -51,12 +52,16 @@ class BlockingMap:
         self._changed = threading.Condition()
         self._reading = threading.Lock()
         self._changes = 0
-        self._is_begun = self._is_dropped = False
-        self._cut: RuntimeError | None = None
-        self._run = run = MapRun(dispatcher, job, self._on_change, length_of(*iterables), is_ordered=True)
+        """Counts the changes of the map. A thread reads it before it looks at the map, so that it misses none."""
+        self._has_reader_begun = False
+        self._is_dropped = False
+        """Whether the iterator was collected before its first step. The tasks then still run."""
+        self._cut_off_error: RuntimeError | None = None
+        run = MapRun(dispatcher, job, self._on_change, length_of(*iterables), is_ordered=True)
+        self._run = run
         unfinished[self] = None
         run.post(run.start, self._items if self._is_read_on_loop else None)
-        while run.count < READ_AHEAD and self._read():
+        while run.count < READ_AHEAD and self._submit_items():
             pass
 
     def results(self, deadline: float | None) -> Iterator[Any]:
@@ -67,13 +72,15 @@ class BlockingMap:
 
     def _results(self, deadline: float | None) -> Iterator[Any]:
         run = self._run
-        self._is_begun = True
+        self._has_reader_begun = True
         try:
             while True:
-                changes, is_finished = self._changes, run.is_finished
-                has_read = self._read()
+                # Both are read before `take`, because the loop may deliver the last results right after it.
+                changes = self._changes
+                is_finished = run.is_finished
+                has_read = self._submit_items()
                 if (taken := run.take()) is not None:
-                    yield from self._checked(*taken)
+                    yield from self._iterate_batch(*taken)
                 elif is_finished:
                     break
                 elif deadline is not None and monotonic() >= deadline:
@@ -102,27 +109,35 @@ class BlockingMap:
         as long as there is one.
         """
         run = self._run
-        run.limit = math.inf if self._is_finite else UNREAD_TIMES * run.dispatcher.task_bytes
+        run.limit = math.inf if self._is_finite else SHUTDOWN_LIMIT_FACTOR * run.dispatcher.task_bytes
         run.post(run.wake)
         while True:
             changes = self._changes
-            is_cuttable = not (self._is_finite or self._is_dropped)
+            may_be_cut_off = not (self._is_finite or self._is_dropped)
             if self._buffersize is not None:
                 run.end_input(None)  # as the standard executors do
-            elif is_cuttable and not (is_in_background or run.is_read) and (self._yielded or run.is_held):
-                self._cut = RuntimeError(
-                    f"the executor was shut down before its map of {run.job.name} had read all items: "
-                    "take the results before the shutdown, or pass the items as a list"
-                )
-                run.end_input(self._cut)
+            elif may_be_cut_off and not is_in_background:
+                self._cut_off_if_unread()
             if run.is_finished:
                 break
-            if (is_cuttable and is_in_background) or not self._read():
+            is_left_to_reader = may_be_cut_off and is_in_background
+            if is_left_to_reader or not self._submit_items():
                 self._wait(changes, None)
         self._unfinished.pop(self, None)
-        return self._untold()
+        return self._unreported_error()
 
-    def _untold(self) -> RuntimeError | None:
+    def _cut_off_if_unread(self) -> None:
+        """End an input that may be endless, if its reader has stopped or its results have become too large."""
+        run = self._run
+        if not run.has_input_ended and (self._yielded or run.is_reader_behind):
+            self._cut_off_error = RuntimeError(
+                f"the executor was shut down before its map of {run.job.name} had read all items: "
+                "take the results before the shutdown, or pass the items as a list"
+            )
+            run.end_input(self._cut_off_error)
+
+    def _unreported_error(self) -> RuntimeError | None:
+        """Return the error that `shutdown` raises for an input that ended early. Log it if a reader may yet see it."""
         run = self._run
         if run.input_error is None or run.is_cancelled:
             return None
@@ -130,18 +145,18 @@ class BlockingMap:
             error = RuntimeError(f"the map of {run.job.name} ended after {run.count} items: {run.input_error!r}")
             error.__cause__ = run.input_error
             return error
-        if self._cut is not None and not self._is_begun:
-            return self._cut
+        if self._cut_off_error is not None and not self._has_reader_begun:
+            return self._cut_off_error
         fields = {"function": run.job.name, "items": run.count, "reason": str(run.input_error)}
         get_logger("ringcast").warning("a map has ended before the end of its input", **fields)
         return None
 
     def _on_dropped(self) -> None:
-        if not self._is_begun:
+        if not self._has_reader_begun:
             self._is_dropped = True
             self._run.post(self._run.drop_results)
 
-    def _checked(self, results: list[Any], has_failures: bool) -> Iterator[Any]:
+    def _iterate_batch(self, results: list[Any], has_failures: bool) -> Iterator[Any]:
         results.reverse()  # each is popped, so that it is freed as soon as the reader drops it
         if has_failures or self._buffersize is not None:
             return self._one_by_one(results)
@@ -155,10 +170,10 @@ class BlockingMap:
 
                 raise as_in_a_pool(results[-1].error)
             self._yielded += 1
-            self._read()
+            self._submit_items()
             yield results.pop()
 
-    def _read(self) -> bool:
+    def _submit_items(self) -> bool:
         """Submit the items that are needed now, and return whether any were."""
         if self._is_read_on_loop:
             return False
@@ -181,7 +196,8 @@ class BlockingMap:
 
     def _on_change(self) -> None:
         run = self._run
-        if run.is_finished and (run.input_error is None or self._is_begun):  # otherwise `finish` reports the error
+        # A map whose error no reader will see stays listed, so that `finish` reports it.
+        if run.is_finished and (run.input_error is None or self._has_reader_begun):
             self._unfinished.pop(self, None)
         with self._changed:
             self._changes += 1

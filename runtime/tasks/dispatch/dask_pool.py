@@ -35,6 +35,7 @@ class DiskShuffles:
         """`able` returns the nodes that can run tasks with some options, the preferred one first."""
         self._able = able
         self._nodes: dict[bytes, str | None] = {}
+        """The node of each shuffle's folder, oldest first; None if that node was lost."""
 
     def options_for(self, batch: list[Any], options: TaskOptions) -> TaskOptions:
         """Return the options for a batch of Dask's tasks.
@@ -42,6 +43,7 @@ class DiskShuffles:
         Raises:
             Unreachable: If it uses a folder on a node that is gone.
         """
+        # The tasks are pickled already, so the names of their folders are looked for in the bytes.
         pickles = [task[1] for task in batch if type(task[1]) is bytes and _LIBRARY in task[1]]
         if not pickles:
             return options
@@ -54,13 +56,15 @@ class DiskShuffles:
         node = next((nodes[folder] for folder in folders if folder in nodes), preferred)
         if node is None or any(nodes.setdefault(folder, node) != node for folder in folders):
             raise Unreachable(f"the node with the files of a Dask shuffle is gone: {_ADVICE}", certainty=NOT_SENT)
-        for oldest in list(nodes)[:-SHUFFLES_MAX] if len(nodes) > SHUFFLES_MAX else ():
-            nodes.pop(oldest, None)
+        if len(nodes) > SHUFFLES_MAX:
+            for oldest in list(nodes)[:-SHUFFLES_MAX]:
+                nodes.pop(oldest, None)
         return options._replace(node=node, retries=0)  # a second run would append its rows again
 
     def lost(self, node: str) -> None:
         """Note that a node's files are gone, even if it returns."""
-        self._nodes.update({folder: None for folder, holder in self._nodes.copy().items() if holder == node})
+        known = self._nodes.copy()  # other threads submit tasks meanwhile
+        self._nodes.update({folder: None for folder, holder in known.items() if holder == node})
 
 
 def spare_process_wide_objects() -> None:

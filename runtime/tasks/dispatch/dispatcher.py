@@ -4,25 +4,33 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from ringcast.interpreter.event_loop import running_loop
 
 from ..kept import Kept
-from ..scheduling.jobs import Classes, Group, Job, OutcomeSink, Payload, Span, TaskOptions
-
-if TYPE_CHECKING:
-    from .mapping import MapRun
+from ..scheduling.jobs import Classes, Group, Job, OutcomeReceiver, Payload, Span, TaskOptions
 
 Argument = tuple[Payload, int, tuple[object, ...], str | None]
 """A packed argument, with the `Span` fields `task_bytes`, `holds` and `prefers`."""
+
+
+class UnfinishedMap(Protocol):
+    """What reports need to know of a map."""
+
+    job: Job
+
+    @property
+    def items_left(self) -> int | None:
+        """How many items have no outcome yet, or None if that is not known."""
+        ...
 
 
 class Packing(Protocol):
     """Serializes for a dispatcher. The methods may be called from any thread, and raise `CodecError`."""
 
     def call(
-        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
+        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, receiver: OutcomeReceiver
     ) -> Span:
         """Pack one `submit`."""
         ...
@@ -58,7 +66,7 @@ class Dispatcher(Protocol):
     packing: Packing
     task_bytes: int
     listeners: dict[Callable[[], None], None]
-    maps: set[MapRun]
+    maps: set[UnfinishedMap]
     stopped: str | None
 
     @property
@@ -81,10 +89,10 @@ class Dispatcher(Protocol):
         ...
 
     def add(self, span: Span) -> None:
-        """Queue tasks. Unless it is cancelled, their sink gets exactly one outcome for each."""
+        """Queue tasks. Unless it is cancelled, their receiver gets exactly one outcome for each."""
 
-    def cancel(self, sink: OutcomeSink) -> None:
-        """Cancel the tasks of a sink."""
+    def cancel(self, receiver: OutcomeReceiver) -> None:
+        """Cancel the tasks of a receiver."""
 
     def disband(self, group: Group) -> None:
         """End the workers that are kept for a group."""

@@ -29,13 +29,18 @@ def checked_workers(
     max_tasks_per_child: int | None,
 ) -> Workers:
     """Return the workers for these arguments, or raise `TypeError` or `ValueError` as `ProcessPoolExecutor` does."""
-    if max_workers is not None and (max_workers := operator.index(max_workers)) <= 0:
-        raise ValueError("max_workers must be greater than 0")
+    if max_workers is not None:
+        max_workers = operator.index(max_workers)
+        if max_workers <= 0:
+            raise ValueError("max_workers must be greater than 0")
     if initializer is not None and not callable(initializer):
         raise TypeError(f"initializer must be a callable, not {initializer!r:.100}")
-    if max_tasks_per_child is not None and (max_tasks_per_child := operator.index(max_tasks_per_child)) <= 0:
-        raise ValueError("max_tasks_per_child must be at least 1")
-    return Workers(max_workers, () if initializer is None else ((initializer, tuple(initargs)),), max_tasks_per_child)
+    if max_tasks_per_child is not None:
+        max_tasks_per_child = operator.index(max_tasks_per_child)
+        if max_tasks_per_child <= 0:
+            raise ValueError("max_tasks_per_child must be at least 1")
+    calls = () if initializer is None else ((initializer, tuple(initargs)),)
+    return Workers(max_workers, calls, max_tasks_per_child)
 
 
 def make_group(packing: Packing, workers: Workers, *, is_reused: bool = False) -> Group:
@@ -44,6 +49,7 @@ def make_group(packing: Packing, workers: Workers, *, is_reused: bool = False) -
     if workers.calls:
         group.initializer, _, group.holds, _ = packing.argument(workers.calls, None)
     if workers.calls or workers.tasks_each:
+        # Such workers cannot serve other executors. The name is what keeps them apart.
         content = repr((group.initializer, group.tasks_per_worker)).encode()
         group.name = hashlib.sha256(content).hexdigest()[:16] if is_reused else secrets.token_hex(8)
     return group

@@ -38,7 +38,7 @@ def length_of(*inputs: object, is_wanted: bool = False) -> int | None:
 
 
 class MapRun:
-    """The `Sink` of a map.
+    """The `OutcomeReceiver` of a map.
 
     It lives on the dispatcher's loop. `take`, and `wanted` and `read`, may each be used by one other thread.
 
@@ -57,38 +57,45 @@ class MapRun:
         self._length = length
         self.dispatcher = dispatcher
         self.job = job
-        self.count = self.done = 0
-        self.is_cancelled = self.is_read = False
+        self.count = 0
+        self.done = 0
+        self.is_cancelled = False
+        self.has_input_ended = False
         self.has_reader = True
         self.input_error: BaseException | None = None
         self.limit: float = dispatcher.task_bytes
         self._on_change = on_change
         self._is_ordered = is_ordered
         self._ready: deque[tuple[int, list[Any], int]] = deque()
-        self._early: dict[int, tuple[int, list[Any], int]] = {}
-        self._next = self._delivered_bytes = self._taken_bytes = 0
+        """The batches that the reader can take: the index of the first item, the outcomes, and their size."""
+        self._out_of_order: dict[int, tuple[int, list[Any], int]] = {}
+        """The batches that wait for earlier ones, by their indexes."""
+        self._next_index = 0
+        # Two totals rather than one balance, because each is written by a different thread.
+        self._delivered_bytes = 0
+        self._taken_bytes = 0
         self._item_bytes = PAYLOAD_BYTES
         self._classes: Classes = {}
-        self._unread: deque[Any] = deque()
+        self._unpacked_items: deque[Any] = deque()
         self._room = asyncio.Event()
         self._feeder: asyncio.Task[None] | None = None
 
     @property
     def is_finished(self) -> bool:
         """Whether no more outcomes will be delivered."""
-        return self.is_cancelled or (self.is_read and self.done == self.count)
+        return self.is_cancelled or (self.has_input_ended and self.done == self.count)
 
     @property
     def items_left(self) -> int | None:
         """How many items have no outcome yet, whether or not they have been read. None if that is not known."""
-        if self.is_read:
+        if self.has_input_ended:
             return self.count - self.done
         if self._length is None:
             return None
         return max(self._length, self.count) - self.done  # a list can grow while it is read
 
     @property
-    def is_held(self) -> bool:
+    def is_reader_behind(self) -> bool:
         """Whether unread results hold back new work."""
         return self.has_reader and self._delivered_bytes - self._taken_bytes >= self.limit
 
@@ -109,7 +116,7 @@ class MapRun:
     def wake(self) -> None:
         """Let the feeder and the reader look at the state again."""
         stopped = self.dispatcher.stopped
-        if stopped is not None and not self.is_read:
+        if stopped is not None and not self.has_input_ended:
             self.end_input(NodeStopped(f"the map of {self.job.name} was cut short: {stopped}", certainty=NOT_SENT))
         if self._feeder is not None and (self.is_cancelled or stopped is not None):
             self._feeder.cancel()
@@ -127,32 +134,33 @@ class MapRun:
             self.dispatcher.cancel(self)
         self.is_cancelled = True
         self._ready.clear()
-        self._early.clear()
+        self._out_of_order.clear()
         self.wake()
 
     def drop_results(self) -> None:
         """Go on without a reader."""
         self.has_reader = False
         self._ready.clear()
-        self._early.clear()
+        self._out_of_order.clear()
         self.wake()
 
     # ---- outcomes --------------------------------------------------------------------------------
 
     def begin(self) -> bool:
-        """See `Sink`."""
+        """See `OutcomeReceiver`."""
         return not self.is_cancelled
 
     def deliver(self, index: int, outcomes: list[Any], size: int) -> None:
-        """See `Sink`."""
+        """See `OutcomeReceiver`."""
         if self.is_cancelled:
             return
         if self.has_reader:
             size += 4 * PAYLOAD_BYTES  # the entry itself
             self._delivered_bytes += size
-            self._early[index if self._is_ordered else self._next] = index, outcomes, size
-            while (entry := self._early.pop(self._next, None)) is not None:
-                self._next += len(entry[1])
+            position = index if self._is_ordered else self._next_index
+            self._out_of_order[position] = (index, outcomes, size)
+            while (entry := self._out_of_order.pop(self._next_index, None)) is not None:
+                self._next_index += len(entry[1])
                 self._ready.append(entry)
         self.done += len(outcomes)
         self.wake()
@@ -164,7 +172,8 @@ class MapRun:
         except IndexError:
             return None
         self._taken_bytes += size
-        if self._delivered_bytes - self._taken_bytes + size >= self.limit:
+        was_behind = self._delivered_bytes - self._taken_bytes + size >= self.limit
+        if was_behind:
             self.post(self.wake)
         if NUMBERS.issuperset(map(type, outcomes)):
             return outcomes.copy(), False
@@ -172,6 +181,7 @@ class MapRun:
         return results, Failed in map(type, results)
 
     def _load(self, index: int, outcome: Any) -> Any:
+        """Return the value of an outcome, or a `Failed` whose error names the item."""
         if type(outcome) is not Failed:
             try:
                 return self.dispatcher.packing.load(outcome)
@@ -185,17 +195,20 @@ class MapRun:
 
     def wanted(self, least: int = 0) -> int:
         """Return how many items to read now: enough for a running and two waiting chunks for every slot."""
-        if self.is_read or self.is_cancelled or self.is_held:
+        if self.has_input_ended or self.is_cancelled or self.is_reader_behind:
             return 0
         width = self.dispatcher.width(self.job)
         affordable = width + self.dispatcher.task_bytes // max(self._item_bytes, self.job.task_bytes)
-        return max(0, min(max(3 * width * self.job.chunk_size(), least), affordable) - (self.count - self.done))
+        useful = max(3 * width * self.job.chunk_size(), least)
+        in_progress = self.count - self.done
+        return max(0, min(useful, affordable) - in_progress)
 
     def read(self, items: Iterator[Any], most: int) -> list[Span]:
         """Read and pack up to `most` items, for `add`."""
         spans: list[Span] = []
-        unread = self._unread
+        unread = self._unpacked_items
         if type(items) in _SEQUENCE_ITERATORS and not unread:
+            # Numbers need no packing, so a sequence of them becomes a span without any work for each item.
             values = list(itertools.islice(items, min(most, CHUNK_BYTES // PAYLOAD_BYTES)))
             if values and NUMBERS.issuperset(map(type, values)):
                 self.count += len(values)
@@ -205,7 +218,8 @@ class MapRun:
         size = 0
         try:
             for _ in range(most):
-                size += self._pack(unread.popleft() if unread else next(items), spans)
+                item = unread.popleft() if unread else next(items)
+                size += self._pack(item, spans)
                 if size >= CHUNK_BYTES or monotonic() > deadline:
                     break
         except StopIteration:
@@ -221,14 +235,14 @@ class MapRun:
                 span.fail(span.payloads[0].error)
             else:
                 self.dispatcher.add(span)
-        if self.is_read:
+        if self.has_input_ended:
             self.wake()
 
     def end_input(self, error: BaseException | None) -> None:
         """Read no more items."""
-        if not self.is_read:
+        if not self.has_input_ended:
             self.input_error = error
-            self.is_read = True
+            self.has_input_ended = True
 
     def _pack(self, item: object, spans: list[Span]) -> int:
         """Pack an item before the next is read, as a generator may reuse the object. Return its size."""
@@ -239,6 +253,7 @@ class MapRun:
             size = PAYLOAD_BYTES
             holds = (error,)
             prefers = None
+        # An item that holds files, or that has failed, gets a span of its own.
         if spans and not holds and not spans[-1].holds:
             spans[-1].payloads.append(payload)
             spans[-1].task_bytes = max(spans[-1].task_bytes, size)
@@ -255,8 +270,9 @@ class MapRun:
         return wanted
 
     async def _feed(self, items: Iterator[Any]) -> None:
-        while not self.is_read:
-            self.add(self.read(items, await self._wait_for_room()))
+        while not self.has_input_ended:
+            wanted = await self._wait_for_room()
+            self.add(self.read(items, wanted))
             await asyncio.sleep(0)
 
     async def _feed_async(self, items: AsyncIterable[Any]) -> None:
@@ -273,10 +289,13 @@ class MapRun:
             async for item in items:
                 if not spans:
                     self.dispatcher.loop.call_soon(flush)  # runs as soon as the source waits
-                wanted, size = wanted - 1, size + self._pack(item, spans)
+                wanted -= 1
+                size += self._pack(item, spans)
                 if not wanted or size >= CHUNK_BYTES or monotonic() > deadline:
                     await asyncio.sleep(0)
-                    wanted, size, deadline = await self._wait_for_room(), 0, monotonic() + READ_SECONDS
+                    wanted = await self._wait_for_room()
+                    size = 0
+                    deadline = monotonic() + READ_SECONDS
         except BaseException as error:
             self.end_input(error)
             if not isinstance(error, Exception):

@@ -29,7 +29,8 @@ class Progress:
         self._done = 0
         self._began = monotonic()
         self._is_finished = False
-        self._bar = self._add_bar() if sys.stderr and sys.stderr.isatty() else None
+        is_terminal = sys.stderr and sys.stderr.isatty()
+        self._bar = self._add_bar() if is_terminal else None
         if self._bar is None:
             self._timer = asyncio.get_running_loop().call_later(LOG_SECONDS, self._log)
 
@@ -41,7 +42,8 @@ class Progress:
         self._is_finished = is_finished
         if self._bar is not None and Progress._bars is not None:
             Progress._bars.update(self._bar, completed=done)
-            Progress._open_bars -= is_finished
+            if is_finished:
+                Progress._open_bars -= 1
             if not Progress._open_bars:
                 Progress._bars.stop()
                 Progress._bars = None
@@ -50,8 +52,10 @@ class Progress:
             self._log()
 
     def _log(self) -> None:
-        fields = {"done": self._done, "total": self._total, "seconds": round(monotonic() - self._began, 1)}
-        get_logger("ringcast").info("map progress", map=self._label, **fields)
+        seconds = round(monotonic() - self._began, 1)
+        get_logger("ringcast").info(
+            "map progress", map=self._label, done=self._done, total=self._total, seconds=seconds
+        )
         if not self._is_finished:
             self._timer = asyncio.get_running_loop().call_later(LOG_SECONDS, self._log)
 

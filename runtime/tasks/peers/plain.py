@@ -47,8 +47,8 @@ class Plain:
         function = declared(order.name)
         count = len(order.payloads)
         if function is None or is_async(function) != is_for_loop:
-            why = "without pickle it runs only functions declared with @task in modules that it has imported"
-            raise Refused(Refusal(count, why, is_forbidden=True))
+            reason = "without pickle it runs only functions declared with @task in modules that it has imported"
+            raise Refused(Refusal(count, reason, is_forbidden=True))
         payloads: list[bytes] = []
         packed = None
         try:
@@ -59,27 +59,31 @@ class Plain:
         except CodecError as error:
             if not payloads:
                 raise Refused(Refusal(1, str(error))) from None
+        # Every field that a worker would unpickle is replaced, whatever the sender has put there.
         return order._replace(function=packed, payloads=payloads, is_map=False, keep=False, initializer=None)
 
     def encode_result(self, result: Payload) -> Payload:
         """Convert a result for sending."""
+        if result.__class__ is dict:
+            return _recode_failure(result, self._packer.load_error(result), self._codec)
         try:
-            if result.__class__ is not dict:
-                return self._codec.pack(self._packer.load(result))
+            return self._codec.pack(self._packer.load(result))
         except RingcastError as error:
             return {"error": error_to_wire(error, self._packer.node, self._codec)}
-        return _recoded(result, self._packer.load_error(result), self._codec)
 
     def decode_result(self, result: Payload, *, keep: bool) -> Payload:
         """Convert a received result. A kept one stays on this node, which could not fetch it later."""
         if result.__class__ is dict:
-            return _recoded(result, error_from_wire(result["error"], self._codec), self._packer)
+            return _recode_failure(result, error_from_wire(result["error"], self._codec), self._packer)
         try:
-            return self._packer.dump(self._codec.unpack(result), file_bytes=0 if keep else FILE_BYTES).payload
+            value = self._codec.unpack(result)
+            return self._packer.dump(value, file_bytes=0 if keep else FILE_BYTES).payload
         except CodecError as error:
             return self._packer.dump_error(error)
 
 
-def _recoded(failure: Payload, error: BaseException, codec: Any) -> Payload:
+def _recode_failure(failure: Payload, error: BaseException, codec: Any) -> Payload:
     """Return a failure with its original description, and its exception serialized by `codec`."""
-    return {"error": [*failure["error"][:3], error_to_wire(error, "", codec, has_traceback=False)[3]]}
+    description = failure["error"][:3]
+    serialized = error_to_wire(error, "", codec, has_traceback=False)[3]
+    return {"error": [*description, serialized]}

@@ -15,7 +15,7 @@ from typing import Any
 from .. import importer
 from ..application.installed_apps import InstalledApp
 from ..application.sources import Sources
-from ..importer import Modules
+from ..importer import Modules, Sent
 from ..kept import Kept
 from ..packing import CallOnLoad, Packer, cached_load
 from ..scheduling.jobs import Payload, handles_in
@@ -24,6 +24,12 @@ from ..workers.output import log_levels
 from .channels import PIECE_BYTES, Channels
 from .roster import Roster
 from .transfers import Transfers
+
+_RUNS_OWN_MODULE = "a node runs async tasks with its own copy of a module, which differs: restart it with yours"
+
+
+def _sources_by_digest(modules: Modules) -> dict[str, bytes]:
+    return {digest: source for digest, _, _, source in modules.values()}
 
 
 class Programs:
@@ -51,9 +57,11 @@ class Programs:
         self._sent: dict[str, Program] = {}
         self._received: dict[str, Program] = {}
         self._arriving: dict[str, dict[str, bytes]] = {}
+        """For each node, the sources that have come ahead of its next program, by their digests."""
         self._on_loop: dict[str, Program] = {}
         """The programs that have given modules to this process, the latest last."""
         self._compared: dict[str, tuple[Program, Program]] = {}
+        """For each node, this process's program and the node's, as `differences` last saw them."""
         self._installer: tuple[object, Kept[Any]] | None = None
         channels.handlers.update(source=self._on_source, program=self._on_program)
 
@@ -83,6 +91,7 @@ class Programs:
         received = self._received.get(node)
         if self._roster.pickles_with(node):
             return received
+        # Without pickle, only this node's own functions run. They still log at the submitter's levels.
         return self.own() if received is None else self.own()._replace(levels=received.levels)
 
     def send(self, node: str) -> None:
@@ -95,12 +104,16 @@ class Programs:
             return
         self._sent[node] = program
         modules: Modules = program.modules if self._roster.pickles_with(node) else {}
-        known = {digest for digest, *_ in before.modules.values()} if before else set[str]()
-        for digest, source in {digest: source for digest, _, _, source in modules.values()}.items():
-            for start in range(0, len(source), PIECE_BYTES) if digest not in known else ():
-                self._channels.send(node, "source", digest, source[start : start + PIECE_BYTES])
-        listed = {name: list(sent[:3]) for name, sent in modules.items()}
+        self._send_sources(node, modules, before.modules if before else {})
+        listed = {name: [digest, path, is_package] for name, (digest, path, is_package, _) in modules.items()}
         self._channels.send(node, "program", listed, program.versions, program.levels)
+
+    def _send_sources(self, node: str, modules: Modules, already_sent: Modules) -> None:
+        known = _sources_by_digest(already_sent)
+        for digest, source in _sources_by_digest(modules).items():
+            if digest not in known:
+                for start in range(0, len(source), PIECE_BYTES):
+                    self._channels.send(node, "source", digest, source[start : start + PIECE_BYTES])
 
     def lost(self, node: str) -> None:
         """Forget a node that is gone."""
@@ -112,7 +125,10 @@ class Programs:
     def stand_in(self, node: str) -> None:
         """Let a submitter's async tasks, which run in this process, import the modules that it lacks."""
         program = self._received.get(node)
-        if program is not None and program.modules and program is not next(reversed(self._on_loop.values()), None):
+        if program is None or not program.modules:
+            return
+        latest = next(reversed(self._on_loop.values()), None)
+        if program is not latest:
             self._on_loop.pop(node, None)
             self._on_loop[node] = program
             importer.stand_in().update(program.modules)
@@ -124,13 +140,14 @@ class Programs:
             return
         pair = (self.own(), theirs)
         before = self._compared.get(node)
-        if before is None or not all(map(operator.is_, pair, before)):
-            self._compared[node] = pair
-            for name, (digest, *_) in self._own.modules.items():
-                if name in theirs.modules and theirs.modules[name][0] != digest:
-                    what = "a node runs async tasks with its own copy of a module, which differs: restart it with yours"
-                    yield Notice(what, {"module": name})
-            yield from theirs.other_versions(self._own.versions)
+        if before is not None and all(map(operator.is_, pair, before)):
+            return
+
+        self._compared[node] = pair
+        for name, (digest, *_) in self._own.modules.items():
+            if name in theirs.modules and theirs.modules[name][0] != digest:
+                yield Notice(_RUNS_OWN_MODULE, {"module": name})
+        yield from theirs.other_versions(self._own.versions)
 
     def with_installer(self, function: Payload, serial: int, holds: list[object]) -> Payload:
         """Return a function's payload for a node of an earlier release, which knows no programs.
@@ -140,13 +157,23 @@ class Programs:
         modules = self.own().modules
         if not modules:
             return function
+        installer = self._installer_of(modules)
+        holds.append(installer)
+
+        # The pickle loads both in this order, and its value is the second.
+        load_installer = cached_load([installer._handle], serial)
+        load_function = function and cached_load(function, serial)
+        pickled = pickle.dumps(CallOnLoad(operator.getitem, ((load_installer, load_function), 1)), 5)
+        return [pickled, installer._handle, *handles_in(function)]
+
+    def _installer_of(self, modules: Modules) -> Kept[Any]:
+        """Return a kept value that makes these modules importable in the process that loads it."""
         if self._installer is None or self._installer[0] is not modules:
             text = f"{inspect.getsource(importer)}\nstand_in().update(modules)"
             installer = CallOnLoad(exec, (text, {"__name__": "ringcast_importer", "modules": modules}))
-            self._installer = modules, self._transfers.own(self._packer.dump(installer, file_bytes=0).payload[0])
-        holds.append(kept := self._installer[1])
-        steps = cached_load([kept._handle], serial), function and cached_load(function, serial)
-        return [pickle.dumps(CallOnLoad(operator.getitem, (steps, 1)), 5), kept._handle, *handles_in(function)]
+            handle = self._packer.dump(installer, file_bytes=0).payload[0]
+            self._installer = (modules, self._transfers.own(handle))
+        return self._installer[1]
 
     def _on_source(self, node: str, digest: str, piece: bytes) -> None:
         if self._roster.pickles_with(node):
@@ -155,10 +182,11 @@ class Programs:
 
     def _on_program(self, node: str, listed: dict[str, Any], versions: dict[str, str], levels: dict[str, int]) -> None:
         before: Modules = self._received[node].modules if node in self._received else {}
-        sources = {digest: source for digest, _, _, source in before.values()} | self._arriving.pop(node, {})
-        modules: Modules = {
-            name: (digest, path, is_package, sources.get(digest, b""))
-            for name, (digest, path, is_package) in (listed.items() if self._roster.pickles_with(node) else ())
-        }
+        sources = _sources_by_digest(before) | self._arriving.pop(node, {})
+        modules: dict[str, Sent] = {}
+        if self._roster.pickles_with(node):
+            for name, (digest, path, is_package) in listed.items():
+                source = sources.get(digest, b"")  # no piece is sent of an empty file
+                modules[name] = (digest, path, is_package, source)
         self._received[node] = Program(modules, versions, levels)
         self.on_received(node)

@@ -44,21 +44,20 @@ class Roster:
 
     def install(self, view: View) -> None:
         """Open and close channels according to a view."""
-        self._members = members = {member.id: member for member in view.members}
-        channels = self._channels
-        mine = members[self.me].incarnation
-        sessions = {node: f"{view.lineage} {sorted((mine, it.incarnation))}" for node, it in members.items()}
-        for node in [node for node, channel in channels.open.items() if channel.session != sessions.get(node)]:
-            channels.close(node)
-            self.hellos.pop(node, None)
-            self.awaited.discard(node)
-            self._on_lost(node)
+        self._members = {member.id: member for member in view.members}
+        own_incarnation = self._members[self.me].incarnation
+        # Both ends of a channel derive the same name, and it changes when either has a new incarnation.
+        sessions = {
+            node: f"{view.lineage} {sorted((own_incarnation, member.incarnation))}"
+            for node, member in self._members.items()
+        }
+        for node, channel in list(self._channels.open.items()):
+            if channel.session != sessions.get(node):
+                self._close_channel(node)
         for node, session in sessions.items():
-            if node != self.me and node not in channels.open:
-                channels.open[node] = Channel(session)
-                self.awaited.add(node)
-                channels.send(node, "hello", *self.hellos[self.me])
-        self._update()
+            if node != self.me and node not in self._channels.open:
+                self._open_channel(node, session)
+        self._update_capacities()
 
     def reserve(self, change: int) -> None:
         """Change the number of this node's slots that tasks cannot use."""
@@ -68,7 +67,7 @@ class Roster:
     def make_up(self, slots: int) -> None:
         """Give this node the slots that the cluster lacks to have this many, unless its number is configured."""
         hello = self.hellos[self.me]
-        missing = slots - sum(it.resources.slots for it in self.capacities.values())
+        missing = slots - sum(capacity.resources.slots for capacity in self.capacities.values())
         if hello.slots is None and missing > 0:
             self._announce(hello._replace(slots=self.capacities[self.me].resources.slots + missing))
 
@@ -84,7 +83,7 @@ class Roster:
     def answered(self, node: str) -> None:
         """Note that a member has sent its hello, or never will."""
         self.awaited.discard(node)
-        self._update()
+        self._update_capacities()
 
     async def introduced(self, node: str) -> None:
         """Wait until a member has answered or is gone."""
@@ -99,37 +98,51 @@ class Roster:
         self.awaited.clear()
         self._changed.set()
 
+    def _open_channel(self, node: str, session: str) -> None:
+        self._channels.open[node] = Channel(session)
+        self.awaited.add(node)
+        self._channels.send(node, "hello", *self.hellos[self.me])
+
+    def _close_channel(self, node: str) -> None:
+        self._channels.close(node)
+        self.hellos.pop(node, None)
+        self.awaited.discard(node)
+        self._on_lost(node)
+
     def _announce(self, hello: Hello) -> None:
         self.hellos[self.me] = hello
         for node in self._channels.open:
             self._channels.send(node, "hello", *hello)
-        self._update()
+        self._update_capacities()
 
     def _on_hello(self, node: str, *fields: Any) -> None:
-        self.hellos[node] = hello = Hello(*fields[: len(Hello._fields)])
+        hello = Hello(*fields[: len(Hello._fields)])  # a later release may send more fields
+        self.hellos[node] = hello
         limit = min(hello.max_message_bytes, self.hellos[self.me].max_message_bytes)
         self._channels.open[node].piece_bytes = min(2 * PIECE_BYTES, limit // 2)
         self.answered(node)
 
-    def _update(self) -> None:
-        hellos = {
-            node: self.hellos.get(node) or self._guess(member)
-            for node, member in self._members.items()
-            if (node in self.hellos or node in self.awaited) and (node == self.me or not member.leaving)
-        }
+    def _update_capacities(self) -> None:
+        hellos: dict[str, Hello] = {}
+        for node, member in self._members.items():
+            takes_part = node in self.hellos or node in self.awaited
+            if takes_part and (node == self.me or not member.leaving):
+                hellos[node] = self.hellos.get(node) or self._hello_from_view(member)
+
+        # A member is assumed to take all tasks until it has answered, so that none fails too early.
         self.capacities = {
             node: Capacity(
                 resources,
                 self._members[node].labels,
-                node in self.awaited or self.pickles_with(node),
-                node in self.awaited or self.is_current(node),
+                takes_code=node in self.awaited or self.pickles_with(node),
+                is_current=node in self.awaited or self.is_current(node),
             )
             for node, resources in divide(hellos).items()
         }
         self._changed.set()
         self._on_changed()
 
-    def _guess(self, member: Member) -> Hello:
-        """Go by the view. A member without the secret may be a limited node, whose word is not taken."""
+    def _hello_from_view(self, member: Member) -> Hello:
+        """Estimate a member's hello. One without the secret may be a limited node, and is assumed to have no slots."""
         is_trusted = member.has_secret or not self._members[self.me].has_secret
         return self.hellos[self.me].assumed(member.features.get(TASKS, "") if is_trusted else "")

@@ -37,6 +37,7 @@ class Transfers:
         self._depends_on: dict[str, str] = {}
         """For a copy its holder, and for a result its submitter: the node whose loss removes the file."""
         self._readers: dict[str, list[str]] = {}
+        """For each of this node's values, the nodes that have asked for a copy."""
         self._fetches: dict[str, asyncio.Future[str | None]] = {}
         """Each completes with the reason why the fetch failed, or with None."""
         self._is_stopped = False
@@ -45,18 +46,18 @@ class Transfers:
     def own(self, handle: str) -> Kept[Any]:
         """Return the original handle of a value. May be called from any thread."""
         kept = Kept[Any](handle)
-        weakref.finalize(kept, self._collected, handle).atexit = False
+        weakref.finalize(kept, self._on_handle_collected, handle).atexit = False
         return kept
 
     def keep_for(self, node: str, handle: str) -> None:
         """Keep a result until `node` releases it or is lost."""
         self._depends_on[handle] = node
 
-    def remove(self, handle: str, why: str = _RELEASED) -> None:
+    def remove(self, handle: str, reason: str = _RELEASED) -> None:
         """Remove this node's file of a value, and the copies that were made of it."""
         self._files.remove(handle)
         self._depends_on.pop(handle, None)
-        self._fetched(handle, why)
+        self._end_fetch(handle, reason)
         for reader in self._readers.pop(handle, ()):
             self._channels.send(reader, "free", handle)
 
@@ -64,30 +65,34 @@ class Transfers:
         """Make sure that this node has a value's file, or raise `Unreachable`."""
         holder = holder_of(handle)
         await self._roster.introduced(holder)
-        why: str | None
+        reason = await self._try_fetch(holder, handle)
+        if reason is not None:
+            message = f"a value kept on node {holder} is not available: {reason}; compute or put it again"
+            raise Unreachable(message, certainty=NOT_SENT, node=holder)
+
+    async def _try_fetch(self, holder: str, handle: str) -> str | None:
+        """Return None when this node has the file, or the reason why it cannot get it."""
+        # This comes first, because a file exists from its first piece on.
         if handle in self._fetches:
-            why = await shielded(self._fetches[handle])
-        elif self._files.has(handle):
-            return
-        elif holder not in self._channels.open:
-            why = _RELEASED if holder == self._roster.me else _LOST
-        elif not self._roster.pickles_with(holder):
-            why = f"the value is a pickle, which that node and node {self._roster.me} do not exchange"
-        else:
-            self._fetches[handle] = self._host.loop.create_future()
-            self._depends_on[handle] = holder
-            self._channels.send(holder, "want", handle)
-            why = await shielded(self._fetches[handle])
-        if why is not None:
-            what = f"a value kept on node {holder} is not available: {why}; compute or put it again"
-            raise Unreachable(what, certainty=NOT_SENT, node=holder)
+            return await shielded(self._fetches[handle])
+        if self._files.has(handle):
+            return None
+        if holder not in self._channels.open:
+            return _RELEASED if holder == self._roster.me else _LOST
+        if not self._roster.pickles_with(holder):
+            return f"the value is a pickle, which that node and node {self._roster.me} do not exchange"
+
+        self._fetches[handle] = self._host.loop.create_future()
+        self._depends_on[handle] = holder
+        self._channels.send(holder, "want", handle)
+        return await shielded(self._fetches[handle])
 
     async def upload(self, node: str, handle: str) -> None:
         """Copy a file to a node, one piece at a time, so that other messages pass between the pieces."""
         for offset in range(0, size_of(handle), PIECE_BYTES):
             try:
                 self._channels.send(node, "piece", handle, offset, bytes(self._files.read(handle, offset, PIECE_BYTES)))
-            except OSError:
+            except OSError:  # the value has been released
                 self._channels.send(node, "free", handle)
                 return
             if not await self._channels.flushed(node):
@@ -95,20 +100,21 @@ class Transfers:
 
     def lost(self, node: str) -> None:
         """Remove the files that depend on a node that is gone."""
-        for handle in [handle for handle, other in self._depends_on.items() if other == node]:
+        dependent = [handle for handle, other in self._depends_on.items() if other == node]
+        for handle in dependent:
             self.remove(handle, _LOST)
 
     def stop(self) -> None:
         """Fail the pending fetches."""
         self._is_stopped = True
         for handle in list(self._fetches):
-            self._fetched(handle, f"node {self._roster.me} has left the cluster")
+            self._end_fetch(handle, f"node {self._roster.me} has left the cluster")
 
     def forked(self) -> None:
         """Leave the values to the parent process."""
         self._is_stopped = True
 
-    def _collected(self, handle: str) -> None:
+    def _on_handle_collected(self, handle: str) -> None:
         """Remove a value on all nodes."""
         if not self._is_stopped:
             with contextlib.suppress(RuntimeError):  # the loop is closed
@@ -120,6 +126,7 @@ class Transfers:
         self._host.background(self.upload(node, handle))
 
     def _on_piece(self, node: str, handle: str, offset: int, piece: bytes) -> None:
+        # A file is loaded as a pickle, so it is taken only from its holder, and only if that may send pickles.
         if not self._roster.pickles_with(node) or holder_of(handle) != node:
             return
         try:
@@ -130,11 +137,11 @@ class Transfers:
         except OSError as error:
             self.remove(handle, f"node {self._roster.me} could not store it ({error})")
         if offset + len(piece) == size_of(handle):
-            self._fetched(handle, None)
+            self._end_fetch(handle, None)
 
     def _on_free(self, node: str, handle: str) -> None:
         self.remove(handle)
 
-    def _fetched(self, handle: str, why: str | None) -> None:
+    def _end_fetch(self, handle: str, reason: str | None) -> None:
         if (fetch := self._fetches.pop(handle, None)) is not None:
-            fetch.set_result(why)
+            fetch.set_result(reason)

@@ -30,8 +30,7 @@ if TYPE_CHECKING:
     from ...routing.node_calls import NodeCalls
 
 TASK_KEY = "ringcast:task"
-
-"""The RPC methods that limited nodes may use."""
+"""The key by which a call, a credential or `authorize` tells a task from a message to an actor."""
 
 
 def not_exposed(name: str, where: str) -> NotAllowed:
@@ -65,7 +64,7 @@ class ExposedTasks:
         self._seals = seals
         self._config = config
         self._pending: dict[PeerLink, dict[int, asyncio.Task[Any]]] = {}
-        self._bytes = 0
+        self._pending_bytes = 0
         calls.serve_limited(rpc.RUN_TASK, self._run)
         calls.serve_limited(rpc.CANCEL_TASK, self._cancel)
         guard.open_rpc_methods.update((rpc.RUN_TASK.name, rpc.CANCEL_TASK.name))
@@ -109,28 +108,40 @@ class ExposedTasks:
             self._guard.record_refusal(caller, not_exposed(name, f"node {link.node_id}"))
             return None
         module, _, function = name.partition(":")
+        self._authorize(caller, module, function)
+
+        pending = self._pending.get(link, {})
+        if number in pending or len(pending) >= config.client_calls or self._pending_bytes > config.in_flight_bytes:
+            raise MailboxFull(f"node {link.node_id} holds too many tasks of limited nodes", certainty=NOT_SENT)
+        task = self._submit(name, sealed)
+        pending[number] = task
+        self._pending[link] = pending
+        self._pending_bytes += len(sealed)
+        try:
+            # A task can run for long, and the caller may lose its connection or its permission meanwhile.
+            while link.connection is connection:
+                done, _ = await asyncio.wait([task], timeout=PAUSE)
+                if done:
+                    break
+                error = reauthorize(self._guard, caller, module, TASK_KEY, function)
+                if error is not None:
+                    raise error
+            if not task.done() or task.cancelled():
+                return None
+            return self._seals.seal(task.result())
+        finally:
+            task.cancel()
+            self._pending_bytes -= len(sealed)
+            del pending[number]
+            if not pending:
+                del self._pending[link]
+
+    def _authorize(self, caller: Identity, module: str, function: str) -> None:
         try:
             self._guard.check(caller, module, TASK_KEY, function)
         except NotAllowed as refused:
             self._guard.record_refusal(caller, refused)
             raise
-        pending = self._pending.get(link, {})
-        if number in pending or len(pending) >= config.client_calls or self._bytes > config.in_flight_bytes:
-            raise MailboxFull(f"node {link.node_id} holds too many tasks of limited nodes", certainty=NOT_SENT)
-        pending[number] = task = self._submit(name, sealed)
-        self._pending[link] = pending
-        self._bytes += len(sealed)
-        try:
-            while link.connection is connection and not (await asyncio.wait([task], timeout=PAUSE))[0]:
-                if (error := reauthorize(self._guard, caller, module, TASK_KEY, function)) is not None:
-                    raise error
-            return self._seals.seal(task.result()) if task.done() and not task.cancelled() else None
-        finally:
-            task.cancel()
-            self._bytes -= len(sealed)
-            del pending[number]
-            if not pending:
-                del self._pending[link]
 
     async def _cancel(self, link: PeerLink, number: int) -> None:
         if (task := self._pending.get(link, {}).get(number)) is not None:

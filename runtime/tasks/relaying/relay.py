@@ -14,9 +14,9 @@ from ringcast.actors.ref import CallOptions, UnknownRef, unknown_messages
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, NodeStopped, NotAllowed, Unreachable
 
 from ...transport import rpc
-from ..dispatch.dispatcher import Argument, Packing
+from ..dispatch.dispatcher import Argument, Packing, UnfinishedMap
 from ..options import checked_options, declaration_of, name_of, unwrapped
-from ..scheduling.jobs import PAYLOAD_BYTES, Group, Job, OutcomeSink, Span, TaskOptions
+from ..scheduling.jobs import PAYLOAD_BYTES, Group, Job, OutcomeReceiver, Span, TaskOptions
 from .exposed import TASK_KEY, not_exposed
 
 if TYPE_CHECKING:
@@ -24,12 +24,11 @@ if TYPE_CHECKING:
     from ...codec.codec import Codec
     from ...routing.node_calls import NodeCalls
     from ...routing.router import Router
-    from ..dispatch.mapping import MapRun
 
 Send = Callable[[str, list[Any], dict[str, Any]], Awaitable[Any]]
 """Runs the task of that name with these arguments, and returns its result."""
 
-AT_ONCE = 256
+IN_FLIGHT_MAX = 256
 """The most tasks that are sent at once. A client does not know the cluster's slots."""
 
 
@@ -42,19 +41,22 @@ class PlainPacking:
         self._lock = threading.Lock()
 
     def call(
-        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
+        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, receiver: OutcomeReceiver
     ) -> Span:
         """Pack one `submit`."""
         job = self.job(fn, options)
         job.is_map = False
-        return Span(job, sink, 0, [self.argument([list(args), kwargs])[0]])
+        payload = self.argument([list(args), kwargs])[0]
+        return Span(job, receiver, 0, [payload])
 
     def job(self, fn: Any, options: TaskOptions) -> Job:
         """Pack the function of a `map`."""
         declaration = declaration_of(fn)
         if options != checked_options(declaration.given if declaration else {}):
             raise NotAllowed(f"clients and limited nodes cannot set the options of {name_of(fn)}: give them to @task")
-        return Job(name_of(fn), options, is_map=True, function=self.argument(unwrapped(fn)[1:])[0])
+        _, bound_args, bound_kwargs = unwrapped(fn)
+        payload = self.argument((bound_args, bound_kwargs))[0]
+        return Job(name_of(fn), options, is_map=True, function=payload)
 
     def argument(self, value: object, classes: object = None) -> Argument:
         """Pack a value."""
@@ -75,7 +77,8 @@ class PlainPacking:
 class Relay:
     """Sends tasks one by one."""
 
-    slots = most_slots = AT_ONCE
+    slots = IN_FLIGHT_MAX
+    most_slots = IN_FLIGHT_MAX
 
     def __init__(self, host: HostServices, codec: Codec, send: Send, task_bytes: int) -> None:
         """Run on the loop of `host`, and pack with a `codec` of its own."""
@@ -83,12 +86,12 @@ class Relay:
         self.task_bytes = task_bytes
         self.packing: Packing = PlainPacking(codec)
         self.listeners: dict[Callable[[], None], None] = {}
-        self.maps: set[MapRun] = set()
+        self.maps: set[UnfinishedMap] = set()
         self.stopped: str | None = None
         self._host = host
         self._send = send
         self._queue: deque[Span] = deque()
-        self._sent: dict[asyncio.Task[None], Span] = {}
+        self._in_flight: dict[asyncio.Task[None], Span] = {}
 
     @property
     def waiting(self) -> int:
@@ -96,19 +99,19 @@ class Relay:
         return len(self._queue)
 
     def width(self, job: Job) -> int:
-        """Return a width at which a map keeps about `AT_ONCE` items submitted."""
-        return AT_ONCE // 3
+        """Return a width at which a map keeps about `IN_FLIGHT_MAX` items submitted."""
+        return IN_FLIGHT_MAX // 3
 
     def add(self, span: Span) -> None:
         """Queue tasks."""
         self._queue += (span.part(index, index + 1) for index in range(len(span.payloads)))
         self._advance()
 
-    def cancel(self, sink: OutcomeSink) -> None:
-        """Cancel the tasks of a sink."""
-        sink.is_cancelled = True
-        for sending, span in self._sent.items():
-            if span.sink is sink:
+    def cancel(self, receiver: OutcomeReceiver) -> None:
+        """Cancel the tasks of a receiver."""
+        receiver.is_cancelled = True
+        for sending, span in self._in_flight.items():
+            if span.receiver is receiver:
                 sending.cancel()
 
     def disband(self, group: Group) -> None:
@@ -117,7 +120,7 @@ class Relay:
     def stop(self, why: str) -> None:
         """Fail all tasks."""
         self.stopped = why
-        for sending, span in self._sent.items():
+        for sending, span in self._in_flight.items():
             if sending.cancel():
                 span.fail(NodeStopped(why, certainty=MAYBE_EXECUTED, method=span.job.name))
         self._advance()
@@ -125,34 +128,47 @@ class Relay:
             listener()
 
     def _advance(self, finished: asyncio.Task[None] | None = None) -> None:
+        """Send as many waiting tasks as there is room for. After `stop`, fail them instead."""
         if finished is not None:
-            del self._sent[finished]
-        while self._queue and (self.stopped or len(self._sent) < AT_ONCE):
+            del self._in_flight[finished]
+        while self._queue and (self.stopped or len(self._in_flight) < IN_FLIGHT_MAX):
             span = self._queue.popleft()
             if self.stopped is not None:
                 span.fail(NodeStopped(self.stopped, certainty=NOT_SENT, method=span.job.name))
-            elif span.sink.begin():
+            elif span.receiver.begin():
                 sending = self._host.background(self._run(span))
-                self._sent[sending] = span
+                self._in_flight[sending] = span
                 sending.add_done_callback(self._advance)
 
+    def _arguments_of(self, span: Span) -> tuple[list[Any], dict[str, Any]]:
+        """Return the arguments of a single task, including those that a `partial` has bound."""
+        job = span.job
+        (payload,) = span.payloads
+        value = self.packing.load(payload) if type(payload) is bytes else payload
+        kwargs: dict[str, Any] = {}
+        if job.is_map:
+            args = value if job.spreads else [value]
+        else:
+            args, kwargs = value
+        bound_args, bound_kwargs = self.packing.load(job.function)
+        return [*bound_args, *args], bound_kwargs | kwargs
+
     async def _run(self, span: Span) -> None:
-        job, (payload,), load = span.job, span.payloads, self.packing.load
+        job = span.job
         try:
-            value = load(payload) if type(payload) is bytes else payload
-            args, kwargs = (value if job.spreads else [value], dict[str, Any]()) if job.is_map else value
-            bound, keywords = load(job.function)
-            returned = await self._send(job.name, [*bound, *args], keywords | kwargs)
+            args, kwargs = self._arguments_of(span)
+            returned = await self._send(job.name, args, kwargs)
             result, size, _, _ = self.packing.argument(returned, {})
         except Exception as error:
             span.failures += 1
+            # The member retries all other failures itself.
             is_connection_lost = type(error) is Unreachable and not hasattr(error, "remote_traceback")
             if is_connection_lost and span.failures <= job.options.retries:
                 self._queue.appendleft(span)
             else:
                 span.fail(error)
         else:
-            span.sink.deliver(span.index, [result], size)
+            span.receiver.deliver(span.index, [result], size)
 
 
 def through_gateway(router: Router) -> Send:
@@ -178,8 +194,13 @@ def through_members(host: HostServices, calls: NodeCalls, codec: Codec) -> Send:
     async def send(name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
         sealed = codec.pack([args, kwargs])
         number = next(numbers)
-        members = [one for one in host.classes.members.values() if rpc.RUN_TASK.is_offered_by(one) and not one.leaving]
-        for member in [member for member in members if member.has_secret] or members:
+        members = [
+            member
+            for member in host.classes.members.values()
+            if rpc.RUN_TASK.is_offered_by(member) and not member.leaving
+        ]
+        trusted = [member for member in members if member.has_secret]
+        for member in trusted or members:
             try:
                 result = await calls.call(member.id, rpc.RUN_TASK(number, name, sealed), seconds=TIMEOUT_MAX)
             except asyncio.CancelledError:

@@ -22,6 +22,8 @@ class RunningChunk:
     Attributes:
         done: The number of tasks that have been reported.
         remaining: The number of further tasks that the worker has.
+        cancelled: The ranges of the positions of cancelled tasks.
+        is_orphaned: Whether the submitter is gone, so that nothing is reported.
         killed_for: The position of the task for which this node has killed the worker.
     """
 
@@ -33,12 +35,15 @@ class RunningChunk:
         self.done = 0
         self.remaining = len(order.payloads)
         self.cancelled: list[list[int]] = []
-        self.is_late = self.is_orphaned = False
+        self.has_timed_out = False
+        self.is_orphaned = False
         self.killed_for: int | None = None
         self.task: asyncio.Task[None] | None = None
         self._worker: Worker | None = None
-        self._interrupted = -1, 0.0
-        self._timers: dict[str, asyncio.TimerHandle] = {}
+        self._interrupted_position = -1
+        self._interrupted_at = 0.0
+        self._check_timer: asyncio.TimerHandle | None = None
+        self._timeout_timer: asyncio.TimerHandle | None = None
 
     def start(self, worker: Worker) -> None:
         """Give the order to a worker."""
@@ -46,10 +51,10 @@ class RunningChunk:
         worker.start(self.order)
         self._check_later()
 
-    def begun(self) -> None:
+    def start_timeout(self) -> None:
         """Start counting the timeout."""
         assert self.order.timeout is not None
-        self._timers["timeout"] = asyncio.get_running_loop().call_later(self.order.timeout, self._time_out)
+        self._timeout_timer = asyncio.get_running_loop().call_later(self.order.timeout, self._time_out)
 
     def cancel(self, ranges: list[list[int]] | None = None) -> None:
         """Cancel the tasks in these ranges of positions; by default all."""
@@ -65,27 +70,37 @@ class RunningChunk:
             worker.cut()
         position = worker.position
         if any(start <= position < stop for start, stop in self.cancelled):
-            if position != self._interrupted[0]:
-                self._interrupted = position, monotonic()
-            if monotonic() < self._interrupted[1] + GRACE_SECONDS:
-                worker.interrupt(position)
-            elif self.killed_for is None:
-                self.killed_for = position
-                worker.kill()
+            self._stop_task(worker, position)
         self._check_later()
 
     def end(self) -> None:
         """Stop watching the worker."""
         self._worker = None
-        while self._timers:
-            self._timers.popitem()[1].cancel()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+            self._check_timer = None
+        if self._timeout_timer is not None:
+            self._timeout_timer.cancel()
+            self._timeout_timer = None
+
+    def _stop_task(self, worker: Worker, position: int) -> None:
+        """Interrupt a cancelled task, or kill its worker when the grace period is over."""
+        if position != self._interrupted_position:
+            self._interrupted_position = position
+            self._interrupted_at = monotonic()
+        if monotonic() < self._interrupted_at + GRACE_SECONDS:
+            worker.interrupt(position)
+        elif self.killed_for is None:
+            self.killed_for = position
+            worker.kill()
 
     def _check_later(self) -> None:
-        if "check" in self._timers:
-            self._timers.pop("check").cancel()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+            self._check_timer = None
         if self.remaining > 1 or self.cancelled:
-            self._timers["check"] = asyncio.get_running_loop().call_later(REPORT_SECONDS, self.check)
+            self._check_timer = asyncio.get_running_loop().call_later(REPORT_SECONDS, self.check)
 
     def _time_out(self) -> None:
-        self.is_late = True
+        self.has_timed_out = True
         self.cancel()

@@ -31,7 +31,7 @@ from .run import RunningChunk
 if TYPE_CHECKING:
     from ...activation.host import Host
 
-_ALL_BACK = Report([], 0, 0.0, 0)
+_GIVE_ALL_BACK = Report(results=[], size=0, seconds=0.0, remaining=0)
 _OTHER_CODE = "a task's code differs from the submitter's; the node runs the version in its file"
 
 
@@ -59,8 +59,10 @@ class Runner:
         self._pool = pool
         self.slots = Slots()
         self.runs: dict[int, RunningChunk] = {}
-        self.tasks_run = self.workers_lost = 0
-        self._timer: asyncio.TimerHandle | None = None
+        """The chunks on this node, whether or not they have started, by the numbers of their tickets."""
+        self.tasks_run = 0
+        self.workers_lost = 0
+        self._expiry_timer: asyncio.TimerHandle | None = None
         self._changed = asyncio.Event()
         self._is_leaving = False
         self._allowance = OutputAllowance()
@@ -84,9 +86,8 @@ class Runner:
             run.task = self._host.background(self._run(run))
         for ticket in self.slots.requests(now):
             self._channels.send(ticket.offer.node, "request", ticket.number, ticket.offer.lane)
-        # This node answers its own requests at once, so they never expire.
-        if self._timer is None and any(ticket.offer.node != self._roster.me for ticket in self.slots.pending.values()):
-            self._timer = self._host.loop.call_later(HOLD_SECONDS / 2, self._expire)
+        if self._expiry_timer is None and self._has_tickets_that_expire():
+            self._expiry_timer = self._host.loop.call_later(HOLD_SECONDS / 2, self._expire)
         self._changed.set()
 
     async def until(self, condition: Callable[[], bool]) -> None:
@@ -124,11 +125,15 @@ class Runner:
         self.slots.used = Resources()
         self._changed.set()
 
-    def _is_unwelcome(self, node: str) -> bool:
+    def _has_tickets_that_expire(self) -> bool:
+        # This node answers its own requests at once, so they never expire.
+        return any(ticket.offer.node != self._roster.me for ticket in self.slots.pending.values())
+
+    def _refuses_tasks_of(self, node: str) -> bool:
         return self._is_leaving and node != self._roster.me
 
     def _on_offer(self, node: str, lane: int, *needs: int) -> None:
-        if not self._is_unwelcome(node):
+        if not self._refuses_tasks_of(node):
             self.slots.offer(node, lane, Resources(*needs))
             self.advance()
 
@@ -156,13 +161,13 @@ class Runner:
             self._pool.disband(node, group)
 
     def _expire(self) -> None:
-        self._timer = None
+        self._expiry_timer = None
         for ticket in self.slots.expire(monotonic()):
             self._give_back(ticket)
         self.advance()
 
     def _give_back(self, ticket: SlotTicket) -> None:
-        self._send(self.runs[ticket.number], "report", *_ALL_BACK)
+        self._send(self.runs[ticket.number], "report", *_GIVE_ALL_BACK)
         self._finish(ticket)
 
     def _finish(self, ticket: SlotTicket) -> None:
@@ -174,33 +179,20 @@ class Runner:
             self._channels.send(run.submitter, kind, run.ticket.number, *fields)
 
     async def _run(self, run: RunningChunk) -> None:
-        slots = run.ticket.offer.needs.slots
+        """Run a chunk, tell its submitter how that has ended, and free its resources."""
+        is_async = not run.ticket.offer.needs.slots
         try:
             if not self._roster.pickles_with(run.submitter):
-                run.order = self._plain.decode_order(run.order, is_for_loop=not slots)
-            await self._fetch(run)
-            worker: Worker
-            if slots:
-                is_for_dask = run.order.name.startswith("dask.")
-                most = self.slots.total.slots
-                scope = self._scope(run)
-                worker = await self._pool.acquire(slots, most, is_for_dask=is_for_dask, scope=scope)
+                run.order = self._plain.decode_order(run.order, is_for_loop=is_async)
+            await self._fetch_files(run)
+            if is_async:
+                await self._run_on_loop(run)
             else:
-                self._programs.stand_in(run.submitter)
-                worker = LoopWorker(self._packer, self._output_of(run))
-            is_usable = False
-            try:
-                is_usable = await self._follow(run, worker)
-            finally:
-                run.end()
-                if slots:
-                    self._pool.release(worker, is_usable=is_usable)
-                elif not is_usable:
-                    worker.kill()
+                await self._run_in_process(run)
         except Refused as refused:
             self._send(run, "refusal", *refused.args[0])
         except Unreachable as error:
-            await self._report(run, self._failure(error))
+            await self._report(run, self._failure_report(error))
         except Exception as error:  # the submitter must hear of every chunk
             self._host.log.error("a task could not be started", function=run.order.name, exc_info=error)
             self._send(run, "death", 0, f"could not be started ({error})")
@@ -208,13 +200,39 @@ class Runner:
             self._finish(run.ticket)
             self.advance()
 
+    async def _run_in_process(self, run: RunningChunk) -> None:
+        worker = await self._pool.acquire(
+            run.ticket.offer.needs.slots,
+            self.slots.total.slots,
+            is_for_dask=run.order.name.startswith("dask."),
+            scope=self._scope(run),
+        )
+        is_usable = False
+        try:
+            is_usable = await self._follow(run, worker)
+        finally:
+            run.end()
+            self._pool.release(worker, is_usable=is_usable)
+
+    async def _run_on_loop(self, run: RunningChunk) -> None:
+        self._programs.stand_in(run.submitter)
+        worker = LoopWorker(self._packer, self._output_of(run))
+        has_ended = False
+        try:
+            has_ended = await self._follow(run, worker)
+        finally:
+            run.end()
+            if not has_ended:
+                worker.kill()
+
     def _listener(self, run: RunningChunk) -> str:
         """Return the node that shows a run's output and warnings. A submitter of an earlier release takes none."""
         return run.submitter if self._roster.is_current(run.submitter) else self._roster.me
 
     def _output_of(self, run: RunningChunk) -> AbstractContextManager[None]:
         """Return what sends an ``async def`` task's output to its submitter, unless that is this node."""
-        if (listener := self._listener(run)) == self._roster.me:
+        listener = self._listener(run)
+        if listener == self._roster.me:
             return nullcontext()
         return captured(partial(self._channels.send, listener, "output"), self._allowance)
 
@@ -223,16 +241,17 @@ class Runner:
         is_remote = listener != self._roster.me
         is_redirected = is_remote or sys.stdout is not sys.__stdout__  # as in a notebook
         deliver = partial(self._channels.send, listener, "output")
-        return Scope(
-            run.submitter, self._programs.of(run.submitter), run.order.group, is_redirected, is_remote, deliver
-        )
+        program = self._programs.of(run.submitter)
+        return Scope(run.submitter, program, run.order.group, is_redirected, is_remote, deliver)
 
-    async def _fetch(self, run: RunningChunk) -> None:
+    async def _fetch_files(self, run: RunningChunk) -> None:
         """Fetch the files of an order. If one is lost, shorten the order, or raise if the first task needs it."""
         order = run.order
         for handle in (*handles_in(order.initializer), *handles_in(order.function)):
             await self._transfers.fetch(handle)
-        for position, payload in enumerate(order.payloads if list in map(type, order.payloads) else ()):
+        if not _has_files(order.payloads):
+            return
+        for position, payload in enumerate(order.payloads):
             try:
                 for handle in handles_in(payload):
                     await self._transfers.fetch(handle)
@@ -244,66 +263,76 @@ class Runner:
 
     async def _follow(self, run: RunningChunk, worker: Worker) -> bool:
         """Run an order to its end, and return whether the worker can take another."""
-        if run.cancelled or self._is_unwelcome(run.submitter):
-            self._send(run, "report", *_ALL_BACK)
+        if run.cancelled or self._refuses_tasks_of(run.submitter):
+            self._send(run, "report", *_GIVE_ALL_BACK)
             return True
         run.start(worker)
         while run.remaining:
             event = await worker.next_event()
-            for notice in self._programs.differences(run.submitter) if type(worker) is LoopWorker else ():
-                self._tell(run, notice)
+            if type(worker) is LoopWorker:  # a worker process reports such differences itself
+                for notice in self._programs.differences(run.submitter):
+                    self._send_notice(run, notice)
             match event:
                 case Report():
-                    run.done = run.done + len(event.results)
-                    run.remaining = event.remaining
-                    self.tasks_run += len(event.results)
-                    if not run.remaining:
-                        run.end()
-                    if run.is_late and not run.remaining:
-                        self._discard(event.results)
-                    await self._report(run, self._timed_out(run) if run.is_late and not run.remaining else event)
+                    await self._report(run, self._record_progress(run, event))
                 case Refusal():
                     self._send(run, "refusal", *event)
                     break
                 case Death():
-                    await self._died(run, worker.position, event.how)
+                    await self._on_worker_died(run, worker.position, event.how)
                     return False
                 case Notice():
-                    self._tell(run, event)
+                    self._send_notice(run, event)
                 case _ if event == BEGUN:
-                    run.begun()
-                case _:
-                    self._tell(run, Notice(_OTHER_CODE, {"function": run.order.name}))
+                    run.start_timeout()
+                case _:  # DIFFERS
+                    self._send_notice(run, Notice(_OTHER_CODE, {"function": run.order.name}))
         return run.killed_for is None
 
-    def _tell(self, run: RunningChunk, notice: Notice) -> None:
+    def _record_progress(self, run: RunningChunk, report: Report) -> Report:
+        """Count a worker's report, and return the one for the submitter. A result after the timeout is dropped."""
+        run.done += len(report.results)
+        run.remaining = report.remaining
+        self.tasks_run += len(report.results)
+        if run.remaining:
+            return report
+        run.end()
+        if run.has_timed_out:
+            self._remove_files(report.results)
+            return self._timeout_report(run)
+        return report
+
+    def _send_notice(self, run: RunningChunk, notice: Notice) -> None:
         self._channels.send(self._listener(run), "notice", *notice)
 
-    async def _died(self, run: RunningChunk, position: int, how: str) -> None:
+    async def _on_worker_died(self, run: RunningChunk, position: int, how: str) -> None:
         if run.killed_for is None:
             self.workers_lost += 1
             self._host.log.warning("a worker was lost", function=run.order.name, reason=f"the worker {how}")
-        if run.is_late:
-            await self._report(run, self._timed_out(run))
+        if run.has_timed_out:
+            await self._report(run, self._timeout_report(run))
         elif run.killed_for is not None or position < run.done:  # no task is to blame
-            self._send(run, "report", *_ALL_BACK)
+            self._send(run, "report", *_GIVE_ALL_BACK)
         else:
             self._send(run, "death", position - run.done, how)
 
-    def _timed_out(self, run: RunningChunk) -> Report:
-        what = f"task {run.order.name} ran longer than timeout={run.order.timeout} s and was cancelled"
-        return self._failure(CallTimeout(what, method=run.order.name, node=self._roster.me))
+    def _timeout_report(self, run: RunningChunk) -> Report:
+        message = f"task {run.order.name} ran longer than timeout={run.order.timeout} s and was cancelled"
+        return self._failure_report(CallTimeout(message, method=run.order.name, node=self._roster.me))
 
-    def _failure(self, error: Exception) -> Report:
-        return Report([self._packer.dump_error(error)], ERROR_BYTES, 0.0, 0)
+    def _failure_report(self, error: Exception) -> Report:
+        return Report([self._packer.dump_error(error)], ERROR_BYTES, seconds=0.0, remaining=0)
 
     async def _report(self, run: RunningChunk, report: Report) -> None:
         """Send results. Their files go first, so that a reported result no longer depends on this node."""
         node = run.submitter
         results = report.results
-        if not self._roster.pickles_with(node) or run.is_orphaned:
-            report = report._replace(results=[] if run.is_orphaned else list(map(self._plain.encode_result, results)))
-            self._discard(results)
+        if run.is_orphaned:
+            self._remove_files(results)
+            return
+        if not self._roster.pickles_with(node):
+            report = report._replace(results=list(map(self._plain.encode_result, results)))
+            self._remove_files(results)
         elif node != self._roster.me:
             for handle in _files_of(results):
                 if run.order.keep:
@@ -313,10 +342,17 @@ class Runner:
                     self._transfers.remove(handle)
         self._send(run, "report", *report)
 
-    def _discard(self, results: list[Payload]) -> None:
+    def _remove_files(self, results: list[Payload]) -> None:
         for handle in _files_of(results):
             self._transfers.remove(handle)
 
 
+def _has_files(payloads: list[Payload]) -> bool:
+    """Return whether any payload refers to a file. This avoids a Python loop over a long chunk of numbers."""
+    return list in map(type, payloads)
+
+
 def _files_of(results: list[Payload]) -> list[str]:
-    return [handle for result in results for handle in handles_in(result)] if list in map(type, results) else []
+    if not _has_files(results):
+        return []
+    return [handle for result in results for handle in handles_in(result)]

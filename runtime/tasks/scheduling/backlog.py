@@ -70,11 +70,11 @@ class Chunk:
     def pop(self, count: int) -> list[Span]:
         """Remove and return the first `count` tasks."""
         self.done += count
-        return self._front(count)
+        return self._pop_front(count)
 
     def trim(self, count: int) -> list[Span]:
         """Keep the first `count` tasks, and return the others."""
-        kept = self._front(count)
+        kept = self._pop_front(count)
         rest = list(self.spans)
         self.spans = deque(kept)
         return rest
@@ -86,19 +86,24 @@ class Chunk:
 
     def cancelled(self) -> list[list[int]]:
         """Return the ranges of cancelled tasks, as positions in the chunk as it was sent."""
-        starts = itertools.accumulate((len(span.payloads) for span in self.spans), initial=self.done)
-        pairs = zip(self.spans, starts, strict=False)
-        return [[start, start + len(span.payloads)] for span, start in pairs if span.sink.is_cancelled]
+        ranges: list[list[int]] = []
+        start = self.done
+        for span in self.spans:
+            stop = start + len(span.payloads)
+            if span.receiver.is_cancelled:
+                ranges.append([start, stop])
+            start = stop
+        return ranges
 
-    def _front(self, count: int) -> list[Span]:
+    def _pop_front(self, count: int) -> list[Span]:
         taken: list[Span] = []
         while count > 0 and self.spans:
-            taken.append(_pop(self.spans, count))
+            taken.append(_pop_tasks(self.spans, count))
             count -= len(taken[-1].payloads)
         return taken
 
 
-def _pop(spans: deque[Span], most: int) -> Span:
+def _pop_tasks(spans: deque[Span], most: int) -> Span:
     """Remove and return at most `most` tasks of the first span."""
     span = spans.popleft()
     if len(span.payloads) <= most:
@@ -115,8 +120,10 @@ class Backlog:
         self.other_apps: dict[str, list[str]] = {}
         """The members that have other code than the submitter, each with the applications that differ."""
         self.lanes: dict[int, Lane] = {}
-        self.count = self.submits = 0
-        """The number of waiting tasks, and of those among them that belong to no map."""
+        self.count = 0
+        """The number of waiting tasks."""
+        self.submits = 0
+        """The number of waiting tasks that belong to no map."""
         self._by_demand: dict[Demand, Lane] = {}
         self._numbers = itertools.count()
 
@@ -126,8 +133,11 @@ class Backlog:
         if lane is None:
             lane = self._by_demand[demand] = Lane(next(self._numbers), demand, now)
             self.lanes[lane.number] = lane
-        (lane.spans.appendleft if is_first else lane.spans.append)(span)
-        self._count(lane, span, len(span.payloads))
+        if is_first:
+            lane.spans.appendleft(span)
+        else:
+            lane.spans.append(span)
+        self._update_counts(lane, span, len(span.payloads))
 
     def able(self, demand: Demand) -> list[str]:
         """Return the members that are to run tasks with this demand."""
@@ -135,12 +145,13 @@ class Backlog:
         lane = self._by_demand.get(demand)
         if lane is not None and lane.is_stalled:
             return suitable
-        return [node for node in suitable if node not in self.other_apps] or suitable
+        with_same_code = [node for node in suitable if node not in self.other_apps]
+        return with_same_code or suitable
 
     def find_stalls(self, now: float) -> None:
         """Update `Lane.is_stalled` in all lanes."""
         for lane in self.lanes.values():
-            if lane.demand.is_held:
+            if lane.demand.is_over_quota:
                 lane.taken_at = now
             lane.is_stalled = now >= max(lane.since, lane.taken_at) + STALL_SECONDS
 
@@ -163,52 +174,69 @@ class Backlog:
     def offers(self, nodes: Iterable[str], now: float) -> Iterator[tuple[str, Lane]]:
         """Record and yield the offers that are due to these nodes."""
         for lane in self.lanes.values():
-            if lane.count and not lane.demand.is_held and (new := [node for node in nodes if node not in lane.offered]):
-                able = self.able(lane.demand)
-                prefers = lane.demand.prefers
-                is_reserved = prefers in able and now < lane.since + PREFER_SECONDS
-                for node in new:
-                    if node == prefers if is_reserved else node in able:
-                        lane.offered[node] = None
-                        yield node, lane
+            if not lane.count or lane.demand.is_over_quota:
+                continue
+            without_offer = [node for node in nodes if node not in lane.offered]
+            if not without_offer:
+                continue
+            candidates = self.able(lane.demand)
+            preferred = lane.demand.prefers
+            if preferred is not None and preferred in candidates and now < lane.since + PREFER_SECONDS:
+                candidates = [preferred]
+            for node in without_offer:
+                if node in candidates:
+                    lane.offered[node] = None
+                    yield node, lane
 
     def take(self, number: int, node: str, now: float) -> Chunk | None:
         """Answer a node's request for a chunk of a lane. None ends the offer."""
         lane = self.lanes.get(number)
         if lane is None:
             return None
-        taken: deque[Span] = deque()
-        spans = lane.spans
-        room = 0
-        space = CHUNK_BYTES
-        is_able = node in self.able(lane.demand) and not lane.demand.is_held
-        share = lane.count // (2 * self.width(lane.demand))
-        while is_able and spans and (not taken or (room and space > 0 and spans[0].job is taken[0].job)):
-            head = spans[0]
-            is_suspect = head.failures and len(head.payloads) == 1
-            if is_suspect and taken:
-                break
-            if not head.sink.begin():
-                self._count(lane, spans.popleft(), -len(head.payloads))
-                continue
-            if not taken:  # a task that has failed before runs alone, as it may kill its worker again
-                room = 1 if is_suspect else head.job.chunk_size(share)
-            span = _pop(spans, min(room, max(1, space // head.task_bytes)))
-            count = len(span.payloads)
-            room = room - count
-            space = space - count * span.task_bytes
-            self._count(lane, span, -count)
-            span.was_sent = True
-            taken.append(span)
-        if not taken:
+        may_take = node in self.able(lane.demand) and not lane.demand.is_over_quota
+        spans = self._fill_chunk(lane) if may_take else None
+        if not spans:
             lane.offered.pop(node, None)
             return None
+
         if node not in self.other_apps:
             lane.taken_at = now
             lane.is_stalled = False
-        if (quota := lane.demand.quota) is not None:
+        quota = lane.demand.quota
+        if quota is not None:
             quota.used += 1
-        return Chunk(taken[0].job, taken, now, quota=quota)
+        return Chunk(spans[0].job, spans, now, quota=quota)
+
+    def _fill_chunk(self, lane: Lane) -> deque[Span]:
+        """Remove and return the tasks for one chunk. Cancelled tasks are dropped on the way."""
+        # Chunks shrink as the lane empties, so that all workers finish at about the same time.
+        fair_share = lane.count // (2 * self.width(lane.demand))
+        waiting = lane.spans
+        taken: deque[Span] = deque()
+        tasks_left = 0
+        bytes_left = CHUNK_BYTES
+        while waiting:
+            head = waiting[0]
+            # A task that has failed before may kill its worker again.
+            must_run_alone = head.failures and len(head.payloads) == 1
+            if taken and (must_run_alone or head.job is not taken[0].job):
+                break
+            if not head.receiver.begin():
+                self._update_counts(lane, waiting.popleft(), -len(head.payloads))
+                continue
+            if not taken:
+                tasks_left = 1 if must_run_alone else head.job.chunk_size(fair_share)
+
+            span = _pop_tasks(waiting, min(tasks_left, max(1, bytes_left // head.task_bytes)))
+            span.was_sent = True
+            taken.append(span)
+            count = len(span.payloads)
+            self._update_counts(lane, span, -count)
+            tasks_left -= count
+            bytes_left -= count * span.task_bytes
+            if not tasks_left or bytes_left <= 0:
+                break
+        return taken
 
     def remove(self, lane: Lane, *, only_cancelled: bool = False) -> list[Span]:
         """Remove and return a lane's tasks."""
@@ -216,9 +244,12 @@ class Backlog:
         lane.spans = deque()
         removed: list[Span] = []
         for span in spans:
-            (removed if span.sink.is_cancelled or not only_cancelled else lane.spans).append(span)
+            if only_cancelled and not span.receiver.is_cancelled:
+                lane.spans.append(span)
+            else:
+                removed.append(span)
         for span in removed:
-            self._count(lane, span, -len(span.payloads))
+            self._update_counts(lane, span, -len(span.payloads))
         if removed:
             # Cancelled tasks can be newer than those that stay, so find each function's oldest task again.
             for span in lane.spans:
@@ -230,7 +261,8 @@ class Backlog:
         """Remove and return the lanes without tasks. The caller withdraws their offers."""
         empty = [lane for lane in self.lanes.values() if not lane.count]
         for lane in empty:
-            del self.lanes[lane.number], self._by_demand[lane.demand]
+            del self.lanes[lane.number]
+            del self._by_demand[lane.demand]
         return empty
 
     def forget(self, node: str) -> None:
@@ -246,15 +278,19 @@ class Backlog:
         """Say what no member has."""
         needs = demand.needs
         wanted = [f"slots={needs.slots}" if needs.slots else "room for async tasks"]
-        wanted += [f"memory={needs.memory}"] if needs.memory else []
+        if needs.memory:
+            wanted.append(f"memory={needs.memory}")
         wanted += [f"the label {name}={value}" for name, value in demand.labels]
-        wanted += ["a release of ringcast that runs initializers"] if demand.needs_current else []
-        return f"{'this node lacks' if demand.only else 'no member has'} {' with '.join(wanted)}"
+        if demand.needs_current:
+            wanted.append("a release of ringcast that runs initializers")
+        subject = "this node lacks" if demand.only else "no member has"
+        return f"{subject} {' with '.join(wanted)}"
 
-    def _count(self, lane: Lane, span: Span, change: int) -> None:
+    def _update_counts(self, lane: Lane, span: Span, change: int) -> None:
         lane.count += change
         self.count += change
-        self.submits += 0 if span.job.is_map else change
+        if not span.job.is_map:
+            self.submits += change
         count, since = lane.by_function.pop(span.job.name, (0, span.since))
         if count + change:
             # Tasks leave oldest first, so none that stays is older than one that leaves.

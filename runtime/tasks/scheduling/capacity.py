@@ -21,6 +21,7 @@ class Resources(NamedTuple):
     def covers(self, needs: Resources) -> bool:
         """Return whether there is enough of each resource that is needed."""
         slots, memory, places = needs
+        # An amount can be negative, if a node has lost resources that are still in use.
         return not (slots > max(self.slots, 0) or memory > max(self.memory, 0) or places > max(self.places, 0))
 
     def fits(self, needs: Resources) -> int:
@@ -85,7 +86,12 @@ class Hello(NamedTuple):
 
 
 class Capacity(NamedTuple):
-    """The resources that one member has for tasks."""
+    """The resources that one member has for tasks.
+
+    Attributes:
+        takes_code: Whether the member loads this node's pickles.
+        is_current: Whether its revision is at least `REVISION`.
+    """
 
     resources: Resources
     labels: Mapping[str, str]
@@ -102,7 +108,15 @@ class Quota:
 
 
 class Demand(NamedTuple):
-    """The requirements that decide on which nodes a task can run."""
+    """The requirements that decide on which nodes a task can run.
+
+    Attributes:
+        only: The one node that may run the task, if it is bound to one.
+        sends_code: Whether the task needs a node that loads pickles.
+        prefers: The node that holds the task's largest kept argument.
+        refused_by: The nodes that could not load the task.
+        needs_current: Whether the node's revision must be at least `REVISION`.
+    """
 
     needs: Resources
     labels: tuple[tuple[str, str], ...] = ()
@@ -114,7 +128,7 @@ class Demand(NamedTuple):
     needs_current: bool = False
 
     @property
-    def is_held(self) -> bool:
+    def is_over_quota(self) -> bool:
         """Whether the quota is used up."""
         return self.quota is not None and self.quota.used >= self.quota.most
 
@@ -126,6 +140,22 @@ class Demand(NamedTuple):
             and capacity.resources.covers(self.needs)
             and all(capacity.labels.get(name) == value for name, value in self.labels)
         )
+
+
+def _divide_machine(hellos: Mapping[str, Hello]) -> dict[str, Resources]:
+    """Return the resources of the nodes on one machine."""
+    sharing = [node for node, hello in hellos.items() if hello.slots is None]
+    configured_slots = sum(hello.slots or 0 for hello in hellos.values())
+    divided: dict[str, Resources] = {}
+    for node, hello in hellos.items():
+        slots = hello.slots
+        if slots is None:
+            # The remaining cores are dealt out in turn, so senior nodes get the odd ones.
+            dealt_cores = range(sharing.index(node), hello.cores - configured_slots, len(sharing))
+            slots = max(1, len(dealt_cores))
+        memory = hello.machine_memory // len(hellos) if hello.memory is None else hello.memory
+        divided[node] = Resources(max(0, slots - hello.reserved), memory, hello.places)
+    return divided
 
 
 def divide(hellos: Mapping[str, Hello]) -> dict[str, Resources]:
@@ -140,11 +170,5 @@ def divide(hellos: Mapping[str, Hello]) -> dict[str, Resources]:
             machines.setdefault(hello.machine, []).append(node)
     divided = dict.fromkeys(hellos, Resources())
     for nodes in machines.values():
-        sharing = [node for node in nodes if hellos[node].slots is None]
-        taken = sum(hellos[node].slots or 0 for node in nodes)
-        for node in nodes:
-            hello = hellos[node]
-            slots = hello.slots or max(1, len(range(sharing.index(node), hello.cores - taken, len(sharing))))
-            memory = hello.machine_memory // len(nodes) if hello.memory is None else hello.memory
-            divided[node] = Resources(max(0, slots - hello.reserved), memory, hello.places)
+        divided.update(_divide_machine({node: hellos[node] for node in nodes}))
     return divided

@@ -43,7 +43,9 @@ CHUNK_BYTES = 1 << 20
 
 def handles_in(payload: Payload) -> list[str]:
     """Return the handles of the files that are needed to load a payload."""
-    return [part for part in payload if type(part) is str] if payload.__class__ is list else []
+    if payload.__class__ is not list:
+        return []
+    return [part for part in payload if type(part) is str]
 
 
 @dataclass(slots=True, eq=False)
@@ -98,7 +100,7 @@ class Failed:
     error: BaseException
 
 
-class OutcomeSink(Protocol):
+class OutcomeReceiver(Protocol):
     """Receives the outcomes of one `submit` or `map`."""
 
     is_cancelled: bool
@@ -145,10 +147,13 @@ class Job:
     def is_chunked(self) -> bool:
         """Whether tasks may share a chunk. A killed worker's chunk is repeated, which ``retries=0`` forbids."""
         options = self.options
-        is_single = options.keep or self.is_async or (options.group is not None and options.group.tasks_per_worker > 0)
-        return options.retries > 0 and options.timeout is None and not is_single
+        if options.keep or self.is_async:
+            return False
+        if options.group is not None and options.group.tasks_per_worker > 0:
+            return False  # a worker's orders are counted, so each must be one task
+        return options.retries > 0 and options.timeout is None
 
-    def measured(self, count: int, seconds: float, task_bytes: int) -> None:
+    def update_estimates(self, count: int, seconds: float, task_bytes: int) -> None:
         """Update the estimates. The time rises at once and falls gradually, as a chunk that is too long costs more."""
         self.finished += count
         self.seconds = max(seconds / max(count, 1), (self.seconds or 0.0) / 4, 1e-9)
@@ -159,17 +164,20 @@ class Job:
         if not self.is_chunked or self.task_bytes >= FILE_BYTES:
             return 1
         by_time = 1 if self.seconds is None else int(CHUNK_SECONDS / self.seconds)
-        if self.is_map:  # halving the end of a long map down to single items costs more than it balances
-            most = max(most, min(by_time // 50, self.finished // 8))
-        return max(self.least, min(by_time, CHUNK_BYTES // self.task_bytes, most))
+        if self.is_map:
+            # Halving the end of a long map down to single items costs more than the better balance saves.
+            per_millisecond = by_time // 50
+            most = max(most, min(per_millisecond, self.finished // 8))
+        by_bytes = CHUNK_BYTES // self.task_bytes
+        return max(self.least, min(by_time, by_bytes, most))
 
 
 @dataclass(slots=True, eq=False)
 class Span:
-    """Consecutive tasks of one sink.
+    """Consecutive tasks of one receiver.
 
     Attributes:
-        index: The position of the first task among the sink's.
+        index: The position of the first task among the receiver's.
         task_bytes: The size of the largest payload.
         holds: The handles that keep the payloads' files alive.
         prefers: The node that holds the largest kept argument.
@@ -179,7 +187,7 @@ class Span:
     """
 
     job: Job
-    sink: OutcomeSink
+    receiver: OutcomeReceiver
     index: int
     payloads: list[Payload]
     task_bytes: int = PAYLOAD_BYTES
@@ -192,10 +200,21 @@ class Span:
 
     def part(self, start: int, stop: int | None = None) -> Span:
         """Return a span of some of these tasks."""
-        shared = self.task_bytes, self.holds, self.prefers, self.since, self.failures, self.refusals, self.was_sent
-        return Span(self.job, self.sink, self.index + start, self.payloads[start:stop], *shared)
+        return Span(
+            self.job,
+            self.receiver,
+            self.index + start,
+            self.payloads[start:stop],
+            self.task_bytes,
+            self.holds,
+            self.prefers,
+            self.since,
+            self.failures,
+            self.refusals,
+            self.was_sent,
+        )
 
     def fail(self, error: BaseException) -> None:
         """Fail the tasks. Each gets an exception of its own, to which a map adds the item's number."""
         errors = [error, *(copy.copy(error) for _ in self.payloads[1:])]
-        self.sink.deliver(self.index, list(map(Failed, errors)), ERROR_BYTES * len(errors))
+        self.receiver.deliver(self.index, list(map(Failed, errors)), ERROR_BYTES * len(errors))

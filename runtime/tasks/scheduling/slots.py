@@ -18,7 +18,7 @@ ANSWER_SECONDS = 1.0
 HOLD_SECONDS = 0.2
 """How long a chunk without a reservation may wait for resources before it is given back."""
 
-AHEAD = 1 / 20
+PREFETCH_RATIO = 1 / 20
 """A second chunk is requested ahead if fetching one takes more than this fraction of running one."""
 
 
@@ -55,7 +55,8 @@ class Slots:
     """The resources of one node, and the offers that compete for them."""
 
     def __init__(self) -> None:
-        self.total = self.used = Resources()
+        self.total = Resources()
+        self.used = Resources()
         self.pending: dict[int, SlotTicket] = {}
         """The tickets whose chunks have not started."""
         self._offers: dict[str, dict[int, LaneOffer]] = {}
@@ -76,14 +77,23 @@ class Slots:
 
     def requests(self, now: float) -> Iterator[SlotTicket]:
         """Yield the requests to send."""
-        while (offer := (fitting := self._next()) or self._ahead()) is not None:
+        while True:
+            fitting = self._fitting_offer()
+            offer = fitting or self._offer_to_prefetch()
+            if offer is None:
+                return
             offer.credit -= 1
-            lanes = self._offers[offer.node] = self._offers.pop(offer.node)  # both move to the end of their turn
-            lanes[offer.lane] = lanes.pop(offer.lane)
+            self._move_to_back(offer)
             ticket = SlotTicket(next(self._numbers), offer, now)
             self.pending[ticket.number] = ticket
-            self._reserve(ticket, fitting is not None)
+            self._set_reserved(ticket, fitting is not None)
             yield ticket
+
+    def _move_to_back(self, offer: LaneOffer) -> None:
+        """Let the other submitters, and this submitter's other lanes, have their turn first."""
+        lanes = self._offers.pop(offer.node)
+        self._offers[offer.node] = lanes
+        lanes[offer.lane] = lanes.pop(offer.lane)
 
     def answered(self, ticket: SlotTicket, now: float, *, may_fetch_ahead: bool) -> None:
         """Note that a ticket's chunk has arrived."""
@@ -96,48 +106,55 @@ class Slots:
         """Yield the tickets whose chunks start now."""
         for ticket in list(self.pending.values()):
             if ticket.is_answered and (ticket.is_reserved or self.total.plus(self.used, -1).covers(ticket.offer.needs)):
-                self._reserve(ticket, True)
+                self._set_reserved(ticket, True)
                 ticket.since = now
                 yield self.pending.pop(ticket.number)
 
     def finish(self, ticket: SlotTicket, now: float) -> None:
         """Release a ticket, whether or not its chunk has run."""
-        self._reserve(ticket, False)
-        if self.pending.pop(ticket.number, None) is None:
+        self._set_reserved(ticket, False)
+        has_run = self.pending.pop(ticket.number, None) is None
+        if has_run:
             ticket.offer.run_seconds = now - ticket.since
 
     def expire(self, now: float) -> list[SlotTicket]:
         """End the reservations of unanswered requests, and return the tickets whose chunks must be given back."""
-        held: list[SlotTicket] = []
+        overdue: list[SlotTicket] = []
         for ticket in self.pending.values():
             if ticket.is_answered and now >= ticket.since + HOLD_SECONDS:
                 ticket.offer.run_seconds = float("inf")
-                held.append(ticket)
+                overdue.append(ticket)
             elif not ticket.is_answered and now >= ticket.since + ANSWER_SECONDS:
                 ticket.offer.credit = 0
-                self._reserve(ticket, False)
-        return held
+                self._set_reserved(ticket, False)
+        return overdue
 
-    def _open(self) -> Iterator[LaneOffer]:
+    def _open_offers(self) -> Iterator[LaneOffer]:
+        """Yield the offers that have credit and that this node is large enough for, in the order of their turns."""
         for lanes in self._offers.values():
             yield from (offer for offer in lanes.values() if offer.credit > 0 and self.total.covers(offer.needs))
 
-    def _next(self) -> LaneOffer | None:
+    def _fitting_offer(self) -> LaneOffer | None:
+        """Return the first offer for which enough resources are free."""
         free = self.total.plus(self.used, -1)
-        for offer in self._open():
+        for offer in self._open_offers():
             if free.covers(offer.needs):
                 return offer
+            # Set its resources aside, so that smaller tasks behind it cannot starve it.
             free = free.plus(offer.needs, -1)
         return None
 
-    def _ahead(self) -> LaneOffer | None:
+    def _offer_to_prefetch(self) -> LaneOffer | None:
         """Return the offer to request a chunk from although nothing is free. Competing offers rule this out."""
-        offers = list(itertools.islice(self._open(), 2))
-        if len(offers) != 1 or offers[0].fetch_seconds <= AHEAD * offers[0].run_seconds:
+        offers = list(itertools.islice(self._open_offers(), 2))
+        if len(offers) != 1:
             return None
-        return offers[0] if len(self.pending) < self.total.fits(offers[0].needs) else None
+        offer = offers[0]
+        if offer.fetch_seconds <= PREFETCH_RATIO * offer.run_seconds:
+            return None
+        return offer if len(self.pending) < self.total.fits(offer.needs) else None
 
-    def _reserve(self, ticket: SlotTicket, is_reserved: bool) -> None:
+    def _set_reserved(self, ticket: SlotTicket, is_reserved: bool) -> None:
         if is_reserved != ticket.is_reserved:
             ticket.is_reserved = is_reserved
             self.used = self.used.plus(ticket.offer.needs, 1 if is_reserved else -1)

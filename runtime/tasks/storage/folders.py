@@ -15,10 +15,12 @@ from pathlib import Path
 
 from ringcast.system.shared_files import MEMORY_FOLDER, hold_folder, take_abandoned
 
-_PREFIX, _SUFFIX = "ringcast-tasks-", ".held"
+_PREFIX = "ringcast-tasks-"
+_HELD_SUFFIX = ".held"
 """A folder gets the suffix when it has been locked. Nodes of earlier releases lock none."""
 
-_SHUFFLE = ".partd"
+_SHUFFLE_SUFFIX = ".partd"
+"""A file with this suffix contains the path of a folder that Dask has made for a shuffle."""
 
 
 def make_folder(parent: str | None) -> tuple[str, int | None]:
@@ -27,18 +29,20 @@ def make_folder(parent: str | None) -> tuple[str, int | None]:
     lock = None
     with contextlib.suppress(OSError):  # some network file systems cannot lock a folder
         lock = hold_folder(path)
-        os.rename(path, path + _SUFFIX)
-        path += _SUFFIX
+        os.rename(path, path + _HELD_SUFFIX)
+        path += _HELD_SUFFIX
     return path, lock
 
 
 def remove_folder(path: str) -> None:
     """Remove a folder, and the shuffles that were left to it."""
     for name in _names_in(path):
-        if name.endswith(_SHUFFLE):
+        if name.endswith(_SHUFFLE_SUFFIX):
             note = Path(path, name)
-            with contextlib.suppress(OSError):  # earlier releases left a link
-                shutil.rmtree(note.readlink() if note.is_symlink() else os.fsdecode(note.read_bytes()))
+            with contextlib.suppress(OSError):
+                # Earlier releases left a link instead of a file.
+                shuffle = note.readlink() if note.is_symlink() else os.fsdecode(note.read_bytes())
+                shutil.rmtree(shuffle)
     shutil.rmtree(path, ignore_errors=True)
 
 
@@ -46,10 +50,14 @@ def remove_abandoned(parent: str | None = MEMORY_FOLDER) -> None:
     """Remove the folders that killed nodes of this user have left in `parent`, or in the temporary folder."""
     parent = parent or tempfile.gettempdir()
     for name in _names_in(parent):
-        if name.startswith(_PREFIX) and name.endswith(_SUFFIX):
-            with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
-                stack.callback(os.close, take_abandoned(path := os.path.join(parent, name)))
-                remove_folder(path)
+        if name.startswith(_PREFIX) and name.endswith(_HELD_SUFFIX):
+            path = os.path.join(parent, name)
+            with contextlib.suppress(OSError):  # a running node holds it, or it belongs to another user
+                lock = take_abandoned(path)
+                try:
+                    remove_folder(path)
+                finally:
+                    os.close(lock)
 
 
 def leave_shuffles_to(folder: str) -> None:

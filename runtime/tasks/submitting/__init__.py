@@ -1,4 +1,6 @@
 """The side of a member that submits tasks.
 
-`submitter` follows each task from the queue to its outcome. `orders` packs functions and arguments for it.
+* `submitter` follows each task from the queue to its outcome.
+* `orders` packs functions and arguments.
+* `notices` warns about nodes whose code differs from the submitter's.
 """

@@ -15,10 +15,12 @@ from ..options import declaration_of, is_async, name_of, unwrapped
 from ..packing import Packer
 from ..peers.transfers import Transfers
 from ..scheduling.backlog import Chunk
-from ..scheduling.jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, OutcomeSink, Span, TaskOptions
+from ..scheduling.jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, OutcomeReceiver, Span, TaskOptions
 from ..workers.execution import Order
 
 JOBS_CACHED = 128
+"""How many jobs of `submit` are remembered. The cache is emptied when it is full."""
+
 
 FUNCTION_BYTES = 8192
 """A larger function becomes a file, which travels once per node. A smaller one is part of each chunk."""
@@ -35,7 +37,7 @@ class Orders:
         self._jobs: dict[tuple[object, ...], tuple[Job, object]] = {}
 
     def call(
-        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, sink: OutcomeSink
+        self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, receiver: OutcomeReceiver
     ) -> Span:
         """Pack one `submit`. Calls of the same function share a job, and can therefore share a chunk."""
         fn, bound, keywords = unwrapped(fn)
@@ -44,33 +46,34 @@ class Orders:
             kwargs = keywords | kwargs
         if args and args[0].__class__ is list and name_of(fn) == BATCH:
             options = self._shuffles.options_for(args[0], options)
+
         parts = captured(fn)
-        key = (options, *map(id, parts)) if parts else (options, name_of(fn), is_async(fn), not declaration_of(fn))
-        cached = self._jobs.get(key)
-        if cached is None:
-            if len(self._jobs) >= JOBS_CACHED:
-                self._jobs.clear()
-            cached = self._jobs[key] = self._job(fn, options, is_packed=bool(parts)), parts  # `parts` pins the ids
+        job = self._shared_job(fn, options, parts)
         if parts and not kwargs and NUMBERS.issuperset(map(type, args)):
-            payload = pickle.dumps((None, args, kwargs), 5)
-            return Span(cached[0], sink, 0, [payload], PAYLOAD_BYTES + len(payload))
-        payload, size, holds, prefers = self.argument((None if parts else fn, args, kwargs))
+            payload = pickle.dumps((None, args, kwargs), 5)  # numbers need none of the packer's work
+            return Span(job, receiver, 0, [payload], PAYLOAD_BYTES + len(payload))
+
+        # A function that refers to something mutable is pickled again with each call.
+        own_function = None if parts else fn
+        payload, size, holds, prefers = self.argument((own_function, args, kwargs))
         if prefers == self._packer.node and args and type(args[0]) is ArraySharing:
             prefers = None  # joblib's arrays are stored here for all nodes, which must not wait for their turn
-        return Span(cached[0], sink, 0, [payload], size, holds, prefers)
+        return Span(job, receiver, 0, [payload], size, holds, prefers)
 
     def job(self, fn: Any, options: TaskOptions) -> Job:
         """Pack the function of a `map`."""
-        job = self._job(fn, options, is_packed=True)
+        job = self._new_job(fn, options, is_packed=True)
         job.is_map = True
         return job
 
     def argument(self, value: object, classes: Classes | None = None, file_bytes: int = FILE_BYTES) -> Argument:
         """Pack a value, which arrives with its `Kept` handles replaced by their values."""
         payload, size, holds, file = self._packer.dump(value, is_argument=True, file_bytes=file_bytes, classes=classes)
-        kept = [one for one in holds if isinstance(one, Kept)]
-        prefers = max(kept, key=lambda one: one.size).node if kept else None
-        return payload, size, holds if file is None else (*holds, self._transfers.own(file)), prefers
+        kept = [held for held in holds if isinstance(held, Kept)]
+        prefers = max(kept, key=lambda held: held.size).node if kept else None
+        if file is not None:
+            holds = (*holds, self._transfers.own(file))
+        return payload, size, holds, prefers
 
     def load(self, outcome: Any) -> Any:
         """Return the value of an outcome."""
@@ -78,21 +81,49 @@ class Orders:
 
     def put(self, value: object) -> Kept[Any]:
         """Keep a value on this node."""
-        return self._transfers.own(self._packer.dump(value, file_bytes=0).payload[0])
+        handle = self._packer.dump(value, file_bytes=0).payload[0]
+        return self._transfers.own(handle)
 
     def order(self, chunk: Chunk) -> Order:
         """Return the order for a chunk."""
         job = chunk.job
-        options = chunk.job.options
-        group = chunk.job.options.group
+        options = job.options
+        group = job.options.group
         payloads = list(itertools.chain.from_iterable(span.payloads for span in chunk.spans))
-        flags = job.is_map, job.spreads, job.is_chunked, options.keep
-        order = Order(job.name, job.function, job.digest, *flags, options.timeout, payloads)
+        order = Order(
+            job.name,
+            job.function,
+            job.digest,
+            job.is_map,
+            job.spreads,
+            job.is_chunked,
+            options.keep,
+            options.timeout,
+            payloads,
+        )
         if group is None or job.is_async:
             return order
         return order._replace(group=group.name, initializer=group.initializer, tasks_per_worker=group.tasks_per_worker)
 
-    def _job(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Job:
+    def _shared_job(self, fn: Any, options: TaskOptions, parts: list[object] | None) -> Job:
+        """Return the job for a call of `submit`. `parts` is what `captured` has returned for the function."""
+        key: tuple[object, ...]
+        if parts:
+            key = (options, *map(id, parts))
+        else:
+            is_declared = declaration_of(fn) is not None
+            key = (options, name_of(fn), is_async(fn), is_declared)
+        cached = self._jobs.get(key)
+        if cached is not None:
+            return cached[0]
+
+        if len(self._jobs) >= JOBS_CACHED:
+            self._jobs.clear()
+        job = self._new_job(fn, options, is_packed=bool(parts))
+        self._jobs[key] = (job, parts)  # while the parts are alive, no other objects get the ids in the key
+        return job
+
+    def _new_job(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Job:
         job = Job(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)
         if is_packed:
             job.function, _, job.holds, _ = self.argument(fn, file_bytes=FUNCTION_BYTES)

@@ -15,7 +15,7 @@ from ringcast.actors.supervision import Backoff
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, NodeStopped, NotAllowed, Unreachable, WorkerLost
 
 from ..dispatch.dask_pool import DiskShuffles
-from ..dispatch.dispatcher import Packing
+from ..dispatch.dispatcher import Packing, UnfinishedMap
 from ..packing import Packer
 from ..peers.channels import Channels
 from ..peers.plain import Plain
@@ -25,14 +25,14 @@ from ..peers.transfers import Transfers
 from ..pool_errors import broken_by
 from ..scheduling.backlog import PREFER_SECONDS, Backlog, Chunk, Lane
 from ..scheduling.capacity import Demand, Resources
-from ..scheduling.jobs import Failed, Group, Job, OutcomeSink, Payload, Proxy, Span, TaskOptions
-from ..workers.execution import EARLIER_FIELDS, REPLACED, Refused
+from ..scheduling.jobs import Failed, Group, Job, OutcomeReceiver, Payload, Proxy, Span, TaskOptions
+from ..workers.execution import EARLIER_FIELDS, Refused
 from ..workers.output import show
+from .notices import CodeNotices
 from .orders import Orders
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ..dispatch.mapping import MapRun
 
 WARN_SECONDS = 10.0
 """How long tasks wait for a suitable member before a warning is logged."""
@@ -40,23 +40,12 @@ WARN_SECONDS = 10.0
 SWEPT_AT_ONCE = 1000
 """Cancelled tasks are removed from a longer lane only periodically, because that takes a pass over the lane."""
 
-NOTICES_MAX = 100
-"""How many different warnings of one node are logged."""
-
 _PROXY_REFUSED = (
     "has a proxy of a multiprocessing manager, which works only on the submitter's node, and that cannot run the task: "
     "give it slots, or return the values as results"
 )
-_PASSED_OVER = "a node does not have the submitter's code of a package, and leaves the tasks to the others"
-_RUNS_OTHER_CODE = (
-    "no node that can run a task is known to have the submitter's code of a package, or those have long been busy, "
-    "so a node runs its own: install the same on all nodes"
-)
-_RUNS_UNKNOWN_CODE = (
-    "a node of an earlier release runs tasks with its own code of a package, which cannot be compared with the "
-    "submitter's"
-)
-_INDIRECT = frozenset({list, dict})
+_FILE_OR_FAILURE = frozenset({list, dict})
+"""The types of the payloads that cannot go to their receiver as they are."""
 
 
 class Submitter:
@@ -79,32 +68,41 @@ class Submitter:
         self._packer = packer
         self._plain = plain
         self._log = host.log
-        self._programs, self._shuffles = programs, DiskShuffles(self._able)
+        self._programs = programs
+        self._shuffles = DiskShuffles(self._nodes_for)
         self._orders = Orders(packer, transfers, self._shuffles)
+
         self.packing: Packing = self._orders
         self.loop = host.loop
         self.task_bytes = task_bytes
         self.listeners: dict[Callable[[], None], None] = {}
-        self.maps: set[MapRun] = set()
+        self.maps: set[UnfinishedMap] = set()
         self.stopped: str | None = None
+
         self.backlog = Backlog()
-        self._doubted_apps: dict[str, list[str]] = {}
-        """For each member, the applications whose content differs from the submitter's or is not known."""
+        self._notices = CodeNotices(roster, programs, self.backlog, host.log)
         self.chunks: dict[tuple[str, int], Chunk] = {}
+        """The chunks that have been sent, by their runner and the number of its request."""
         self.tasks_again = 0
         self._delayed: dict[Span, asyncio.TimerHandle] = {}
-        self._noticed: dict[str, set[str]] = {}
+        """The failed tasks that wait for their retry."""
         self._random = random.Random()
         self._context = contextvars.Context()
         self._changed = asyncio.Event()
-        self._is_due = self._is_ticking = self._has_cancels = self._needs_sweep = False
+        self._is_advance_scheduled = False
+        self._is_ticking = False
+        self._has_cancels = False
+        """Whether there are cancellations of which the runners have not been told."""
+        self._needs_sweep = False
+        """Whether long lanes may still contain cancelled tasks."""
+
         channels.handlers.update(
             request=self._on_request,
             report=self._on_report,
             refusal=self._on_refusal,
             death=self._on_death,
             output=self._on_output,
-            notice=self._on_notice,
+            notice=self._notices.warn,
         )
 
     @property
@@ -131,9 +129,11 @@ class Submitter:
         span.since = monotonic()
         self._queue(span, span.since)
 
-    def cancel(self, sink: OutcomeSink) -> None:
-        """Cancel the tasks of a sink."""
-        sink.is_cancelled = self._has_cancels = self._needs_sweep = True
+    def cancel(self, receiver: OutcomeReceiver) -> None:
+        """Cancel the tasks of a receiver."""
+        receiver.is_cancelled = True
+        self._has_cancels = True
+        self._needs_sweep = True
         self._advance_soon()
 
     def disband(self, group: Group) -> None:
@@ -153,27 +153,32 @@ class Submitter:
         """Retry or fail the tasks that were on a node that is gone."""
         self.backlog.forget(node)
         self._shuffles.lost(node)
-        self._noticed.pop(node, None)
+        self._notices.lost(node)
         for lane in self.backlog.lanes.values():
             if lane.demand.only == node:  # at once, as the node may return without its files
                 self._fail_stranded(lane)
-        for key in [key for key in reversed(self.chunks) if key[0] == node]:
-            for span in reversed(self._end(*key).spans):
-                what = f"task {span.job.name} was on node {node}, which has left or was lost; {_no_retry(span)}"
-                self._retry(span, Unreachable(what, method=span.job.name, node=node))
+
+        # A retry goes to the front of its lane, so going backwards keeps the original order.
+        numbers = [number for runner, number in self.chunks if runner == node]
+        for number in reversed(numbers):
+            for span in reversed(self._end_chunk(node, number).spans):
+                attempt = _describe_attempt(span)
+                message = f"task {span.job.name} was on node {node}, which has left or was lost; {attempt}"
+                self._retry(span, Unreachable(message, method=span.job.name, node=node))
 
     def close(self, why: str) -> None:
         """Accept no more tasks, and fail those that wait."""
         self.stopped = why
+        # From now on, queuing a task fails it.
         for span in list(self._delayed):
-            self._resume(span)
+            self._end_delay(span)
         for lane in list(self.backlog.lanes.values()):
             self._put_back(self.backlog.remove(lane))
         self.members_changed()
 
     async def drained(self) -> None:
         """Wait until no task that is still wanted is running."""
-        while any(not span.sink.is_cancelled for chunk in self.chunks.values() for span in chunk.spans):
+        while any(not span.receiver.is_cancelled for chunk in self.chunks.values() for span in chunk.spans):
             self._changed.clear()
             await self._changed.wait()
 
@@ -181,163 +186,159 @@ class Submitter:
         """Fail all tasks."""
         self.close(why)
         while self.chunks:
-            for span in self.chunks.popitem()[1].spans:
+            _, chunk = self.chunks.popitem()
+            for span in chunk.spans:
                 span.fail(NodeStopped(f"task {span.job.name} was abandoned: {why}", method=span.job.name))
 
     def abandon(self, why: str) -> None:
         """Fail all tasks, and keep the chunks for reports that may yet come."""
         self.close(why)
-        for span in [span for chunk in self.chunks.values() for span in chunk.spans]:
+        sent = [span for chunk in self.chunks.values() for span in chunk.spans]
+        for span in sent:
             span.fail(NodeStopped(f"task {span.job.name} was abandoned: {why}", method=span.job.name))
-            self.cancel(span.sink)
+            self.cancel(span.receiver)
 
     # ---- waiting tasks ---------------------------------------------------------------------------
 
     def _demand(self, job: Job) -> Demand:
         if job.demand is None:
-            options = job.options
-            needs = Resources(0, options.memory, 1) if job.is_async else Resources(options.slots, options.memory)
-            only = self._roster.me if options.is_local else options.node
-            job.demand = Demand(needs, options.labels, only, not job.is_declared)
-            if (group := options.group) is not None:
-                is_kept_apart = bool(group.name) and not job.is_async
-                sends_code = job.demand.sends_code or (is_kept_apart and group.initializer is not None)
-                job.demand = job.demand._replace(quota=group.quota, needs_current=is_kept_apart, sends_code=sends_code)
+            job.demand = _demand_of(job, self._roster.me)
         return job.demand
 
-    def _able(self, options: TaskOptions) -> list[str]:
+    def _nodes_for(self, options: TaskOptions) -> list[str]:
         """Return the members that can run a function with these options, this node first."""
-        return sorted(self.backlog.able(self._demand(Job("", options))), key=self._roster.me.__ne__)
+        nodes = self.backlog.able(self._demand(Job("", options)))
+        return sorted(nodes, key=lambda node: node != self._roster.me)
 
     def _queue(self, span: Span, now: float, *, is_first: bool = False) -> None:
+        """Add tasks to the backlog, or fail them if it is clear that they cannot run."""
+        job = span.job
+        group = job.options.group
         if self.stopped is not None:
             certainty = MAYBE_EXECUTED if span.was_sent else NOT_SENT
-            span.fail(NodeStopped(f"task {span.job.name}: {self.stopped}", certainty=certainty, method=span.job.name))
-        elif (group := span.job.options.group) is not None and group.failure is not None:
+            span.fail(NodeStopped(f"task {job.name}: {self.stopped}", certainty=certainty, method=job.name))
+            return
+        if group is not None and group.failure is not None:
             span.fail(broken_by(group.failure))
-        elif not span.sink.is_cancelled:
-            demand = self._demand(span.job)
-            if (span.holds or span.job.holds or group) and _has_proxy(span):
-                demand = demand._replace(only=self._roster.me)
-                if not self.backlog.able(demand):
-                    return span.fail(CodecError(f"task {span.job.name} {_PROXY_REFUSED}"))
-            if span.prefers or span.refusals:
-                demand = demand._replace(prefers=span.prefers, refused_by=tuple(sorted(span.refusals or ())))
-            self.backlog.add(span, demand, now, is_first=is_first)
-            self._advance_soon()
-        return None
+            return
+        if span.receiver.is_cancelled:
+            return
+
+        demand = self._demand(job)
+        if (span.holds or job.holds or group) and _has_proxy(span):
+            demand = demand._replace(only=self._roster.me)
+            if not self.backlog.able(demand):
+                span.fail(CodecError(f"task {job.name} {_PROXY_REFUSED}"))
+                return
+        if span.prefers or span.refusals:
+            demand = demand._replace(prefers=span.prefers, refused_by=tuple(sorted(span.refusals or ())))
+        self.backlog.add(span, demand, now, is_first=is_first)
+        self._advance_soon()
 
     def _put_back(self, spans: list[Span]) -> None:
+        """Queue tasks in front of those that wait, keeping their order."""
         for span in reversed(spans):
             self._queue(span, monotonic(), is_first=True)
 
     def _advance_soon(self) -> None:
         self._changed.set()
-        if not self._is_due:
-            self._is_due = True
+        if not self._is_advance_scheduled:
+            self._is_advance_scheduled = True
             self.loop.call_soon(self._advance, context=self._context)
 
     def _advance(self) -> None:
         """Send the cancellations, offers and withdrawals that are due."""
-        self._is_due = False
+        self._is_advance_scheduled = False
         backlog = self.backlog
-        send = self._channels.send
         now = monotonic()
         if self._has_cancels:
-            self._has_cancels = False
-            self._sweep(SWEPT_AT_ONCE)
-            for (node, number), chunk in self.chunks.items():
-                if ranges := chunk.cancelled():
-                    send(node, "cancel", number, ranges)
+            self._send_cancellations()
         if backlog.count:
-            self._doubted_apps = self._programs.nodes_with_other_apps()  # members and imports change
-            # A node of an earlier release does not say what it has. It gets tasks, as it does from its own release.
-            telling = {node for node, hello in self._roster.hellos.items() if hello.apps is not None}
-            backlog.other_apps = {node: names for node, names in self._doubted_apps.items() if node in telling}
+            backlog.other_apps = self._notices.compare_apps()  # members and imports change
             backlog.find_stalls(now)
-            self._warn_of_passed_over()
-        for nodes in ([self._roster.me], self._roster.hellos):  # what this node starts at once causes no traffic
-            for node, lane in backlog.offers(nodes, now):
-                send(node, "offer", lane.number, *lane.demand.needs)
-            self._channels.deliver_own()
-        for lane in list(backlog.lanes.values()):
-            if lane.count and not lane.offered:
-                self._check_unwanted(lane, now)
+            self._notices.warn_of_passed_over()
+        self._send_offers(now)
         for lane in backlog.close_empty():
             for node in lane.offered:
-                send(node, "withdraw", lane.number)
+                self._channels.send(node, "withdraw", lane.number)
         if backlog.lanes and not self._is_ticking:
             self._is_ticking = True
             self.loop.call_later(PREFER_SECONDS / 2, self._tick)
 
-    def _warn_of_passed_over(self) -> None:
-        """Log the nodes that get no share of the waiting tasks because of their code."""
-        backlog = self.backlog
-        for lane in backlog.lanes.values() if backlog.other_apps else ():
-            able = backlog.able(lane.demand)
-            # A member that has not answered yet may turn out to have other code too.
-            if not self._roster.awaited.issuperset(able):
-                for node in set(backlog.suitable(lane.demand)).difference(able):
-                    self._warn_of_other_apps(node, _PASSED_OVER)
+    def _send_cancellations(self) -> None:
+        self._has_cancels = False
+        self._drop_cancelled(SWEPT_AT_ONCE)
+        for (node, number), chunk in self.chunks.items():
+            ranges = chunk.cancelled()
+            if ranges:
+                self._channels.send(node, "cancel", number, ranges)
 
-    def _warn_of_other_apps(self, node: str, what: str) -> None:
-        for name in self._doubted_apps.get(node, ()):
-            self._on_notice(node, what, {"package": name})
+    def _send_offers(self, now: float) -> None:
+        # This node goes first, so that what it can start at once causes no traffic.
+        for nodes in ([self._roster.me], self._roster.hellos):
+            for node, lane in self.backlog.offers(nodes, now):
+                self._channels.send(node, "offer", lane.number, *lane.demand.needs)
+            self._channels.deliver_own()
+        for lane in list(self.backlog.lanes.values()):
+            if lane.count and not lane.offered:
+                self._check_unoffered(lane, now)
 
     def _tick(self) -> None:
+        """Look at the waiting tasks periodically, because preferences, stalls and warnings depend on the time."""
         self._is_ticking = False
         if self._needs_sweep:
             self._needs_sweep = False
-            self._sweep(self.backlog.count)
+            self._drop_cancelled(self.backlog.count)
         self._advance()
 
-    def _sweep(self, longest: int) -> None:
+    def _drop_cancelled(self, longest: int) -> None:
+        """Remove the cancelled tasks from the lanes that have at most `longest` spans."""
         for lane in self.backlog.lanes.values():
             if len(lane.spans) <= longest:
                 self.backlog.remove(lane, only_cancelled=True)
 
-    def _check_unwanted(self, lane: Lane, now: float) -> None:
+    def _check_unoffered(self, lane: Lane, now: float) -> None:
         """Fail tasks that every suitable member refuses, and warn about tasks that no member suits."""
         backlog = self.backlog
         if lane.demand.only not in (None, self._roster.me, *backlog.capacities):
             self._fail_stranded(lane)
         elif backlog.is_refused(lane.demand):
             for span in backlog.remove(lane):
-                what = f"task {span.job.name} cannot run: without pickle, nodes run only functions declared with @task"
-                span.fail(next(iter(span.refusals.values())) if span.refusals else NotAllowed(what))
+                span.fail(_refusal_of(span))
         elif now >= lane.since + WARN_SECONDS and not lane.has_warned and not backlog.able(lane.demand):
             lane.has_warned = True
-            fields = {
-                "function": lane.spans[0].job.name,
-                "waiting": lane.count,
-                "missing": backlog.missing(lane.demand),
-            }
-            self._log.warning("tasks wait for a node that can run them", **fields)
+            self._log.warning(
+                "tasks wait for a node that can run them",
+                function=lane.spans[0].job.name,
+                waiting=lane.count,
+                missing=backlog.missing(lane.demand),
+            )
 
     def _fail_stranded(self, lane: Lane) -> None:
+        """Fail the tasks of a lane that is bound to a node that is gone."""
         node = lane.demand.only
         for span in self.backlog.remove(lane):
-            what = f"task {span.job.name} needs the files of a shuffle on node {node}, which has left or was lost"
-            span.fail(Unreachable(what, certainty=NOT_SENT, method=span.job.name, node=node))
+            message = f"task {span.job.name} needs the files of a shuffle on node {node}, which has left or was lost"
+            span.fail(Unreachable(message, certainty=NOT_SENT, method=span.job.name, node=node))
 
     # ---- chunks ----------------------------------------------------------------------------------
 
     def _on_request(self, node: str, number: int, lane: int) -> None:
+        """Answer a runner's request with the first chunk that can be converted for it, or with nothing."""
         self._advance_soon()
         while (chunk := self.backlog.take(lane, node, monotonic())) is not None:
             self.chunks[node, number] = chunk
             try:
-                order = self._order(chunk, node)
+                order = self._order_for(chunk, node)
             except Refused as refused:
                 self._on_refusal(node, number, *refused.args[0])
             else:
-                is_known = node in self.backlog.other_apps
-                self._warn_of_other_apps(node, _RUNS_OTHER_CODE if is_known else _RUNS_UNKNOWN_CODE)
+                self._notices.warn_if_code_differs(node)
                 self._channels.send(node, "chunk", number, *order)
                 return
         self._channels.send(node, "nothing", number)
 
-    def _order(self, chunk: Chunk, node: str) -> tuple[Any, ...]:
+    def _order_for(self, chunk: Chunk, node: str) -> tuple[Any, ...]:
         """Return the fields of a chunk's order in the form that a node takes, or raise `Refused`."""
         order = self._orders.order(chunk)
         is_current = self._roster.is_current(node)
@@ -348,74 +349,78 @@ class Submitter:
         self._programs.send(node)
         return order if is_current else order[:EARLIER_FIELDS]
 
-    def _end(self, node: str, number: int) -> Chunk:
+    def _end_chunk(self, node: str, number: int) -> Chunk:
         chunk = self.chunks.pop((node, number))
         chunk.end()
         self._changed.set()
-        if chunk.quota is not None:
+        if chunk.quota is not None:  # its executor may now send another
             self._advance_soon()
         return chunk
 
     def _on_output(self, node: str, stream: str, text: str) -> None:
         show(None if node == self._roster.me else node, stream, text)
 
-    def _on_notice(self, node: str, what: str, fields: dict[str, str]) -> None:
-        if what == REPLACED and node == self._roster.me:  # only an edit that this process has not reloaded
-            return
-        noticed = self._noticed.setdefault(node, set())
-        if (key := f"{what} {fields}") not in noticed and len(noticed) < NOTICES_MAX:
-            noticed.add(key)
-            self._log.warning(what, peer=node, **fields)
-
     def _on_report(self, node: str, number: int, results: list[Any], size: int, seconds: float, remaining: int) -> None:
+        """Deliver the results of a chunk's next tasks, and queue those that the runner gives back."""
         chunk = self.chunks[node, number]
         job = chunk.job
-        each = size // max(len(results), 1)
+        result_bytes = size // max(len(results), 1)
         if seconds:
-            job.measured(len(results), seconds, max(each, chunk.spans[0].task_bytes))
+            job.update_estimates(len(results), seconds, max(result_bytes, chunk.spans[0].task_bytes))
         if not self._roster.pickles_with(node):
             results = [self._plain.decode_result(result, keep=job.options.keep) for result in results]
         finished = chunk.pop(len(results))
         self._put_back(chunk.trim(remaining))
         if not remaining:
-            self._end(node, number)
-        are_direct = _INDIRECT.isdisjoint(map(type, results))
+            self._end_chunk(node, number)
+        self._deliver_results(finished, results, result_bytes)
+
+    def _deliver_results(self, spans: list[Span], results: list[Payload], result_bytes: int) -> None:
+        """Deliver results a whole span at a time, unless there are files or failures among them."""
+        are_plain = _FILE_OR_FAILURE.isdisjoint(map(type, results))
         end = 0
-        for span in finished:
+        for span in spans:
             start = end
-            end = end + len(span.payloads)
-            if are_direct:
-                span.sink.deliver(span.index, results[start:end], each * (end - start))
+            end += len(span.payloads)
+            if are_plain:
+                span.receiver.deliver(span.index, results[start:end], result_bytes * (end - start))
             else:
                 for offset, result in enumerate(results[start:end]):
-                    self._deliver_result(span.part(offset, offset + 1), result, each)
+                    self._deliver_result(span.part(offset, offset + 1), result, result_bytes)
 
     def _deliver_result(self, span: Span, result: Payload, size: int) -> None:
         """Deliver the result of one task, which may be a failure or a file."""
-        options = span.job.options
         if result.__class__ is dict:
-            error = self._packer.load_error(result)
-            if "initializer" in result and options.group is not None:
-                self._break(options.group, error)
-                span.fail(broken_by(error))
-            elif isinstance(error, options.retry_on):
-                self._retry(span, error, Backoff().delay(span.failures + 1, self._random))
-            else:
-                span.fail(error)
+            self._on_task_failed(span, result)
             return
         if result.__class__ is list:
-            result = self._transfers.own(result[0]) if options.keep else self._take_file(result[0])
-        span.sink.deliver(span.index, [result], size)
+            handle = result[0]
+            result = self._transfers.own(handle) if span.job.options.keep else self._take_file(handle)
+        span.receiver.deliver(span.index, [result], size)
 
-    def _break(self, group: Group, failure: BaseException) -> None:
+    def _on_task_failed(self, span: Span, failure: Payload) -> None:
+        options = span.job.options
+        error = self._packer.load_error(failure)
+        if "initializer" in failure and options.group is not None:
+            self._break_group(options.group, error)
+            span.fail(broken_by(error))
+        elif isinstance(error, options.retry_on):
+            delay = Backoff().delay(span.failures + 1, self._random)
+            self._retry(span, error, delay)
+        else:
+            span.fail(error)
+
+    def _break_group(self, group: Group, failure: BaseException) -> None:
         """Fail the waiting tasks of a group whose initializer has raised."""
         if group.failure is None:
             group.failure = failure
             logging.getLogger("concurrent.futures").critical("Exception in initializer:", exc_info=failure)
-            for lane in [lane for lane in self.backlog.lanes.values() if lane.demand.quota is group.quota]:
+            lanes = [lane for lane in self.backlog.lanes.values() if lane.demand.quota is group.quota]
+            for lane in lanes:
                 self._put_back(self.backlog.remove(lane))
 
     def _take_file(self, handle: str) -> bytearray | Failed:
+        """Return the content of a result's file, and remove the file."""
         try:
             return self._packer.files.read(handle)
         except (OSError, MemoryError) as error:
@@ -424,43 +429,76 @@ class Submitter:
             self._transfers.remove(handle)
 
     def _on_refusal(self, node: str, number: int, tasks: int, why: str, module: str | None, is_forbidden: bool) -> None:
-        chunk = self._end(node, number)
+        """Queue a chunk again. Its first `tasks` tasks are no longer offered to the node that has refused them."""
+        chunk = self._end_chunk(node, number)
         refused = chunk.pop(tasks)
         if self._roster.pickles_with(node):
-            self._on_notice(node, "a node cannot load a task's code, and leaves it to the others", {"reason": why})
+            self._notices.warn(node, "a node cannot load a task's code, and leaves it to the others", {"reason": why})
+        error_class = NotAllowed if is_forbidden else CodecError
         for span in refused:
-            error = (NotAllowed if is_forbidden else CodecError)(f"node {node} cannot run task {span.job.name}: {why}")
+            error = error_class(f"node {node} cannot run task {span.job.name}: {why}")
             span.refusals = {**(span.refusals or {}), node: error}
         self._put_back([*refused, *chunk.spans])
         self._advance_soon()
 
     def _on_death(self, node: str, number: int, offset: int, how: str) -> None:
-        chunk = self._end(node, number)
-        (how, _, traceback) = how.partition("\n")
+        """Queue the chunk of a dead worker again. Only the task that was running, at `offset`, uses up a retry."""
+        chunk = self._end_chunk(node, number)
+        how, _, traceback = how.partition("\n")
         before = chunk.pop(offset)
         blamed = chunk.pop(1)
         self._put_back(list(chunk.spans))
         for span in blamed:
-            what = f"the worker of task {span.job.name} on node {node} {how}; {_no_retry(span)}\n{traceback}".strip()
-            self._retry(span, WorkerLost(what, method=span.job.name, node=node))
+            attempt = _describe_attempt(span)
+            message = f"the worker of task {span.job.name} on node {node} {how}; {attempt}\n{traceback}".strip()
+            self._retry(span, WorkerLost(message, method=span.job.name, node=node))
         self._put_back(before)
         self._advance_soon()
 
     def _retry(self, span: Span, error: BaseException, delay: float = 0.0) -> None:
         """Count a failed run. Queue the tasks again, or fail them with `error` if they have no retry left."""
         span.failures += 1
-        if span.failures > span.job.options.retries or span.sink.is_cancelled or self.stopped is not None:
+        if span.failures > span.job.options.retries or span.receiver.is_cancelled or self.stopped is not None:
             span.fail(error)
             return
         self.tasks_again += len(span.payloads)
         if delay:
-            self._delayed[span] = self.loop.call_later(delay, self._resume, span)
+            self._delayed[span] = self.loop.call_later(delay, self._end_delay, span)
         else:
             self._put_back([span])
 
-    def _resume(self, span: Span) -> None:
+    def _end_delay(self, span: Span) -> None:
         self._delayed.pop(span).cancel()
         self._put_back([span])
+
+
+def _demand_of(job: Job, own_node: str) -> Demand:
+    """Translate a job's options into what it requires of a node."""
+    options = job.options
+    if job.is_async:
+        needs = Resources(memory=options.memory, places=1)
+    else:
+        needs = Resources(slots=options.slots, memory=options.memory)
+    only = own_node if options.is_local else options.node
+    demand = Demand(needs, options.labels, only, sends_code=not job.is_declared)
+
+    group = options.group
+    if group is None:
+        return demand
+    has_own_workers = bool(group.name) and not job.is_async
+    sends_initializer = has_own_workers and group.initializer is not None
+    return demand._replace(
+        quota=group.quota,
+        needs_current=has_own_workers,
+        sends_code=demand.sends_code or sends_initializer,
+    )
+
+
+def _refusal_of(span: Span) -> BaseException:
+    """Return the error for tasks that all suitable members refuse."""
+    if span.refusals:
+        return next(iter(span.refusals.values()))
+    return NotAllowed(f"task {span.job.name} cannot run: without pickle, nodes run only functions declared with @task")
 
 
 def _has_proxy(span: Span) -> bool:
@@ -468,5 +506,5 @@ def _has_proxy(span: Span) -> bool:
     return Proxy in map(type, itertools.chain(span.holds, span.job.holds, group.holds if group else ()))
 
 
-def _no_retry(span: Span) -> str:
+def _describe_attempt(span: Span) -> str:
     return f"that was run {span.failures + 1}, with retries={span.job.options.retries}"

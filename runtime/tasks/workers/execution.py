@@ -16,7 +16,7 @@ from ..scheduling.jobs import FILE_BYTES, Classes, Payload
 
 
 class Order(NamedTuple):
-    """A chunk as it is sent; see `Job` and `Group` for the fields."""
+    """A chunk as it is sent. See `Job` and `Group` for the fields, which travel by position."""
 
     name: str
     function: Payload
@@ -43,6 +43,7 @@ class Notice(NamedTuple):
     fields: dict[str, str]
 
 
+# The submitter recognizes this notice by its text.
 REPLACED = (
     "a task ran with your copy of a module in place of the node's, which differs: "
     "if each machine is to keep its own, give the module the line `# ringcast: local`"
@@ -151,6 +152,7 @@ def load_function(packer: Packer, order: Order) -> Any:
     except CodecError as error:
         raise Refused(Refusal(len(order.payloads), str(error), error.path)) from None
     except Unreachable as error:
+        # A lost file is lost for all nodes, so each task fails instead of being offered to another.
         return _raising(error)
 
 
@@ -166,17 +168,21 @@ def load_call(packer: Packer, order: Order, function: Any, payload: Payload) -> 
     try:
         value = packer.load(payload)
     except CodecError as error:
-        if isinstance(error, MissingModule) or error.__cause__ is None:  # the latter: code of another Python version
+        is_other_python_version = error.__cause__ is None
+        if isinstance(error, MissingModule) or is_other_python_version:
             raise Refused(Refusal(1, str(error), error.path)) from None
         raise
     if order.is_map:
-        return function, value if order.spreads else (value,), {}
-    return (value[0] if function is None else function), value[1], value[2]
+        args = value if order.spreads else (value,)
+        return function, args, {}
+    own_function, args, kwargs = value
+    return (own_function if function is None else function), args, kwargs
 
 
 def dump_result(packer: Packer, order: Order, result: object, classes: Classes | None = None) -> Packed:
     """Pack a task's result."""
-    return packer.dump(result, is_result=True, file_bytes=0 if order.keep else FILE_BYTES, classes=classes)
+    file_bytes = 0 if order.keep else FILE_BYTES  # a kept result is always a file
+    return packer.dump(result, is_result=True, file_bytes=file_bytes, classes=classes)
 
 
 def completed(result: Any) -> Any:
@@ -185,6 +191,8 @@ def completed(result: Any) -> Any:
 
 
 class _NoNode:
+    """Takes the place of the router in a worker's refs, and explains why they cannot be called."""
+
     def __getattr__(self, name: str) -> NoReturn:
         raise RuntimeError("a worker process cannot call actors: make the task an `async def`, which runs on a node")
 

@@ -19,20 +19,23 @@ from typing import Any
 
 from .output import LINE_BYTES, RECORDS, STDERR, STDOUT, OutputAllowance, record_line
 
-_output: ContextVar[_Output | None] = ContextVar("ringcast_task_output", default=None)
+_output: ContextVar[_TaskOutput | None] = ContextVar("ringcast_task_output", default=None)
 
 _lock = threading.Lock()
-_capturing: set[_Output] = set()
+_capturing: set[_TaskOutput] = set()
 _undo = contextlib.ExitStack()
+"""Removes the wrappers when the last task has ended, except those that the application has replaced meanwhile."""
 
 
 @contextlib.contextmanager
 def captured(deliver: Callable[[str, str], None], allowance: OutputAllowance) -> Generator[None]:
     """Deliver the output of the running task, and of the tasks and threads that inherit its context."""
-    output = _Output(deliver, allowance)
+    output = _TaskOutput(deliver, allowance)
     with _lock:  # a process may have nodes on several loops
         if not _capturing:
-            _wrap()
+            _wrap_stream(STDOUT)
+            _wrap_stream(STDERR)
+            _wrap_record_factory()
         _capturing.add(output)
     _output.set(output)
     try:
@@ -45,7 +48,7 @@ def captured(deliver: Callable[[str, str], None], allowance: OutputAllowance) ->
         output.close()
 
 
-class _Output:
+class _TaskOutput:
     """The output of one task, which is delivered in whole lines."""
 
     def __init__(self, deliver: Callable[[str, str], None], allowance: OutputAllowance) -> None:
@@ -81,6 +84,7 @@ class _Output:
             self._pass_on(stream, text[:end])
 
     def _pass_on(self, stream: str, text: str) -> None:
+        # A log record is a line of JSON, which must stay in one piece.
         step = len(text) if stream == RECORDS else LINE_BYTES
         for start in range(0, len(text), step or 1):
             data = text[start : start + step].encode(errors="replace")
@@ -89,7 +93,7 @@ class _Output:
                 self._deliver(stream, data.decode())
 
 
-def _current() -> _Output | None:
+def _current_output() -> _TaskOutput | None:
     output = _output.get()
     return output if output in _capturing else None  # a task's own tasks may outlive it
 
@@ -102,7 +106,8 @@ class _Stream:
         self._file = file
 
     def write(self, text: Any) -> int:
-        if (output := _current()) is None or not isinstance(text, str):
+        output = _current_output()
+        if output is None or not isinstance(text, str):
             return int(self._file.write(text) or 0)
         output.write(self._stream, text)
         return len(text)
@@ -115,32 +120,37 @@ class _Stream:
         return getattr(self._file, name)
 
 
-def _wrap() -> None:
-    """Install the stand-ins. `_undo` removes each, unless the application has replaced it meanwhile."""
+def _wrap_stream(stream: str) -> None:
+    original = getattr(sys, stream)
+    if original is None:
+        return
+    wrapper = _Stream(stream, original)
 
-    def put_back(stream: str, ours: _Stream, file: object) -> None:
-        if getattr(sys, stream) is ours:
-            setattr(sys, stream, file)
+    def restore() -> None:
+        if getattr(sys, stream) is wrapper:
+            setattr(sys, stream, original)
 
-    for stream in (STDOUT, STDERR):
-        if (file := getattr(sys, stream)) is not None:
-            setattr(sys, stream, ours := _Stream(stream, file))
-            _undo.callback(put_back, stream, ours, file)
-    make = logging.getLogRecordFactory()
+    setattr(sys, stream, wrapper)
+    _undo.callback(restore)
+
+
+def _wrap_record_factory() -> None:
+    original = logging.getLogRecordFactory()
 
     def make_and_send(*args: Any, **kwargs: Any) -> logging.LogRecord:
-        record = make(*args, **kwargs)
-        if (output := _current()) is not None and not _reaches_stderr(record):
+        record = original(*args, **kwargs)
+        output = _current_output()
+        if output is not None and not _reaches_stderr(record):
             with contextlib.suppress(Exception):  # a malformed message: the node's handlers report it
                 output.write(RECORDS, record_line(record) + "\n")
         return record
 
-    def put_factory_back() -> None:
+    def restore() -> None:
         if logging.getLogRecordFactory() is make_and_send:
-            logging.setLogRecordFactory(make)
+            logging.setLogRecordFactory(original)
 
     logging.setLogRecordFactory(make_and_send)
-    _undo.callback(put_factory_back)
+    _undo.callback(restore)
 
 
 def _reaches_stderr(record: logging.LogRecord) -> bool:

@@ -24,7 +24,8 @@ class LoopWorker:
         self.position = -1
         self._packer = packer
         self._events: asyncio.Queue[Event] = asyncio.Queue()
-        self._is_interrupted = self._is_killed = False
+        self._is_interrupted = False
+        self._is_killed = False
 
     def start(self, order: Order) -> None:
         """Begin the task."""
@@ -50,21 +51,27 @@ class LoopWorker:
         self._events.put_nowait(Death("ignored its cancellation"))
 
     async def _run(self, order: Order) -> None:
-        self.position, began, packer = 0, monotonic(), self._packer
+        self.position = 0
+        began = monotonic()
+        packer = self._packer
         payload: Any
         try:
-            function, args, kwargs = load_call(packer, order, load_function(packer, order), order.payloads[0])
+            function = load_function(packer, order)
+            function, args, kwargs = load_call(packer, order, function, order.payloads[0])
             if differs(function, order.digest):
                 self._events.put_nowait(DIFFERS)
             if order.timeout is not None:
                 self._events.put_nowait(BEGUN)
             with self._output:
                 result = await function(*args, **kwargs)
-            payload, size, _, _ = packer.dump(None) if self._is_killed else dump_result(packer, order, result)
+            # Nobody takes the result of a killed task, so nobody would remove its file.
+            packed = packer.dump(None) if self._is_killed else dump_result(packer, order, result)
+            payload = packed.payload
+            size = packed.size
         except Refused as refused:
             self._events.put_nowait(refused.args[0])
             return
         except BaseException as error:  # whatever a task raises is its outcome, and must not stop the node
             payload = packer.dump_error(error)
             size = ERROR_BYTES
-        self._events.put_nowait(Report([payload], size, monotonic() - began, 0))
+        self._events.put_nowait(Report([payload], size, monotonic() - began, remaining=0))

@@ -18,17 +18,25 @@ from typing import Any
 from ringcast._timing.clock import monotonic
 from ringcast.system.pipes import PipeReader
 
-STDOUT, STDERR, RECORDS = STREAMS = "stdout", "stderr", "records"
+STDOUT = "stdout"
+STDERR = "stderr"
+RECORDS = "records"
+STREAMS = (STDOUT, STDERR, RECORDS)
 
-BURST_BYTES, BYTES_PER_SECOND = 1 << 20, 1 << 17
-"""How much of a worker's output may go to another node at once, and in the long run. The rest is dropped."""
+BURST_BYTES = 1 << 20
+"""How much of a worker's output may go to another node at once."""
+
+BYTES_PER_SECOND = 1 << 17
+"""How much of it may go there in the long run. The rest is dropped."""
 
 LINE_BYTES = 1 << 16
 """A longer line is broken, and a longer text in a record is cut."""
 
-_MARK_BYTES = 32
-_PLAIN = (str, int, float, bool, type(None))
-_PROBE = -7191
+_PREFIX_BYTES = 32
+"""What is counted for the node's id, which the submitter prints in front of each line."""
+
+_JSON_TYPES = (str, int, float, bool, type(None))
+_PROBE_LEVEL = -7191
 """A level that nobody uses. A logger remembers whether it is enabled, until any logger's level is set."""
 
 _levels: dict[str, int] = {}
@@ -38,25 +46,30 @@ def log_levels() -> dict[str, int]:
     """Return the levels that are set in this process, by logger. It is the same object while nothing changes."""
     global _levels
     root = logging.root
-    if _PROBE not in getattr(root, "_cache", ()):
-        root.isEnabledFor(_PROBE)
+    if _PROBE_LEVEL not in getattr(root, "_cache", ()):
+        root.isEnabledFor(_PROBE_LEVEL)
         loggers = root.manager.loggerDict.copy()
-        levels = {name: it.level for name, it in loggers.items() if isinstance(it, logging.Logger) and it.level}
+        levels = {
+            name: logger.level
+            for name, logger in loggers.items()
+            if isinstance(logger, logging.Logger) and logger.level
+        }
         levels[""] = root.level
-        _levels = _levels if levels == _levels else levels
+        if levels != _levels:
+            _levels = levels
     return _levels
 
 
 def show(node: str | None, stream: str, text: str) -> None:
     """Print or log a task's output at the submitter. `node` is None for its own workers, whose output is not marked."""
-    mark = "" if node is None else f"[{node}] "
+    prefix = "" if node is None else f"[{node}] "
     if stream == RECORDS:
         for line in text.splitlines():
             with contextlib.suppress(ValueError):  # the task was interrupted while it wrote the line
-                _handle(json.loads(line), mark)
+                _log_record(json.loads(line), prefix)
         return
-    if mark:
-        text = "".join(f"{mark}{line}\n" for line in text.removesuffix("\n").split("\n"))
+    if prefix:
+        text = "".join(f"{prefix}{line}\n" for line in text.removesuffix("\n").split("\n"))
     file = sys.stdout if stream == STDOUT else sys.stderr
     with contextlib.suppress(AttributeError, OSError, ValueError):  # it is missing or closed
         encoding = getattr(file, "encoding", None) or "utf-8"
@@ -64,10 +77,10 @@ def show(node: str | None, stream: str, text: str) -> None:
         file.flush()
 
 
-def _handle(fields: dict[str, Any], mark: str) -> None:
+def _log_record(fields: dict[str, Any], prefix: str) -> None:
     logger = logging.getLogger(None if fields["name"] == "root" else fields["name"])
     if logger.isEnabledFor(fields["levelno"]):
-        logger.handle(logging.makeLogRecord({**fields, "msg": mark + fields["msg"]}))
+        logger.handle(logging.makeLogRecord({**fields, "msg": prefix + fields["msg"]}))
 
 
 def record_line(record: logging.LogRecord) -> str:
@@ -75,8 +88,9 @@ def record_line(record: logging.LogRecord) -> str:
     fields = {**vars(record), "msg": record.getMessage(), "args": None, "exc_info": None}
     if record.exc_info:
         fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
-    plain = {name: it if type(it) in _PLAIN else str(it) for name, it in fields.items()}
-    return json.dumps({name: it[:LINE_BYTES] if type(it) is str else it for name, it in plain.items()})
+    plain = {name: value if type(value) in _JSON_TYPES else str(value) for name, value in fields.items()}
+    shortened = {name: value[:LINE_BYTES] if type(value) is str else value for name, value in plain.items()}
+    return json.dumps(shortened)
 
 
 class OutputAllowance:
@@ -84,19 +98,19 @@ class OutputAllowance:
 
     def __init__(self) -> None:
         """Start with `BURST_BYTES`."""
-        self._left = float(BURST_BYTES)
+        self._bytes_left = float(BURST_BYTES)
         self._since = monotonic()
         self._dropped = 0
 
     def admits(self, size: int, lines: int) -> bool:
         """Return whether so many bytes may be sent now, and count them as sent or as dropped."""
         now = monotonic()
-        self._left = min(BURST_BYTES, self._left + (now - self._since) * BYTES_PER_SECOND)
+        self._bytes_left = min(BURST_BYTES, self._bytes_left + (now - self._since) * BYTES_PER_SECOND)
         self._since = now
-        if self._left <= 0:
+        if self._bytes_left <= 0:
             self._dropped += size
             return False
-        self._left -= size + _MARK_BYTES * lines
+        self._bytes_left -= size + _PREFIX_BYTES * lines
         return True
 
     def tell_dropped(self, deliver: Callable[[str, str], None]) -> None:
@@ -123,8 +137,9 @@ class Pipes:
     def drain(self) -> None:
         """Deliver what has been written so far, so that it arrives before the result."""
         self._reader.drain()
-        for stream in (STDOUT, STDERR) if self._unfinished else ():
-            self._pass_on(stream, self._unfinished.pop(stream, b""))
+        if self._unfinished:
+            for stream in (STDOUT, STDERR):
+                self._pass_on(stream, self._unfinished.pop(stream, b""))
         self._allowance.tell_dropped(self.deliver)
 
     def close(self) -> None:
@@ -136,11 +151,18 @@ class Pipes:
         stream = self._streams[descriptor]
         data = self._unfinished.pop(stream, b"") + data
         end = data.rfind(b"\n") + 1
-        if len(data) - end > (BURST_BYTES if stream == RECORDS else LINE_BYTES if self.is_bounded else 0):
+        if len(data) - end > self._held_bytes_max(stream):
             end = len(data)
         if end < len(data):
             self._unfinished[stream] = data[end:]
         self._pass_on(stream, data[:end])
+
+    def _held_bytes_max(self, stream: str) -> int:
+        """Return how much of an unfinished line may wait for its end."""
+        if stream == RECORDS:
+            return BURST_BYTES  # a part of a record cannot be parsed
+        # Only lines for another node get a prefix. Local output, such as a progress bar, is shown at once.
+        return LINE_BYTES if self.is_bounded else 0
 
     def _pass_on(self, stream: str, data: bytes) -> None:
         if self.is_bounded and data:
@@ -166,16 +188,17 @@ class FallbackHandler(logging.Handler):
         self._levels = levels
         if before is None:
             logging.root.addHandler(self)
-            logging.basicConfig = self._stepping_aside(logging.basicConfig)
-        for name in {*(before or ()), *levels}:
-            if levels.get(name) != (before or {}).get(name):
+            logging.basicConfig = self._wrap_basic_config(logging.basicConfig)
+            before = dict[str, int]()
+        for name in {*before, *levels}:
+            if levels.get(name) != before.get(name):
                 logging.getLogger(name).setLevel(levels.get(name, logging.NOTSET))
 
     def emit(self, record: logging.LogRecord) -> None:
         """Write a record to the pipe."""
         logger: logging.Logger | None = logging.getLogger(record.name)
         while logger is not None:
-            if any(it is not self and type(it) is not logging.NullHandler for it in logger.handlers):
+            if any(handler is not self and type(handler) is not logging.NullHandler for handler in logger.handlers):
                 return  # the submitter, whose modules add the same handlers, would repeat it
             logger = logger.parent
         try:
@@ -183,7 +206,7 @@ class FallbackHandler(logging.Handler):
         except Exception:
             self.handleError(record)
 
-    def _stepping_aside(self, configure: Callable[..., None]) -> Callable[..., None]:
+    def _wrap_basic_config(self, configure: Callable[..., None]) -> Callable[..., None]:
         """Wrap `logging.basicConfig`, which does nothing while the root logger has a handler."""
 
         @functools.wraps(configure)

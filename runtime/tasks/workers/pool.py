@@ -25,8 +25,10 @@ from .process_worker import ProcessWorker
 from .worker_main import Setup, work
 
 IDLE_SECONDS = 60.0
+"""How long an idle worker is kept."""
+
 EXIT_SECONDS = 2.0
-"""How long a worker may be idle, and how long it then has to exit before it is killed."""
+"""How long a worker has to exit before it is killed."""
 
 THREAD_VARIABLES = (
     "OMP_NUM_THREADS",
@@ -55,11 +57,13 @@ class WorkerPool:
         """The cluster's generation id, used as the workers' hash seed: it is random, and equal on all members."""
         self._folders: list[str] = []
         self._folder_locks: list[int] = []
-        self.files = Files(self._folders, lambda: self._serving(_hash_seed(self.generation)))
+        # The first file needs the folders, and a starter, which removes them if the node is killed.
+        self.files = Files(self._folders, lambda: self._starter_for(_hash_seed(self.generation)))
         self._lock = threading.Lock()
-        self._servers: dict[int, WorkerStarter] = {}
+        self._starters: dict[int, WorkerStarter] = {}
         self._workers: set[ProcessWorker] = set()
         self._idle: dict[ProcessWorker, asyncio.TimerHandle] = {}
+        """The idle workers, the most recently used last, each with the timer that retires it."""
         self._is_stopped = False
 
     @property
@@ -79,26 +83,10 @@ class WorkerPool:
             OSError: If no process can be started.
         """
         seed = _hash_seed("ringcast" if is_for_dask else self.generation)
-        for worker in reversed(self._idle):
-            if worker.slots == slots and worker.seed == seed and worker.suits(scope):
-                self._idle.pop(worker).cancel()
-                worker.enter(scope)
-                return worker
-        if len(self._workers) >= most:
-            unlike = [worker for worker in self._idle if (worker.slots, worker.seed) != (slots, seed)]
-            for worker in (unlike or (list(self._idle) if len(self._workers) >= 2 * most else []))[:1]:
-                self._retire(worker)
-        worker = ProcessWorker(self._serving(seed), self.disk_folder, slots, seed)
-        self._workers.add(worker)
-        self._end_unused_servers()
-        worker.ended.add_done_callback(lambda _: self._on_ended(worker))
-        environment = {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))}
-        try:
-            key = bytes(multiprocessing.current_process().authkey)
-            await worker.connect(Setup(self._node, self._folders, environment, sys.argv, key))
-        except BaseException:
-            worker.close()
-            raise
+        worker = self._take_idle(slots, seed, scope)
+        if worker is None:
+            self._make_room(slots, seed, most)
+            worker = await self._start_worker(slots, seed)
         worker.enter(scope)
         return worker
 
@@ -130,14 +118,48 @@ class WorkerPool:
             await asyncio.wait(exits, timeout=EXIT_SECONDS)
         for worker in list(self._workers):
             worker.forget("was stopped")
-        for starter in self._servers.values():
+        for starter in self._starters.values():
             await starter.stop()
         for folder in self._folders:
             remove_folder(folder)
         while self._folder_locks:
             os.close(self._folder_locks.pop())
 
+    def _take_idle(self, slots: int, seed: int, scope: Scope) -> ProcessWorker | None:
+        """Take the most recently used worker that suits, so that surplus workers stay idle and are retired."""
+        for worker in reversed(self._idle):
+            if worker.slots == slots and worker.seed == seed and worker.suits(scope):
+                self._idle.pop(worker).cancel()
+                return worker
+        return None
+
+    def _make_room(self, slots: int, seed: int, most: int) -> None:
+        """Retire one idle worker if there are too many processes."""
+        if len(self._workers) < most:
+            return
+        candidates = [worker for worker in self._idle if worker.slots != slots or worker.seed != seed]
+        if not candidates and len(self._workers) >= 2 * most:
+            candidates = list(self._idle)
+        if candidates:
+            self._retire(candidates[0])
+
+    async def _start_worker(self, slots: int, seed: int) -> ProcessWorker:
+        worker = ProcessWorker(self._starter_for(seed), self.disk_folder, slots, seed)
+        self._workers.add(worker)
+        self._end_unused_starters()
+        worker.ended.add_done_callback(lambda _: self._on_ended(worker))
+
+        environment = {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))}
+        try:
+            authkey = bytes(multiprocessing.current_process().authkey)
+            await worker.connect(Setup(self._node, self._folders, environment, sys.argv, authkey))
+        except BaseException:
+            worker.close()
+            raise
+        return worker
+
     def _retire(self, worker: ProcessWorker) -> None:
+        """Ask an idle worker to exit, and kill it if it does not."""
         self._idle.pop(worker).cancel()
         worker.close()
         asyncio.get_running_loop().call_later(EXIT_SECONDS, worker.kill)
@@ -149,26 +171,26 @@ class WorkerPool:
         else:  # a process that escaped the worker's group may keep the socket open
             asyncio.get_running_loop().call_later(EXIT_SECONDS, worker.close)
 
-    def _end_unused_servers(self) -> None:
+    def _end_unused_starters(self) -> None:
         """Kill the starters of former seeds. One that was stopped could remove the node's files."""
         used = {_hash_seed(self.generation), *(worker.seed for worker in self._workers)}
         with self._lock:
-            for seed in self._servers.keys() - used:
-                self._servers.pop(seed).kill()
+            for seed in self._starters.keys() - used:
+                self._starters.pop(seed).kill()
 
-    def _serving(self, seed: int) -> WorkerStarter:
+    def _starter_for(self, seed: int) -> WorkerStarter:
         """Return the starter for a seed, creating it if need be. May be called from any thread."""
         with self._lock:
             if self._is_stopped:
                 raise ChildProcessError(f"node {self._node} has stopped")
             if not self._folders:
                 self._make_folders()
-            if seed in self._servers and not self._servers[seed].is_alive():
-                self._servers.pop(seed).kill()
-            if seed not in self._servers:
+            if seed in self._starters and not self._starters[seed].is_alive():
+                self._starters.pop(seed).kill()
+            if seed not in self._starters:
                 entry = WorkerEntry(_name_of(work), _name_of(remove_folder), self._folders)
-                self._servers[seed] = new_starter(entry, {**os.environ, "PYTHONHASHSEED": str(seed)})
-            return self._servers[seed]
+                self._starters[seed] = new_starter(entry, {**os.environ, "PYTHONHASHSEED": str(seed)})
+            return self._starters[seed]
 
     def _make_folders(self) -> None:
         for parent in dict.fromkeys((MEMORY_FOLDER, self._data_dir)):
@@ -176,7 +198,8 @@ class WorkerPool:
                 remove_abandoned(parent)
                 folder, lock = make_folder(parent)
                 self._folders.append(folder)
-                self._folder_locks += [] if lock is None else [lock]
+                if lock is not None:
+                    self._folder_locks.append(lock)
         if not self._folders:
             raise PermissionError("tasks need a writable folder: set TMPDIR, or give the node a data_dir")
 

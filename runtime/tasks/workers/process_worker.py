@@ -30,6 +30,7 @@ from .worker_main import (
 )
 
 _BELOW_THE_TASK = re.compile(r"\n(?:.*tasks[/\\]workers[/\\]worker_main\.py|Extension modules:)")
+"""Where the task's own frames end in the traceback of a crash."""
 
 
 class ProcessWorker:
@@ -53,12 +54,13 @@ class ProcessWorker:
         self.is_spent = False
         self._scope: Scope | None = None
         self._modules: dict[str, Sent] = {}
-        self._orders = 0
+        self._orders_started = 0
         self._is_interrupted = False
-        self._place: list[str] = []
+        self._paths: list[str] = []
+        """The working directory, followed by the import path, as they were last sent."""
         self._writer: asyncio.StreamWriter | None = None
         self._child = starter.start(folder, SHARED_BYTES, self._on_exit)
-        self._shared = memoryview(self._child.memory)[:POSITIONS_BYTES].cast("q")
+        self._positions = memoryview(self._child.memory)[:POSITIONS_BYTES].cast("q")
         self._pipes = Pipes(self._child.pipes)
 
     async def connect(self, setup: Setup) -> None:
@@ -73,7 +75,7 @@ class ProcessWorker:
     @property
     def position(self) -> int:
         """The position of the task that began last."""
-        return self._shared[RUNNING]
+        return self._positions[RUNNING]
 
     def suits(self, scope: Scope) -> bool:
         """Return whether the worker can serve a scope: it has no other version of any of its modules."""
@@ -82,48 +84,65 @@ class ProcessWorker:
         before = self._scope.program
         if self.group != scope.group or self.owner not in (None, scope.submitter):
             return False
-        if program is None or before is None or program.modules is before.modules:
-            return (program is None) == (before is None)
-        return all(self._modules.get(name, sent)[0] == sent[0] for name, sent in program.modules.items())
+        if program is None or before is None:
+            return program is before
+        if program.modules is before.modules:
+            return True
+        return not any(name in self._modules for name in self._changed_modules(program))
 
     def enter(self, scope: Scope) -> None:
         """Tell the process what is new in a scope, and follow the node's working directory and import path."""
         before = self._scope
         self._scope = scope
         self.group = scope.group
-        self.owner = scope.submitter if scope.group else self.owner
+        if scope.group:
+            self.owner = scope.submitter
         self._pipes.deliver = scope.deliver
         self._pipes.is_bounded = scope.is_remote
-        place = ["", *sys.path]
-        with contextlib.suppress(OSError):
-            place[0] = os.getcwd()
-        program = scope.program or Program({}, {}, None)
+
+        paths = ["", *sys.path]
+        with contextlib.suppress(OSError):  # the working directory has been removed
+            paths[0] = os.getcwd()
         is_same = before is not None and before.program is scope.program and before.is_redirected == scope.is_redirected
-        if not is_same or place != self._place:
-            known = self._modules
-            self._place = place
-            new = {name: sent for name, sent in program.modules.items() if known.get(name, " ")[0] != sent[0]}
-            known.update(new)
-            self._write([program._replace(modules=new), scope.is_redirected, place])
+        if is_same and paths == self._paths:
+            return
+
+        program = scope.program or Program({}, {}, None)
+        changed = self._changed_modules(program)
+        self._modules.update(changed)
+        self._paths = paths
+        self._write([program._replace(modules=changed), scope.is_redirected, paths])
+
+    def _changed_modules(self, program: Program) -> dict[str, Sent]:
+        """Return the modules that the process lacks, or has with another digest."""
+        known = self._modules
+        return {name: sent for name, sent in program.modules.items() if name not in known or known[name][0] != sent[0]}
 
     def start(self, order: Order) -> None:
         """Send an order."""
-        self._shared[RUNNING] = self._shared[INTERRUPTED] = -1
-        self._orders += 1
-        self.is_spent |= 0 < order.tasks_per_worker <= self._orders
+        self._positions[RUNNING] = -1
+        self._positions[INTERRUPTED] = -1
+        self._orders_started += 1
+        if 0 < order.tasks_per_worker <= self._orders_started:
+            self.is_spent = True
         self._write(tuple(order))
 
     async def next_event(self) -> Event:
         """Wait for the next event."""
         assert self._scope is not None
-        while type(event := await self._receive()) is str and event in (PRIVATE, SPENT):
+        event = await self._receive()
+        while type(event) is str and event in (PRIVATE, SPENT):
             self.owner = self._scope.submitter
-            self.is_spent = self.is_spent or event == SPENT
+            if event == SPENT:
+                self.is_spent = True
+            event = await self._receive()
+
         self._pipes.drain()
         if self._is_interrupted and type(event) is Report and not event.remaining:
             self._is_interrupted = False
+            # The subprocesses of a cancelled task must end with it. Without any, the worker keeps its state.
             if self._child.has_descendants():
-                self.kill()  # a worker whose tasks have left nothing running keeps its state
+                self.kill()
         return cast("Event", event)
 
     def cut(self) -> None:
@@ -132,7 +151,7 @@ class ProcessWorker:
 
     def interrupt(self, position: int) -> None:
         """Raise `CancelledError` in the task at `position`."""
-        self._shared[INTERRUPTED] = position
+        self._positions[INTERRUPTED] = position
         if not self._is_interrupted:
             self._is_interrupted = True
             self._child.track_descendants()
@@ -153,7 +172,8 @@ class ProcessWorker:
     def forget(self, how: str) -> None:
         """Stop watching the process."""
         if not self.ended.done():
-            self._shared = memoryview(bytearray(self._shared)).cast("q")
+            # Keep a copy, because `position` is read after the shared memory has been closed.
+            self._positions = memoryview(bytearray(self._positions)).cast("q")
             self._child.close()
             self._pipes.close()
             self.ended.set_result(how)
@@ -177,6 +197,10 @@ class ProcessWorker:
         return event
 
     def _on_exit(self, exit: Exit) -> None:
-        crash = self._child.memory[POSITIONS_BYTES:].rstrip(b"\0").decode(errors="replace") if exit.is_crash else ""
-        traceback = _BELOW_THE_TASK.split(crash)[0].replace("\n\n", "\n")
+        traceback = self._crash_traceback() if exit.is_crash else ""
         self.forget(f"{exit.how}\n{traceback}".strip())
+
+    def _crash_traceback(self) -> str:
+        """Return the task's frames from what `faulthandler` has written to the shared memory."""
+        text = self._child.memory[POSITIONS_BYTES:].rstrip(b"\0").decode(errors="replace")
+        return _BELOW_THE_TASK.split(text)[0].replace("\n\n", "\n")
