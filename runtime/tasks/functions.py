@@ -19,7 +19,7 @@ from .application.sources import is_sourceless
 from .options import unwrapped
 from .scheduling.jobs import NUMBERS
 
-_IMMUTABLE_TYPES = NUMBERS | {str, bytes, ModuleType}
+_CONSTANT_TYPES = NUMBERS | {str, bytes, ModuleType}
 
 
 def captured(fn: Any) -> list[object] | None:
@@ -31,7 +31,7 @@ def captured(fn: Any) -> list[object] | None:
     expanded: set[int] = set()
     for value in found:  # grows while it is read
         value_type = value.__class__
-        if value_type in _IMMUTABLE_TYPES or value_type is CodeType or id(value) in expanded or _is_importable(value):
+        if value_type in _CONSTANT_TYPES or value_type is CodeType or id(value) in expanded or _is_importable(value):
             continue
         if value_type is not FunctionType or value.__closure__ or value.__dict__ or value.__kwdefaults__:
             return None

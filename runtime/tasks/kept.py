@@ -20,7 +20,7 @@ class ValueFetcher(Protocol):
         ...
 
     def closeness(self, node: str) -> int:
-        """Return a number that is the higher, the more directly this node can fetch from `node`."""
+        """Rank this node for fetching a value from `node`. The highest rank is used."""
         ...
 
     async def fetch(self, handle: str) -> Any:

@@ -76,7 +76,7 @@ class MapRun:
         self._taken_bytes = 0
         self._item_bytes = PAYLOAD_BYTES
         self._classes: Classes = {}
-        self._unpacked_items: deque[Any] = deque()
+        self._items_to_pack: deque[Any] = deque()
         self._room = asyncio.Event()
         self._feeder: asyncio.Task[None] | None = None
 
@@ -206,20 +206,19 @@ class MapRun:
     def read(self, items: Iterator[Any], most: int) -> list[Span]:
         """Read and pack up to `most` items, for `add`."""
         spans: list[Span] = []
-        unread = self._unpacked_items
-        if type(items) in _SEQUENCE_ITERATORS and not unread:
+        to_pack = self._items_to_pack
+        if type(items) in _SEQUENCE_ITERATORS and not to_pack:
             # Numbers need no packing, so a sequence of them becomes a span without any work for each item.
             values = list(itertools.islice(items, min(most, CHUNK_BYTES // PAYLOAD_BYTES)))
             if values and NUMBERS.issuperset(map(type, values)):
                 self.count += len(values)
                 return [Span(self.job, self, self.count - len(values), values)]
-            unread += values
+            to_pack += values
         deadline = monotonic() + READ_SECONDS
         size = 0
         try:
             for _ in range(most):
-                item = unread.popleft() if unread else next(items)
-                size += self._pack(item, spans)
+                size += self._pack(to_pack.popleft() if to_pack else next(items), spans)
                 if size >= CHUNK_BYTES or monotonic() > deadline:
                     break
         except StopIteration:

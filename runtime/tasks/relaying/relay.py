@@ -161,7 +161,7 @@ class Relay:
             result, size, _, _ = self.packing.argument(returned, {})
         except Exception as error:
             span.failures += 1
-            # The member retries all other failures itself.
+            # For all other failures, the member has already decided whether to retry.
             is_connection_lost = type(error) is Unreachable and not hasattr(error, "remote_traceback")
             if is_connection_lost and span.failures <= job.options.retries:
                 self._queue.appendleft(span)

@@ -21,7 +21,6 @@ from ..workers.execution import Order
 JOBS_CACHED = 128
 """How many jobs of `submit` are remembered. The cache is emptied when it is full."""
 
-
 FUNCTION_BYTES = 8192
 """A larger function becomes a file, which travels once per node. A smaller one is part of each chunk."""
 

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from collections import deque
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from ringcast.runtime.tasks.dispatch.mapping import length_of
-from ringcast.runtime.tasks.scheduling.backlog import STALL_SECONDS, Backlog
+from ringcast.runtime.tasks.scheduling.backlog import PREFER_SECONDS, STALL_SECONDS, Backlog, Chunk
 from ringcast.runtime.tasks.scheduling.capacity import Capacity, Demand, Hello, Quota, Resources, divide
-from ringcast.runtime.tasks.scheduling.jobs import Job, Span, TaskOptions
+from ringcast.runtime.tasks.scheduling.jobs import Group, Job, Span, TaskOptions
 from ringcast.runtime.tasks.scheduling.slots import Slots
 from ringcast.runtime.tasks.storage.files import Files
 from ringcast.system.hardware import hardware
@@ -55,6 +56,8 @@ def test_nodes_divide_their_machine(cores: int, configured: list[int | None], ex
         (Job("end of a long map", TaskOptions(), is_map=True, finished=1000, seconds=1e-6), 40, 40),
         (Job("floor", TaskOptions(), least=30), 40, 30),
         (Job("at most once", TaskOptions(retries=0), seconds=0.001, least=30), 1000, 1),
+        (Job("kept", TaskOptions(keep=True), seconds=0.001), 1000, 1),
+        (Job("counted", TaskOptions(group=Group(Quota(2), tasks_per_worker=5)), seconds=0.001), 1000, 1),
     ],
 )
 def test_chunk_sizes(job: Job, waiting: int, expected: int) -> None:
@@ -245,3 +248,29 @@ def test_a_map_calls_a_length_that_is_written_in_python_only_for_a_progress_disp
             return 3
 
     assert (length_of(Rows()), length_of(Rows(), is_wanted=True), length_of(range(5), Rows())) == (None, 3, 5)
+
+
+def test_a_lane_is_first_offered_only_to_the_holder_of_its_argument() -> None:
+    backlog = Backlog()
+    backlog.capacities = {"a": Capacity(ONE, {}), "b": Capacity(ONE, {})}
+    backlog.add(Span(Job("any", TaskOptions()), Discard(), 0, [0]), Demand(ONE, prefers="b"), 0.0)
+    assert [node for node, _ in backlog.offers(["a", "b"], 0.0)] == ["b"]
+    assert [node for node, _ in backlog.offers(["a", "b"], PREFER_SECONDS)] == ["a"]
+    assert not list(backlog.offers(["a", "b"], PREFER_SECONDS))
+
+
+def test_a_cancellation_affects_only_the_tasks_of_its_receiver() -> None:
+    job = Job("any", TaskOptions())
+    wanted = Span(job, Discard(), 0, [0, 1])
+    cancelled = Span(job, Discard(), 0, [2, 3, 4])
+    cancelled.receiver.is_cancelled = True
+
+    chunk = Chunk(job, deque([wanted, cancelled]), 0.0)
+    chunk.pop(1)
+    assert chunk.cancelled() == [[2, 5]]
+
+    backlog = Backlog()
+    backlog.add(wanted, Demand(ONE), 0.0)
+    backlog.add(cancelled, Demand(ONE), 0.0, is_first=True)
+    assert backlog.remove(backlog.lanes[0], only_cancelled=True) == [cancelled]
+    assert list(backlog.lanes[0].spans) == [wanted]

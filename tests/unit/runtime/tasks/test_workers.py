@@ -314,7 +314,7 @@ async def test_unread_results_count_with_their_real_size(
 ) -> None:
     monkeypatch.setattr(node._task_dispatcher(), "task_bytes", 40 * sys.getsizeof(value))
     async with node.tasks(on=Local()).map(work.echo, itertools.repeat(value)) as results:
-        await until(lambda: results._run.is_held)
+        await until(lambda: results._run.is_reader_behind)
         assert results._run.done <= 90  # the limit, and at most as much that was already under way
 
 
@@ -338,5 +338,5 @@ async def test_workers_share_the_hash_seed_of_their_generation(node: Node, monke
     await until(lambda: len(workers._workers) == 1)
     with pytest.raises(WorkerLost):
         await near.tasks(retries=1).submit(os._exit, 1)  # starting a worker ends the former fork server
-    assert len(workers._servers) == 1
+    assert len(workers._starters) == 1
     assert await kept == "text"
