@@ -271,8 +271,7 @@ class ScriptState:
 
     def set_class_state(self, set_state: Callable[..., None], cls: type, how: tuple[Any, ...]) -> None:
         """Fill in a class, unless it has the attributes already."""
-        has_stamp = len(how) >= 3 and how[2] is not None  # earlier releases send only two entries
-        if not has_stamp:
+        if len(how) < 3 or how[2] is None:  # it has no stamp; earlier releases send only two entries
             if cls not in self._classes:
                 set_state(cls, how)
             return

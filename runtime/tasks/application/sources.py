@@ -19,9 +19,9 @@ from types import CodeType, ModuleType
 from typing import Any, NamedTuple
 
 from ringcast._timing.clock import monotonic
-from ringcast.actors.naming import MAIN_MODULES
 from ringcast.interpreter.instructions import imports_in
 
+from ....actors.naming import MAIN_MODULES
 from ..importer import LOCAL, Sent
 
 FRESH_SECONDS = 1.0

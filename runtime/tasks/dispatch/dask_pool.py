@@ -12,9 +12,9 @@ from typing import Any, cast
 
 import cloudpickle
 
-from ringcast.actors.process_wide import process_wide_classes, reduce_process_wide
 from ringcast.errors import NOT_SENT, Unreachable
 
+from ....actors.process_wide import process_wide_classes, reduce_process_wide
 from ..scheduling.jobs import TaskOptions
 
 BATCH = "dask.local:batch_execute_tasks"

@@ -10,8 +10,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from ringcast.discovery.member import Member, View
-
+from ....discovery.member import Member, View
 from ...transport.rpc import TASKS
 from ..scheduling.capacity import REVISION, Capacity, Hello, divide
 from .channels import PIECE_BYTES, Channel, Channels

@@ -9,10 +9,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from ringcast.actors.messages import TIMEOUT_MAX
-from ringcast.actors.ref import CallOptions, UnknownRef, unknown_messages
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, NodeStopped, NotAllowed, Unreachable
 
+from ....actors.messages import TIMEOUT_MAX
+from ....actors.ref import CallOptions, UnknownRef, unknown_messages
 from ...transport import rpc
 from ..dispatch.dispatcher import Argument, Packing, UnfinishedMap
 from ..options import checked_options, declaration_of, name_of, unwrapped

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
-from ringcast.actors.supervision import Backoff
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, NodeStopped, NotAllowed, Unreachable, WorkerLost
 
+from ....actors.supervision import Backoff
 from ..dispatch.dask_pool import DiskShuffles
 from ..dispatch.dispatcher import Packing, UnfinishedMap
 from ..packing import Packer

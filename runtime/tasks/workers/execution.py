@@ -7,9 +7,9 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple, NoReturn, Protocol, cast
 
-from ringcast.actors.ref import UnknownRef
 from ringcast.errors import CodecError, Unreachable
 
+from ....actors.ref import UnknownRef
 from ..importer import Modules
 from ..packing import MissingModule, Packed, Packer
 from ..scheduling.jobs import FILE_BYTES, Classes, Payload
