@@ -8,6 +8,7 @@ import io
 import itertools
 import json
 import os
+import pickle
 import signal
 import sys
 import threading
@@ -312,6 +313,8 @@ async def test_progress_is_a_bar_on_a_terminal(node: Node, monkeypatch: pytest.M
 async def test_unread_results_count_with_their_real_size(
     node: Node, value: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # A str grows by its cached UTF-8 form when it is pickled, so an earlier run of this test would raise the limit.
+    value = pickle.loads(pickle.dumps(value))
     monkeypatch.setattr(node._task_dispatcher(), "task_bytes", 40 * sys.getsizeof(value))
     async with node.tasks(on=Local()).map(work.echo, itertools.repeat(value)) as results:
         await until(lambda: results._run.is_reader_behind)
