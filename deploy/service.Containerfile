@@ -6,5 +6,7 @@ COPY shop.py .
 ENV PYTHONUNBUFFERED=1
 USER 10001
 EXPOSE 8000/tcp 7400-7419/tcp 7400-7419/udp
-# The exec form, so that uvicorn gets SIGTERM, and the node can hand its actors over.
+# As pid 1, uvicorn would miss a SIGTERM while it imports the application. Later, it treats both signals alike.
+STOPSIGNAL SIGINT
+# The exec form, so that uvicorn gets the signal, and the node can hand its actors over.
 CMD ["uvicorn", "shop:app", "--host", "0.0.0.0", "--port", "8000", "--timeout-graceful-shutdown", "10"]
