@@ -39,6 +39,7 @@ _NOT_ABOUT_BEHAVIOUR = re.compile(
     r"tests/(faults|fuzz|project|released|swarm|typing|unit/(benchmarks|chaos))/"
     r"|tests/simulation/(?!jobs/|trees/)"
     r"|tests/test_"
+    r"|tests/windows/test_installing\.py"  # it builds the repository, and is now in project/
     r"|tests/integration/test_benchmarks\.py"
 )
 _RIGS = "benchmarks/", "tests/faults/", "tests/chaos/", "tests/hostile/", "tests/upgrade/", "tests/namespaces.py"
