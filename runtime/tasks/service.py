@@ -76,11 +76,11 @@ class TaskService:
     def is_current(self) -> bool:
         """Whether the node runs on the caller's event loop."""
         host = self._host
-        return host.ended is None and host.classes.view is not None and host.loop is running_loop()
+        return host.ended is None and host.view is not None and host.loop is running_loop()
 
     def closeness(self, node: str) -> int:
         """Return 2 if this node is `node`, 1 if it can fetch from it, and otherwise 0."""
-        can_fetch = node in self._host.classes.members and self._hello.allows_pickle and not self._trust.is_limited
+        can_fetch = node in self._host.members and self._hello.allows_pickle and not self._trust.is_limited
         return 2 if node == self._host.node_id else int(can_fetch)
 
     def dispatcher(self) -> Dispatcher:
@@ -179,14 +179,14 @@ class TaskService:
 
             if self._trust.is_limited:
                 raise NotAllowed(f"node {host.node_id} has a limited credential: it runs no tasks and keeps no values")
-            assert host.classes.view is not None, "only members use tasks"
+            assert host.view is not None, "only members use tasks"
             codec = self._make_codec()
             self._engine = Engine(host, self._calls, codec, self._hello, self._config.task_bytes, self._data_dir)
-            self._engine.install(host.classes.view)
+            self._engine.install(host.view)
             if host.is_leaving:
                 self._engine.runner.leave()
         return self._engine
 
     async def _deliver(self, node: str, session: str, offset: int, piece: bytes) -> bool:
         """Take a piece of a member's channel. The first one starts this node's engine."""
-        return node in self._host.classes.members and self._started().channels.receive(node, session, offset, piece)
+        return node in self._host.members and self._started().channels.receive(node, session, offset, piece)

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ringcast.actors.actor import Actor, ActorType, actor_type
-from ringcast.actors.naming import received_classes, travels_by_value
+from ....actors.actor import Actor, ActorType, actor_type
+from ....actors.naming import received_classes, travels_by_value
 
 
 def stored_name(actor: ActorType) -> str:

@@ -13,11 +13,10 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Any
 
-from ringcast.actors.actor import Actor, imported_type
-from ringcast.actors.naming import NAME_MAX
-from ringcast.actors.ref import ActorRef
-from ringcast.discovery.member import MACHINE
-
+from ....actors.actor import Actor, imported_type
+from ....actors.naming import NAME_MAX
+from ....actors.ref import ActorRef
+from ....discovery.member import MACHINE
 from ...codec.codec import Codec
 from .class_names import by_value_class
 

@@ -195,9 +195,7 @@ def through_members(host: HostServices, calls: NodeCalls, codec: Codec) -> Send:
         sealed = codec.pack([args, kwargs])
         number = next(numbers)
         members = [
-            member
-            for member in host.classes.members.values()
-            if rpc.RUN_TASK.is_offered_by(member) and not member.leaving
+            member for member in host.members.values() if rpc.RUN_TASK.is_offered_by(member) and not member.leaving
         ]
         trusted = [member for member in members if member.has_secret]
         for member in trusted or members:

@@ -21,24 +21,16 @@ import bisect
 from collections import deque
 from collections.abc import Callable, Container, Iterable
 from functools import cached_property
-from typing import NamedTuple
 
 from ..history.format import TakenPatch
 from ..history.records import StepRecord
 from .active_step import ActiveStep
 from .deviations import describe
 from .placeholder import Placeholder
-from .run_host import RunHost
+from .run_host import RunHost, Suspect
 
 PLACEHOLDER_USES_MAX = 10_000
 """Ends a look-ahead in a loop that only a real result would end. Each recorded step allows some more."""
-
-
-class Suspect(NamedTuple):
-    """A new step at which the handler has arrived, where the history has another step after a patch."""
-
-    recorded: StepRecord
-    new: StepRecord
 
 
 class RollbackGuard:

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from ..history.event_feed import EventFeed
     from ..history.records import RunExtras, StepRecord
     from ..history.unsaved_steps import UnsavedSteps
-    from .suspects import Suspect
 
 Change = Callable[[], object]
 """A function that adds something to the actor's open transaction. After a failed write it is called again."""
@@ -26,6 +25,13 @@ class ExecutionProgress(NamedTuple):
 
     steps: frozenset[str]
     last_order: int
+
+
+class Suspect(NamedTuple):
+    """A new step at which the handler has arrived, where the history has another step after a patch."""
+
+    recorded: StepRecord
+    new: StepRecord
 
 
 @dataclass(slots=True)
