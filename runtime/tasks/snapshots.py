@@ -53,7 +53,7 @@ def tasks_without_node(backlog: Backlog, lent_slots: int) -> list[TasksWithoutNo
     now = monotonic()
     found: list[TasksWithoutNode] = []
     for lane in backlog.lanes.values():
-        if backlog.able(lane.demand):
+        if backlog.eligible_nodes(lane.demand):
             continue
         reason = backlog.missing(lane.demand)
         if lent_slots and lane.demand.needs.slots:

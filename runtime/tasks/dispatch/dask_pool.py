@@ -31,9 +31,9 @@ _ADVICE = 'compute it again, or shuffle without files: dask.config.set({"datafra
 class DiskShuffles:
     """The node on which each of a submitter's disk shuffles runs."""
 
-    def __init__(self, able: Callable[[TaskOptions], list[str]]) -> None:
-        """`able` returns the nodes that can run tasks with some options, the preferred one first."""
-        self._able = able
+    def __init__(self, eligible_nodes: Callable[[TaskOptions], list[str]]) -> None:
+        """`eligible_nodes` returns the nodes that can run tasks with some options, the preferred one first."""
+        self._eligible_nodes = eligible_nodes
         self._nodes: dict[bytes, str | None] = {}
         """The node of each shuffle's folder, oldest first; None if that node was lost."""
 
@@ -47,9 +47,9 @@ class DiskShuffles:
         pickles = [task[1] for task in batch if type(task[1]) is bytes and _LIBRARY in task[1]]
         if not pickles:
             return options
-        able = self._able(options)
+        eligible = self._eligible_nodes(options)
         nodes = self._nodes
-        preferred = able[0] if able else None
+        preferred = eligible[0] if eligible else None
         folders = [folder for pickled in pickles for folder in _FOLDER.findall(pickled)]
         if not folders:  # the task that creates a folder, and removes it in the end
             return options._replace(node=preferred)

@@ -139,7 +139,7 @@ class Backlog:
             lane.spans.append(span)
         self._update_counts(lane, span, len(span.payloads))
 
-    def able(self, demand: Demand) -> list[str]:
+    def eligible_nodes(self, demand: Demand) -> list[str]:
         """Return the members that are to run tasks with this demand."""
         suitable = self.suitable(demand)
         lane = self._by_demand.get(demand)
@@ -168,7 +168,7 @@ class Backlog:
     def width(self, demand: Demand) -> int:
         """Return how many such tasks the cluster can run at once; at least 1."""
         capacities = self.capacities
-        width = max(1, sum(capacities[node].resources.fits(demand.needs) for node in self.able(demand)))
+        width = max(1, sum(capacities[node].resources.fits(demand.needs) for node in self.eligible_nodes(demand)))
         return width if demand.quota is None else int(min(width, demand.quota.most))
 
     def offers(self, nodes: Iterable[str], now: float) -> Iterator[tuple[str, Lane]]:
@@ -179,7 +179,7 @@ class Backlog:
             without_offer = [node for node in nodes if node not in lane.offered]
             if not without_offer:
                 continue
-            candidates = self.able(lane.demand)
+            candidates = self.eligible_nodes(lane.demand)
             preferred = lane.demand.prefers
             if preferred is not None and preferred in candidates and now < lane.since + PREFER_SECONDS:
                 candidates = [preferred]
@@ -193,7 +193,7 @@ class Backlog:
         lane = self.lanes.get(number)
         if lane is None:
             return None
-        may_take = node in self.able(lane.demand) and not lane.demand.is_over_quota
+        may_take = node in self.eligible_nodes(lane.demand) and not lane.demand.is_over_quota
         spans = self._fill_chunk(lane) if may_take else None
         if not spans:
             lane.offered.pop(node, None)
@@ -272,7 +272,7 @@ class Backlog:
 
     def is_refused(self, demand: Demand) -> bool:
         """Return whether members suit a demand, but all of them refuse its tasks."""
-        return not self.able(demand) and any(itertools.starmap(demand.suits, self.capacities.items()))
+        return not self.eligible_nodes(demand) and any(itertools.starmap(demand.suits, self.capacities.items()))
 
     def missing(self, demand: Demand) -> str:
         """Say what no member has."""

@@ -48,10 +48,10 @@ class CodeNotices:
         if not backlog.other_apps:
             return
         for lane in backlog.lanes.values():
-            able = backlog.able(lane.demand)
-            if self._roster.awaited.issuperset(able):
+            eligible = backlog.eligible_nodes(lane.demand)
+            if self._roster.awaited.issuperset(eligible):
                 continue  # the members that have not answered yet may turn out to have other code too
-            for node in set(backlog.suitable(lane.demand)).difference(able):
+            for node in set(backlog.suitable(lane.demand)).difference(eligible):
                 self._warn_of_apps(node, _PASSED_OVER)
 
     def warn_if_code_differs(self, node: str) -> None:

@@ -207,7 +207,7 @@ class Submitter:
 
     def _nodes_for(self, options: TaskOptions) -> list[str]:
         """Return the members that can run a function with these options, this node first."""
-        nodes = self.backlog.able(self._demand(Job("", options)))
+        nodes = self.backlog.eligible_nodes(self._demand(Job("", options)))
         return sorted(nodes, key=lambda node: node != self._roster.me)
 
     def _queue(self, span: Span, now: float, *, is_first: bool = False) -> None:
@@ -227,7 +227,7 @@ class Submitter:
         demand = self._demand(job)
         if (span.holds or job.holds or group) and _has_proxy(span):
             demand = demand._replace(only=self._roster.me)
-            if not self.backlog.able(demand):
+            if not self.backlog.eligible_nodes(demand):
                 span.fail(CodecError(f"task {job.name} {_PROXY_REFUSED}"))
                 return
         if span.prefers or span.refusals:
@@ -305,7 +305,7 @@ class Submitter:
         elif backlog.is_refused(lane.demand):
             for span in backlog.remove(lane):
                 span.fail(_refusal_of(span))
-        elif now >= lane.since + WARN_SECONDS and not lane.has_warned and not backlog.able(lane.demand):
+        elif now >= lane.since + WARN_SECONDS and not lane.has_warned and not backlog.eligible_nodes(lane.demand):
             lane.has_warned = True
             self._log.warning(
                 "tasks wait for a node that can run them",

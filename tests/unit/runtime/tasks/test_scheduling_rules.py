@@ -104,7 +104,7 @@ def test_a_quota_holds_back_offers_and_chunks_until_one_has_ended() -> None:
 def test_a_node_of_an_earlier_release_gets_no_task_with_an_initializer() -> None:
     backlog, demand = Backlog(), Demand(ONE, needs_current=True)
     backlog.capacities = {"earlier": Capacity(ONE, {}, is_current=False)}
-    assert (backlog.able(Demand(ONE)), backlog.able(demand)) == (["earlier"], [])
+    assert (backlog.eligible_nodes(Demand(ONE)), backlog.eligible_nodes(demand)) == (["earlier"], [])
     assert "runs initializers" in backlog.missing(demand)
 
 
@@ -217,8 +217,12 @@ def test_a_member_with_other_code_gets_only_what_no_other_can_run() -> None:
     backlog = Backlog()
     backlog.capacities = {"new": Capacity(ONE, {}), "old": Capacity(ONE, {"gpu": "yes"})}
     backlog.other_apps = {"old": ["shop"]}
-    assert (backlog.able(Demand(ONE)), backlog.width(Demand(ONE))) == (["new"], 1)
-    assert backlog.able(Demand(ONE, (("gpu", "yes"),))) == backlog.able(Demand(ONE, refused_by=("new",))) == ["old"]
+    assert (backlog.eligible_nodes(Demand(ONE)), backlog.width(Demand(ONE))) == (["new"], 1)
+    assert (
+        backlog.eligible_nodes(Demand(ONE, (("gpu", "yes"),)))
+        == backlog.eligible_nodes(Demand(ONE, refused_by=("new",)))
+        == ["old"]
+    )
 
 
 def test_an_application_differs_unless_a_node_has_the_same_or_says_that_it_has_none() -> None:
@@ -236,9 +240,9 @@ def test_a_member_with_other_code_gets_the_tasks_that_the_others_leave_waiting()
     for demand in (free, held):
         backlog.add(Span(Job("any", TaskOptions()), Discard(), 0, [0, 1]), demand, 0.0)
     backlog.find_stalls(STALL_SECONDS - 1)
-    assert backlog.able(free) == ["new"]
+    assert backlog.eligible_nodes(free) == ["new"]
     backlog.find_stalls(STALL_SECONDS)
-    assert (backlog.able(free), backlog.able(held)) == (["new", "old"], ["new"])
+    assert (backlog.eligible_nodes(free), backlog.eligible_nodes(held)) == (["new", "old"], ["new"])
     assert backlog.take(0, "old", STALL_SECONDS) is not None
 
 
