@@ -49,7 +49,7 @@ class LookAheadState:
     """
 
     guess: bool | None = True
-    suspects: dict[str, Suspect] = field(default_factory=dict[str, "Suspect"])
+    suspects: dict[str, Suspect] = field(default_factory=dict[str, Suspect])
     reached: set[str] = field(default_factory=set[str])
     passed: set[str] = field(default_factory=set[str])
     doubtful: set[str] = field(default_factory=set[str])
