@@ -129,6 +129,11 @@ async def with_save_between_steps(actor: Any) -> None:
     await actor.context.save()
 
 
+async def with_node_id(actor: Any) -> None:
+    actor.context.log.info("purchase begins", at=actor.context.node_id)
+    await ORIGINAL(actor)
+
+
 async def with_early_round(actor: Any) -> None:
     await actor.context.continue_as_new()
 
@@ -182,6 +187,14 @@ async def test_a_rollback_is_told_from_a_removed_patch(new: Code, kind: str) -> 
         await steps("debit" if await actor.context.patched("provider") else "charge", "paid")(actor)
 
     assert [group.kind for group in (await checked(new, old=patched)).findings] == [kind]
+
+
+@simulated
+@pytest.mark.parametrize("mode", ["default", "strict"])
+async def test_a_run_that_reads_its_node_id_is_no_finding(mode: str) -> None:
+    report = await checked(with_node_id, mode, old=with_node_id)
+    assert [problem.kind for _, problem in report.problems] == ["unchecked"]
+    assert report.exit_code == 0
 
 
 @simulated
