@@ -47,17 +47,23 @@ class ClassIntake:
         return self._limit.load
 
     def __enter__(self) -> None:
-        self._limit.begin_wait()
+        self._limit.load += 1
 
     def __exit__(self, *_: object) -> None:
-        self._limit.end_wait()
+        self._limit.load -= 1
         if self._held:
             self._release_soon()
+
+    def served(self, *, has_time_to_spare: bool) -> None:
+        """Count a turn that has got a connection; see `LoadLimit.served`."""
+        if self._is_review_scheduled:  # Otherwise no work is held, and none needs extra room.
+            self._limit.served(has_time_to_spare=has_time_to_spare)
 
     def try_admit(self) -> bool:
         """Admit one piece of work if there is room and none is held. Return whether it may start."""
         if self._held or self._limit.room <= 0 or not self._burst_left:
             return False
+        self._limit.admit()
         self._burst_left -= 1
         if not self._burst_left:
             self._release_soon()
@@ -103,6 +109,7 @@ class ClassIntake:
                 if not self._held:
                     break
                 start = self._held.pop()
+                self._limit.admit()
                 start()
         finally:
             self._is_release_scheduled = False

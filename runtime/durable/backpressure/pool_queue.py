@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from ringcast._timing.clock import monotonic
 
 from .intake import ClassIntake
-from .rules import FairQueue
+from .rules import ConnectWindow, FairQueue
 
 SLOTS = 4
 """The stored turns in a pool's own queue. Taking a connection may need a round trip, so one would be too few."""
@@ -51,6 +51,13 @@ class StoredTurn:
     timeout: float | None = None
     has_slot: asyncio.Event = field(default_factory=asyncio.Event)
 
+    def served(self, waited: float) -> None:
+        """Tell its classes that it has got a connection after so many seconds."""
+        # The load may have doubled since it joined the queue, and would now double again.
+        has_time_to_spare = self.timeout is None or 4 * waited < self.timeout
+        for intake in self.intakes:
+            intake.served(has_time_to_spare=has_time_to_spare)
+
 
 class _PoolLane:
     """Some slots, and the turns that wait for them. Classes take turns."""
@@ -79,6 +86,7 @@ class _PoolQueue:
 
     def __init__(self) -> None:
         self.size = 0
+        self.window = ConnectWindow()
         self._callers = 0
         self._normal = _PoolLane(SLOTS)
         self._urgent = _PoolLane(URGENT_SLOTS)
@@ -106,7 +114,7 @@ class _PoolQueue:
             self._advance()
 
     def _advance(self) -> None:
-        extra_slots = self._callers // CALLERS_PER_EXTRA_SLOT
+        extra_slots = self._callers // CALLERS_PER_EXTRA_SLOT + self.window.size
         self._urgent.fill_slots(extra_slots)
         self._normal.fill_slots(extra_slots)
         if self._normal.waiting and not self._is_check_scheduled:
@@ -137,6 +145,7 @@ class PoolQueues:
         if queue is None:
             queue = self._queues[id(pool)] = _PoolQueue()
         queue.join(turn)
+        began = monotonic()
         try:
             async with contextlib.AsyncExitStack() as waiting:
                 if turn is not None:
@@ -144,10 +153,14 @@ class PoolQueues:
                         await waiting.enter_async_context(asyncio.timeout(turn.timeout))
                     for intake in turn.intakes:
                         waiting.enter_context(intake)
-                        intake.at_pool[turn] = monotonic()
+                        intake.at_pool[turn] = began
                         waiting.callback(intake.at_pool.pop, turn)
                     await turn.has_slot.wait()
+                asked_at = monotonic()
                 yield
+                queue.window.connected(monotonic() - asked_at)
+                if turn is not None:
+                    turn.served(monotonic() - began)
         finally:
             queue.leave(turn)
             if not queue.size:

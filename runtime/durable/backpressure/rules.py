@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from collections.abc import Hashable, Iterator
 from typing import Generic, TypeVar
@@ -11,15 +12,26 @@ T = TypeVar("T")
 LOAD_MAX = 128
 """The load at which a class's work is held. It is enough to fill the store's batches and to keep a pool busy."""
 
-EXTRA_PER_ROUND = 16
-"""How much more is admitted each time that the whole load has been served once, and has all come back."""
+EXTRA_LEAST = 16
+EXTRA_MAX = 1024
+"""The least and the most work that is admitted beyond the limit after a round without progress."""
+
+PROGRESS = 1 / 8
+"""A round has made progress if this fraction of `LOAD_MAX` has left the load, by finishing or by going to sleep."""
+
+QUEUEING = 1.25
+"""A turn has queued for its connection if it took this many times as long as the quickest."""
 
 
 class LoadLimit:
     """The limit on one class's load.
 
     A fixed limit could deadlock: the admitted workflows may be polling a table for the result of work that is held. So
-    the limit rises slowly while nothing finishes. It never rises while the load is falling, however slowly.
+    extra work is admitted while nothing finishes. In a *round*, the pool serves the whole load once. If it has all come
+    back, the load may double, so that the polls cost about as much as starting the work for which they wait.
+
+    Workflows with many steps look the same until the first of them ends. Their load therefore depends on the number of
+    their steps, but not on the size of the backlog.
 
     Attributes:
         load: The pieces of work that are waiting for the store or for a connection.
@@ -27,45 +39,73 @@ class LoadLimit:
 
     def __init__(self) -> None:
         self.load = 0
-        self._extra = 0
-        self._load_at_review = 0
-        self._served_since_review = 0
-        self._has_had_room = False
+        self.reset()
 
     @property
     def room(self) -> int:
-        """How much more work may be admitted. It is negative if the load is above the limit."""
-        return LOAD_MAX + self._extra - self.load
+        """How much more work may be admitted."""
+        return max(LOAD_MAX - self.load, self._extra)
 
-    def begin_wait(self) -> None:
-        """Add a piece of work to the load."""
-        self.load += 1
-
-    def end_wait(self) -> None:
-        """Remove a piece of work from the load. A workflow comes back with its next step."""
-        self.load -= 1
-        self._served_since_review += 1
-        if self.room > 0:
+    def admit(self) -> None:
+        """Count a piece of work for which there was room."""
+        if self._extra:
+            self._extra -= 1
+        else:
             self._has_had_room = True
+        self._load_without_progress += 1
+
+    def served(self, *, has_time_to_spare: bool) -> None:
+        """Count a turn that has got a connection, and whether it could have waited much longer."""
+        self._may_double = self._may_double and has_time_to_spare
+        self._left_in_round -= 1
+        if self._left_in_round:
+            return
+        if self._load_without_progress - self.load < PROGRESS * LOAD_MAX:
+            self._extra = min(self.load, EXTRA_MAX if self._may_double else EXTRA_LEAST)
+        else:
+            self._extra = 0
+        self._begin_round()
 
     def reset(self) -> None:
-        """Return to the usual limit, and begin a period of observation."""
+        """Return to the usual limit, and begin to observe the load."""
         self._extra = 0
+        self._begin_round()
         self._begin_period()
 
     def review(self) -> None:
-        """Adjust the limit. Call this at regular intervals while work is held."""
-        if self._has_had_room or self.room > 0 or self.load < self._load_at_review:
-            self._extra = max(self._extra - 1, 0)
-        else:
-            trickle = 1 + EXTRA_PER_ROUND * self._served_since_review // self.load
-            self._extra = self.load + trickle - LOAD_MAX
+        """Admit one piece at a standstill, in which no round ends. Call this regularly while work is held."""
+        if not self._has_had_room and self.load >= self._load_at_review:
+            self._extra = max(self._extra, 1)
         self._begin_period()
+
+    def _begin_round(self) -> None:
+        self._left_in_round = max(self.load + self._extra, LOAD_MAX)
+        self._load_without_progress = self.load
+        self._may_double = True
 
     def _begin_period(self) -> None:
         self._load_at_review = self.load
-        self._served_since_review = 0
         self._has_had_room = False
+
+
+class ConnectWindow:
+    """How many more stored turns may ask a pool at once, because they wait for the network and not for each other.
+
+    Without it, a pool that opens or checks a connection for each transaction would stay almost unused. As in TCP Vegas,
+    the window grows for as long as that does not lengthen the wait.
+    """
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._quickest = math.inf
+
+    def connected(self, seconds: float) -> None:
+        """Record how long the pool has taken to give out a connection."""
+        self._quickest = min(self._quickest, seconds)
+        if seconds < QUEUEING * self._quickest:
+            self.size = min(self.size + 1, LOAD_MAX)
+        else:
+            self.size = max(self.size - 1, 0)
 
 
 class FairQueue(Generic[T]):

@@ -126,6 +126,7 @@ class OutboxDispatcher:
         channel_id = channel_id_of(row, target)
         backoff = self._new_backoff()
         unavailable_calls = 0
+        last_at_start = next(reversed(channel), 0)
         while channel:
             # Decide how to try the oldest message. A node that gave no answer and has left the cluster has crashed.
             # The attempt says whether the target is to give the message up: if it raises, or without running it.
@@ -171,6 +172,11 @@ class OutboxDispatcher:
                     channel.running_since = None
                 elif not channel.running_since:
                     channel.running_since = sent_at
+                # A newer message must not overtake paused channels, or actors that keep sending would starve them.
+                is_newer = next(iter(channel), 0) > last_at_start
+                if report.delivered and is_newer and self._relay.paused.has_queue_for(target):
+                    self._pause_channel(target, channel, was_held=False)
+                    return
                 continue
             if outbox.is_closed:
                 break

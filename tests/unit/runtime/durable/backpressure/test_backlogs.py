@@ -52,6 +52,8 @@ class Shop:
     activated: set[Any] = field(default_factory=set[Any])
     timeouts: int = 0
     asks: int = 0
+    connections: int = CONNECTIONS
+    seconds_to_connect: float = 0
 
 
 shop = Shop()
@@ -78,7 +80,7 @@ class ConnectionPool:
     """One node's connections, which are given out in order."""
 
     def __init__(self) -> None:
-        self._free = asyncio.Semaphore(CONNECTIONS)
+        self._free = asyncio.Semaphore(shop.connections)
 
     async def session(self) -> PooledSession:
         try:
@@ -86,6 +88,8 @@ class ConnectionPool:
         except asyncio.CancelledError:
             shop.timeouts += 1
             raise
+        if shop.seconds_to_connect:
+            await asyncio.sleep(shop.seconds_to_connect)
         return PooledSession(self._free)
 
 
@@ -182,6 +186,18 @@ class Order(Ledger, name="backlogs.Order", idle_after=1):
 
     async def book_regularly(self) -> None:
         await self.context.remind("regular", Every(20, misfire="skip"), self.book)
+
+    async def meet_by_reminder(self) -> None:
+        await self.book()
+        await self.context.remind("poll", Every(0.5), self.query)
+
+    async def meet_by_message(self) -> None:
+        await self.book()
+        await self.context.send(self.context.ref(Order, self.context.key).poll)
+
+    async def poll(self) -> None:
+        await self.query()
+        await self.context.send(self.context.ref(Order, self.context.key).poll)
 
     async def hang(self) -> None:
         await asyncio.sleep(20)
@@ -306,6 +322,25 @@ async def test_runs_that_poll_for_each_other_all_start() -> None:
     async with open_shop() as c:
         await send(c, [c.ref(Order, key).meet for key in range(40)], 40)
         await c.until(lambda: len(booked()) == 40, 40, "the start of every run")
+
+
+@pytest.mark.parametrize(("shape", "arguments"), [("meet", [120]), ("meet_by_reminder", []), ("meet_by_message", [])])
+@simulated
+async def test_polls_do_not_crowd_out_the_work_for_which_they_wait(shape: str, arguments: list[int]) -> None:
+    async with open_shop() as c:
+        await send(c, [getattr(c.ref(Order, key), shape) for key in range(120)], *arguments)
+        without_polls = 120 * SECONDS_PER_ROW / CONNECTIONS
+        await c.until(lambda: len(booked()) == 120, 3 * without_polls, "the start of all work")
+
+
+@simulated
+async def test_a_large_pool_is_used_although_connecting_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringcast.runtime.durable.backpressure.rules.LOAD_MAX", 128)
+    shop.connections = 100
+    shop.seconds_to_connect = 0.2
+    async with open_shop() as c:
+        await c.ref(Ledger, -1).send_all(list(range(100)), "book")
+        await c.until(lambda: len(booked()) == 100, 2, "the end of the backlog")
 
 
 @simulated

@@ -2,23 +2,37 @@
 
 from __future__ import annotations
 
-from ringcast.runtime.durable.backpressure.rules import EXTRA_PER_ROUND, LOAD_MAX, FairQueue, LoadLimit
+import pytest
+
+from ringcast.runtime.durable.backpressure.rules import (
+    EXTRA_LEAST,
+    EXTRA_MAX,
+    LOAD_MAX,
+    ConnectWindow,
+    FairQueue,
+    LoadLimit,
+)
 
 
 def limit_with(load: int) -> LoadLimit:
     limit = LoadLimit()
-    for _ in range(load):
-        limit.begin_wait()
+    limit.load = load
     limit.reset()
     return limit
 
 
+def fill(limit: LoadLimit) -> None:
+    while limit.room > 0:
+        limit.admit()
+        limit.load += 1
+
+
 def test_slow_progress_admits_no_more_than_has_finished() -> None:
     limit = limit_with(LOAD_MAX + 10)
-    for _ in range(50):
-        limit.end_wait()
-        while limit.room > 0:
-            limit.begin_wait()
+    for _ in range(3 * LOAD_MAX):
+        limit.served(has_time_to_spare=True)
+        limit.load -= 1
+        fill(limit)
         limit.review()
     assert (limit.load, limit.room) == (LOAD_MAX, 0)
 
@@ -28,16 +42,36 @@ def test_a_standstill_admits_one_at_each_review() -> None:
     for _ in range(3):
         limit.review()
         assert limit.room == 1
-        limit.begin_wait()
+        fill(limit)
 
 
-def test_work_that_always_comes_back_admits_more_with_each_round() -> None:
-    limit = limit_with(2 * LOAD_MAX)
-    for _ in range(3 * limit.load):
-        limit.end_wait()
-        limit.begin_wait()
-    limit.review()
-    assert limit.room == 1 + 3 * EXTRA_PER_ROUND
+@pytest.mark.parametrize(
+    ("load", "has_time_to_spare", "after_three_rounds"),
+    [
+        (LOAD_MAX, True, 8 * LOAD_MAX),
+        (LOAD_MAX, False, LOAD_MAX + 3 * EXTRA_LEAST),
+        (EXTRA_MAX, True, 4 * EXTRA_MAX),
+    ],
+)
+def test_work_that_always_comes_back_admits_more_with_each_round(
+    load: int, has_time_to_spare: bool, after_three_rounds: int
+) -> None:
+    limit = limit_with(load)
+    for _ in range(3):
+        for _ in range(limit.load):
+            limit.served(has_time_to_spare=has_time_to_spare)
+        fill(limit)
+    assert limit.load == after_three_rounds
+
+
+def test_the_window_closes_when_turns_queue_for_connections() -> None:
+    window = ConnectWindow()
+    for _ in range(10):
+        window.connected(0.05)
+    assert window.size == 10
+    for _ in range(20):
+        window.connected(0.1)
+    assert window.size == 0
 
 
 def test_groups_take_turns_and_keep_their_order() -> None:
