@@ -122,6 +122,9 @@ class Cell(CellState):
                 return value
             remainder = resumed(runner.pump, DONE, runner)  # gives the handler's result when it is awaited
 
+        if host.turn_queue.is_timing:  # at once, or a whole flood of calls would start before the first is counted
+            host.turn_queue.costs.begin_turn(self, envelope, number, has_suspended=True)
+
         # Wake the runner to finish the turn.
         if envelope.message.is_side:  # a reader holds the actor only during its first step
             side_runner.add(self, number, envelope, runner.task)

@@ -57,7 +57,7 @@ class OverloadDiagnosis:
         has_rejected = self.rejected > self._rejected_at_review
         self._reviewed_at = now
         self._rejected_at_review = self.rejected
-        if not (is_busy or has_rejected):
+        if not (is_busy or has_rejected) or not elapsed:
             return
 
         report: OverloadReport = OverloadReport(

@@ -101,7 +101,7 @@ def _tracking_factory(inner: Any) -> Callable[..., Any]:
         else:
             if turn is not None and is_coroutine:
                 turn_queue = turn.cell.host.turn_queue
-                if turn_queue.line is not None:  # the node is overloaded, and measures what its turns cost
+                if turn_queue.is_timing:  # the node may be overloaded, and measures what its turns cost
                     coro = turn_queue.costs.time_part(turn.cell, turn.envelope, turn.number, coro)
                 coro = GuardedCoroutine(coro, turn.cell, is_writing=not turn.envelope.message.options.read_only)
             task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)

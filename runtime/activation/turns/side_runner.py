@@ -85,10 +85,9 @@ async def run(
         else:
             running = begun or cell.run_handler(envelope)
             turn_queue = cell.host.turn_queue
-            if turn_queue.line is not None:
-                timed = turn_queue.costs.time_turn if begun is None else turn_queue.costs.time_part
-                running = timed(cell, envelope, turn, running)
-            elif not number % PROBE_EVERY:
+            if turn_queue.is_timing:
+                running = turn_queue.costs.time_turn(cell, envelope, turn, running, has_begun=begun is not None)
+            if not number % PROBE_EVERY:
                 turn_queue.probe(envelope)
             value = await running
             if reply_to is not None:

@@ -39,7 +39,14 @@ class LoadLimit:
 
     def __init__(self) -> None:
         self.load = 0
-        self.reset()
+        self._extra = 0
+        """The admissions that are left regardless of the limit."""
+        self._left_in_round = LOAD_MAX
+        self._load_without_progress = 0
+        """What the load would be if nothing had left it in this round."""
+        self._may_double = True
+        self._load_at_review = 0
+        self._has_had_room = False
 
     @property
     def room(self) -> int:

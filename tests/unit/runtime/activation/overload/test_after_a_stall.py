@@ -1,4 +1,4 @@
-"""A stall or a burst makes a node time and pace its turns. If it has capacity to spare, its callers hardly notice."""
+"""A stall or a burst makes a node time its turns. If it has capacity to spare, its callers hardly notice."""
 
 from __future__ import annotations
 
@@ -70,6 +70,16 @@ async def test_calls_start_at_once_soon_after_a_single_stall() -> None:
     async def calls(node: Node) -> None:
         await stall(node)
         await asyncio.sleep(0.3)
+        await asyncio.gather(*(using(node.ref(Desk, key), timeout=1).serve(0.9, 0) for key in range(300)))
+
+    async with cluster(1) as c:
+        await c.node(0).run(calls)
+
+
+@simulated
+async def test_a_fan_out_that_only_waits_is_not_paced_after_a_burst() -> None:
+    async def calls(node: Node) -> None:
+        await burst(node)
         await asyncio.gather(*(using(node.ref(Desk, key), timeout=1).serve(0.9, 0) for key in range(300)))
 
     async with cluster(1) as c:

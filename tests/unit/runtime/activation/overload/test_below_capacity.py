@@ -1,0 +1,70 @@
+"""Uneven calls are neither paced nor rejected while the event loop has time for all of them."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+
+from benchmarks.overload.goodput import Desk, Trial, Workload
+from ringcast import CallTimeout, Node, using
+from ringcast.runtime.activation.overload.demand import LoopDemand
+from ringcast.testing import cluster, run, simulated
+
+MEAN_COST = 0.01
+
+
+async def count_timeouts(node: Node, load: float, wait: float, costs: list[float]) -> int:
+    """Make calls at random times. A rejection raises."""
+
+    async def times_out(key: int, arrival: float, cost: float) -> bool:
+        await asyncio.sleep(arrival)
+        try:
+            await using(node.ref(Desk, key), timeout=1).serve(wait, cost)
+        except CallTimeout:
+            return True
+        return False
+
+    rng = random.Random(1)
+    arrivals = sorted(rng.uniform(0, sum(costs) / load) for _ in costs)
+    return sum(await asyncio.gather(*map(times_out, range(len(costs)), arrivals, costs)))
+
+
+@pytest.mark.parametrize(("is_remote", "seed"), [(False, 1), (False, 2), (True, 3)])
+@simulated
+async def test_uneven_calls_with_long_awaits_are_not_rejected(is_remote: bool, seed: int) -> None:
+    costs = [9.1 * MEAN_COST] * 80 + [0.1 * MEAN_COST] * 720
+    random.Random(seed).shuffle(costs)
+    async with cluster(1) as c:
+        caller = await c.add(hosts=[]) if is_remote else c.node(0)
+        await c.settled()
+        timeouts = await caller.run(lambda node: count_timeouts(node, 0.8, 0.3, costs))
+    assert timeouts <= 0.02 * len(costs)
+
+
+@pytest.mark.parametrize(
+    ("workload", "load"),
+    [(Workload(turn=MEAN_COST, is_remote=True), 0.9), (Workload(turn=MEAN_COST, wait=0.02), 0.85)],
+)
+def test_other_work_in_each_iteration_causes_no_rejections(workload: Workload, load: float) -> None:
+    trial = Trial(workload, load, other_work=0.005, burst=10, calm=4)
+    assert run(trial.measure) == (1, 1)
+
+
+def test_unused_time_absorbs_a_bunch_of_calls_but_not_a_lasting_excess() -> None:
+    demand = LoopDemand(now=0)
+    demand.add(1.8, now=100, turn_share=1)
+    assert not demand.is_excessive
+    demand.add(1.8, now=101, turn_share=1)
+    assert demand.is_excessive
+
+
+@pytest.mark.parametrize(("turn_share", "is_still_paced"), [(1, False), (0.5, True)])
+def test_pacing_ends_soon_after_a_flood_of_any_size(turn_share: float, is_still_paced: bool) -> None:
+    demand = LoopDemand(now=0)
+    demand.add(1000, now=0, turn_share=1)
+    demand.add(0, now=1.5, turn_share=turn_share)
+    assert demand.is_excessive
+    demand.queue_emptied()
+    assert demand.is_excessive == is_still_paced
