@@ -171,7 +171,7 @@ class Executor(TaskExecutor):
     async def _join(self, started: concurrent.futures.Future[Dispatcher]) -> None:
         try:
             await self.node.start()
-            self.node._parts.tasks.make_up(self._workers.most or 0)
+            self.node._parts.tasks.ensure_slots(self._workers.most or 0)
             started.set_result(self.node._task_dispatcher())
         except Exception as error:
             started.set_exception(error)

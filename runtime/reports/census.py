@@ -132,6 +132,7 @@ def _siblings(supervisor: str | None, class_name: str) -> SiblingGroup:
 
 def _bounded(row: ActorRow) -> ActorRow:
     """Limit the size of a row, whose key and number of read-only turns are up to the callers."""
-    row["actor"], row["supervisor"] = clipped(row["actor"]), row["supervisor"] and clipped(row["supervisor"])
+    row["actor"] = clipped(row["actor"])
+    row["supervisor"] = row["supervisor"] and clipped(row["supervisor"])
     row["running"] = sorted(row["running"], key=rows.is_near_limit, reverse=True)[:TURNS_LISTED]
     return row

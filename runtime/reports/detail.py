@@ -101,7 +101,8 @@ def _place_keyed(found: ActorDetail, classes: HostedClasses, actor_class: Hosted
         missing = f"imports {actor_class.name}"
         if isinstance(placement, Labels):
             missing += f" and carries the labels {_labels(placement)}"
-        found["state"], found["why_there"] = "nowhere", f"no member hosts its class: start a node that {missing}"
+        found["state"] = "nowhere"
+        found["why_there"] = f"no member hosts its class: start a node that {missing}"
         if len(classes.members) < classes.groups.quorum:
             found["why_there"] = (
                 f"no actor runs until the cluster has {classes.groups.quorum} members: start more nodes"
@@ -110,13 +111,12 @@ def _place_keyed(found: ActorDetail, classes: HostedClasses, actor_class: Hosted
     found["partition"] = partition = partition_of(key_hash(actor_class.name, key))
     ring = f"its key falls into partition {partition} of {PARTITIONS:,}, which the ring gives to this node"
     if isinstance(placement, Labels):
-        found["placement"], found["why_there"] = (
-            "labels",
-            f"its class needs {_carried(placement, classes, owner)}; {ring}",
-        )
+        found["placement"] = "labels"
+        found["why_there"] = f"its class needs {_carried(placement, classes, owner)}; {ring}"
     else:
         hosts = counted(len(classes.hosts(actor_class)), "member hosts", "members host")
-        found["placement"], found["why_there"] = "ring", f"{ring} ({hosts} the class)"
+        found["placement"] = "ring"
+        found["why_there"] = f"{ring} ({hosts} the class)"
 
 
 def _place_spawned(cell: Cell) -> tuple[str, str]:
@@ -148,12 +148,16 @@ def _carried(placement: Labels, classes: HostedClasses, owner: str) -> str:
 
 
 def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds: float | None) -> None:
-    found["node"], found["state"] = cell.host.node_id, rows.state(cell, node.supervision)
-    found["doing"], found["waits_for"] = activities(cell), awaited(cell)
+    found["node"] = cell.host.node_id
+    found["state"] = rows.state(cell, node.supervision)
+    found["doing"] = activities(cell)
+    found["waits_for"] = awaited(cell)
     if functions := awaited_functions(cell):
         found["waits_for_tasks"] = functions
-    found["mailbox"], found["callers"] = rows.waiting(cell), _callers(cell)
-    found["supervisor"], found["restarts"] = supervisor_of(cell), rows.restarts(cell)
+    found["mailbox"] = rows.waiting(cell)
+    found["callers"] = _callers(cell)
+    found["supervisor"] = supervisor_of(cell)
+    found["restarts"] = rows.restarts(cell)
     if cell.is_always_on:
         found["keeps_running"] = True
     found["failure"] = rows.failure(cell)["why"] if cell.life.failures else None

@@ -77,7 +77,8 @@ class ClusterObserver:
         if now - self._looked > RECENT:  # the nodes have stopped measuring meanwhile
             self._earlier.clear()
             self._totals.clear()
-        self._looked, has_rates = now, bool(self._earlier)
+        self._looked = now
+        has_rates = bool(self._earlier)
         runs = [(member["id"], member["started_ms"]) for member, _ in answers]
         self._earlier = {run: self._earlier.get(run, deque(maxlen=8)) for run in runs}
         loads = [

@@ -298,7 +298,8 @@ def saturated(node: str, reports: Sequence[NodeReport]) -> list[Saturated]:
             samples.setdefault(one["actor"], []).append((report["clock"], one))
     busy: dict[str, float] = {}
     for actor, seen in samples.items():
-        (began, first), (ended, last) = seen[0], seen[-1]
+        began, first = seen[0]
+        ended, last = seen[-1]
         if ended - began >= SPAN_LEAST:
             turn_seconds = fmean(one["turn_seconds"] for _, one in seen)
             busy[actor] = min((last["turns"] - first["turns"]) * turn_seconds / (ended - began), 1.0)

@@ -131,7 +131,8 @@ def failure(cell: Cell) -> Failing:
 
 def describe_row(row: RegistryRow, why: str) -> ActorRow:
     """Describe a spawned actor that has a registry row but is not running on any node."""
-    (class_name, path), parent = row.id, row.parent
+    class_name, path = row.id
+    parent = row.parent
     return {
         "actor": display(class_name, (SPAWNED, path)),
         "class": class_name,

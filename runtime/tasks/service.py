@@ -101,10 +101,10 @@ class TaskService:
         """Return a copy of a kept value."""
         return await self._started().fetch(handle)
 
-    def make_up(self, slots: int) -> None:
+    def ensure_slots(self, slots: int) -> None:
         """Add slots to this node until the cluster has `slots`, unless the node's number is configured."""
         if not self._trust.is_limited:
-            self._started().roster.make_up(slots)
+            self._started().roster.ensure_slots(slots)
 
     def abandon(self, why: str) -> None:
         """Fail all tasks that this node has submitted, before it leaves a cluster that is gone."""

@@ -63,7 +63,7 @@ class Roster:
         hello = self.hellos[self.me]
         self._announce(hello._replace(reserved=hello.reserved + change))
 
-    def make_up(self, slots: int) -> None:
+    def ensure_slots(self, slots: int) -> None:
         """Give this node the slots that the cluster lacks to have this many, unless its number is configured."""
         hello = self.hellos[self.me]
         missing = slots - sum(capacity.resources.slots for capacity in self.capacities.values())
