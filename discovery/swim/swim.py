@@ -202,6 +202,8 @@ class Swim:
         """Switch this node to a new incarnation and gossip it."""
         self.me = replace(self.me, incarnation=incarnation, refutation=0)
         self.health.reset()
+        # A probe that began during the isolation has the old, long timeout, and would delay all further ones.
+        self._probe = None
         self._queue.push(self.me)
 
     def leave(self) -> list[Effect]:
