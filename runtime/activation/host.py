@@ -64,6 +64,9 @@ INLINE_WINDOW = 0.004
 STOPS_PER_ITERATION = 10
 """Maximum calls of `stop` that begin in one loop iteration."""
 
+BLOCKED_AFTER = 0.05
+"""Seconds by which a timer is late if the event loop was blocked."""
+
 
 class Host(HostServices):
     """The activations of one node."""
@@ -386,7 +389,21 @@ class Host(HostServices):
         me = self.members.get(self.node_id)
         is_leaving = me is not None and me.leaving
         if still_running and not is_leaving:  # on a leaving node, `drain` enforces the timeout
-            self.loop.call_later(self.move_seconds, self.run_in_slices, self._cancel_overdue(still_running))
+            self.after_move_seconds(lambda: self.run_in_slices(self._cancel_overdue(still_running)))
+
+    def after_move_seconds(self, cancel_turns: Callable[[], object]) -> None:
+        """Call a function when the turns of moving actors have had their time to finish."""
+        due = self.loop.time() + self.move_seconds
+
+        def on_timer() -> None:
+            # If the loop was blocked, even the shortest turn could not finish. It gets the lost time back, once.
+            lost = self.loop.time() - due
+            if lost > BLOCKED_AFTER:
+                self.loop.call_later(min(lost, self.move_seconds), cancel_turns)
+            else:
+                cancel_turns()
+
+        self.loop.call_later(self.move_seconds, on_timer)
 
     def _cancel_overdue(self, cells: list[Cell]) -> Job:
         """Cancel the turns of moving activations that did not finish within `move_seconds`."""

@@ -192,3 +192,16 @@ async def test_that_reply_is_sent_again_if_its_caller_never_used_the_connection(
         await c.heal()
         assert await forwarded == [1] * len(desks)
         await asyncio.gather(working, leaving, dialling)
+
+
+@pytest.mark.parametrize(("seconds", "is_cancelled"), [(2, False), (30, True)])
+@simulated
+async def test_a_moving_turn_gets_back_the_time_of_a_blocked_loop(seconds: float, is_cancelled: bool) -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        calls = [using(c.ref(Book, key), timeout=60).take(0, seconds) for key in KEYS]
+        outcomes = asyncio.gather(*calls, return_exceptions=True)
+        await asyncio.sleep(0.1)
+        await c.add()
+        await asyncio.sleep(0.1)
+        await c.block(0, BLOCKED)
+        assert any(isinstance(outcome, CallError) for outcome in await outcomes) == is_cancelled

@@ -117,7 +117,8 @@ class LingeringActors:
 
     def _check_overdue_later(self, cell: Cell) -> None:
         host = self._host
-        host.loop.call_later(host.move_seconds, self._check_overdue, cell, _has_long_work(cell))
+        had_long_work = _has_long_work(cell)
+        host.after_move_seconds(lambda: self._check_overdue(cell, had_long_work))
 
     def _check_overdue(self, cell: Cell, had_long_work: bool) -> None:
         """Cancel the turns of a retiring actor that had no long work at the last check, `move_seconds` ago."""
