@@ -1,0 +1,47 @@
+"""An overloaded node leaves time for its replies even if flow control hides most of the waiting calls from it."""
+
+from __future__ import annotations
+
+import asyncio
+
+from benchmarks.overload.goodput import Desk, compute
+from ringcast import CallError, Node, NodeConfig, using
+from ringcast.testing import cluster, simulated
+
+TURN = 0.01
+TIMEOUT = 1.5
+LOAD = 4
+CALLS = 2000
+
+
+async def is_answered_in_time(node: Node, number: int) -> bool:
+    await asyncio.sleep(number * TURN / LOAD)
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + TIMEOUT
+    try:
+        await using(node.ref(Desk, number % 60), timeout=TIMEOUT).serve(0.02, TURN)
+    except CallError:
+        return False
+    return loop.time() <= deadline
+
+
+@simulated
+async def test_a_burst_that_waits_at_its_caller_leaves_time_for_the_replies() -> None:
+    answers: list[bool] = []
+
+    async def do_other_work(node: Node) -> None:
+        while not answers:
+            compute(0.01)
+            await asyncio.sleep(0)
+
+    async def make_calls(node: Node) -> None:
+        answers.extend(await asyncio.gather(*(is_answered_in_time(node, number) for number in range(CALLS))))
+
+    async with cluster(1, config=NodeConfig(link_in_flight_bytes=65_536)) as c:
+        caller = await c.add(hosts=[])
+        await c.settled()
+        await asyncio.gather(c.node(0).run(do_other_work), caller.run(make_calls))
+
+    second_half = answers[CALLS // 2 :]
+    capacity = len(second_half) / LOAD
+    assert sum(second_half) >= 0.6 * capacity
