@@ -239,26 +239,24 @@ class Release:
         if self.change == "widen and use":
             cls, fields = "Withdrawal", fields_after(None)
         values = {"who": "ann", "cents": 250, "amount": 250, "note": "gift"}
-        return Seen(
-            cls, {"member": fields[-1]} if cell.actor_class == "enum" else {name: values[name] for name in fields}
-        )
+        return Seen(cls, {"member": fields[-1]} if cell.kind == "enum" else {name: values[name] for name in fields})
 
     def _value(self, cell: Cell) -> object:
         name, fields = self.sample(cell)
-        cls = self._names[f"{name}_{cell.actor_class}"]
-        value = cls[fields["member"]] if cell.actor_class == "enum" else cls(**fields)
+        cls = self._names[f"{name}_{cell.kind}"]
+        value = cls[fields["member"]] if cell.kind == "enum" else cls(**fields)
         return self._names["Box"]([value]) if cell.shape == "nested" else value
 
     def _ref(self, node: Node, cell: Cell) -> Any:
         role = {"state": "Keeper", "stored_list": "Shelf", "stored_dict": "Shelf"}.get(cell.place)
-        return node.ref(self._names[f"{role}_{cell.actor_class}_{cell.shape}" if role else "Caller"], cell.key)
+        return node.ref(self._names[f"{role}_{cell.kind}_{cell.shape}" if role else "Caller"], cell.key)
 
     def _shared(self, node: Any, cell: Cell) -> Any:
-        of, options = (self._names[f"{what}_{cell.actor_class}_{cell.shape}"] for what in ("Type", "OPTIONS"))
+        of, options = (self._names[f"{what}_{cell.kind}_{cell.shape}"] for what in ("Type", "OPTIONS"))
         if cell.place == "topic":  # one for all cells, which are read in the order of their writing
             return node.topic("values", of, keep=3600, **options)
         if cell.place == "queue":
-            return node.queue(f"{cell.actor_class}-{cell.shape}-{cell.writer}", of, tries=1, **options)
+            return node.queue(f"{cell.kind}-{cell.shape}-{cell.writer}", of, tries=1, **options)
         return node.dict("values", of, **options)
 
     async def write(self, node: Node, cell: Cell) -> None:

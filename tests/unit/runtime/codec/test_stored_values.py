@@ -46,7 +46,7 @@ def undeploy(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 def has_fields(cell: Cell) -> bool:
     """Return whether a cell's record has fields that go by their names."""
-    return cell.actor_class not in ("tuple", "enum", "registered")
+    return cell.kind not in ("tuple", "enum", "registered")
 
 
 def is_by_fields(cell: Cell) -> bool:
@@ -66,18 +66,18 @@ def expected(cell: Cell, change: str, stored: Seen) -> Seen | str:
     if change in ("schema", "migrate") and cell.place not in CALLS:
         if not is_forwards:
             return "written by newer code"
-        if cell.actor_class == "enum":
+        if cell.kind == "enum":
             return Seen(cls, {"member": "migrated"})
         return Seen(cls, {"who": "ann", "cents" if change == "schema" else "amount": 25_000})
-    if change == "move" and cell.actor_class != "registered" and not (is_by_fields(cell) and cell.shape == "exact"):
-        return rf"@named\('stored_values_\w+:{cls}_{cell.actor_class}'\)"
+    if change == "move" and cell.kind != "registered" and not (is_by_fields(cell) and cell.shape == "exact"):
+        return rf"@named\('stored_values_\w+:{cls}_{cell.kind}'\)"
     if cls == "Withdrawal":
-        return f"Withdrawal_{cell.actor_class}.* is not known here"
+        return f"Withdrawal_{cell.kind}.* is not known here"
     if cell.place == "state" and change in ("widen", "widen and use") and has_fields(cell):
         if cell.shape == "exact" and is_forwards:  # a state is stored without the name of its class
-            return f"fit Deposit_{cell.actor_class} and Withdrawal_{cell.actor_class}"
+            return f"fit Deposit_{cell.kind} and Withdrawal_{cell.kind}"
         if cell.shape == "subclass":
-            return f"not a record like Deposit_{cell.actor_class}, but Refund"
+            return f"not a record like Deposit_{cell.kind}, but Refund"
     return _with_other_fields(cell, change, stored, fields)
 
 
@@ -92,11 +92,11 @@ def _with_other_fields(cell: Cell, change: str, stored: Seen, fields: dict[str, 
         lost, gained = ("cents", {"amount": 0}) if is_forwards else ("amount", {"cents": 0})
     else:
         return stored
-    if cell.actor_class == "enum":
+    if cell.kind == "enum":
         return f"{cls}_enum has no member .?'{lost}" if lost else stored
-    if lost and cell.actor_class == "registered":
+    if lost and cell.kind == "registered":
         return f"registered as 'shop.{cls}_registered' raised .*{lost}"
-    if lost and gained and cell.actor_class == "tuple":
+    if lost and gained and cell.kind == "tuple":
         return Seen(cls, {"who": "ann", min(gained): 250})
     if lost and gained and (cell.shape != "nested" or cell.place == "sent"):
         return RENAMED
@@ -157,7 +157,7 @@ class Story:
             await release.write(node, cell)
             self._stored[cell] = release.sample(cell)
         else:
-            with pytest.raises(TypeError, match=f"its state is a Deposit_{cell.actor_class}"):
+            with pytest.raises(TypeError, match=f"its state is a Deposit_{cell.kind}"):
                 await release.write(node, cell)
             self.checked.add(cell)
 
@@ -183,7 +183,7 @@ class Story:
 
 
 def _logged_for(cell: Cell, logged: list[str]) -> str:
-    mark = f"{cell.actor_class}-{cell.shape}-{cell.writer}" if cell.place == "queue" else cell.key
+    mark = f"{cell.kind}-{cell.shape}-{cell.writer}" if cell.place == "queue" else cell.key
     return "\n".join(line for line in logged if mark in line)
 
 
