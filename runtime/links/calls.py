@@ -52,9 +52,22 @@ class OutboundMessage:
         view: The number of the view under which it was queued, or 0 if that is not known.
         limit: The call's timeout in seconds, or None for the handler's default.
         is_nested: Whether a running turn has sent it. Such messages are exempt from the link's backpressure.
+        was_held: Whether it has had to wait because of that backpressure.
     """
 
-    __slots__ = ("buffers", "frame", "is_nested", "is_sent", "limit", "message", "number", "repeats", "taken", "view")
+    __slots__ = (
+        "buffers",
+        "frame",
+        "is_nested",
+        "is_sent",
+        "limit",
+        "message",
+        "number",
+        "repeats",
+        "taken",
+        "view",
+        "was_held",
+    )
 
     def __init__(
         self,
@@ -75,6 +88,7 @@ class OutboundMessage:
         self.view = 0
         self.limit: float | None = None
         self.is_nested = False
+        self.was_held = False
 
     @property
     def size(self) -> int:

@@ -67,6 +67,8 @@ class RouteSender:
             self._queueing[route] = None
             if outbound.is_nested and route.waiting[-1] is outbound:
                 route.has_nested = True
+            elif route.link is not None and route.link.is_held:
+                outbound.was_held = True
 
     def queued_routes(self, link: PeerLink | None = None) -> list[Route]:
         """Return the routes that have queued messages: all, or those of one link."""
@@ -211,8 +213,8 @@ class RouteSender:
         link = route.link
         if not self._is_awaited(outbound):
             return False
-        if outbound.repeats:
-            # A resent call must expire at the same moment as its first attempt.
+        if outbound.repeats or (outbound.was_held and outbound.number):
+            # The frame has the call's whole timeout. With that, an overloaded node would start it too late.
             seconds_left = self._calls[outbound.number].deadline - monotonic()
             outbound.frame = with_time_left(outbound.frame, seconds_left)
         if link is None:
@@ -294,6 +296,9 @@ class RouteSender:
             return  # the route was dropped or has moved, and its successor began with a whole window
         if link.is_held:
             link.trickle.repay(route, count)
+            # The reserve is shared. A route without a loan gets no grant of its own, so nothing else would wake it.
+            for refused in link.trickle.take_refused():
+                self.flush(refused)
         self.set_credit(route, min(route.credit + route.hidden_credit + count, wire.WINDOW))
         if route.waiting:
             self.flush(route)

@@ -14,7 +14,7 @@ def lend_all(trickle: Trickle, route: object, size: int = 10) -> int:
 
 
 def test_each_actor_gets_a_little_credit_that_refills_when_repaid() -> None:
-    trickle = Trickle()
+    trickle = Trickle[object]()
     assert lend_all(trickle, "a") == 0
     trickle.open(1 << 20)
     assert lend_all(trickle, "a") == lend_all(trickle, "b") == FEW
@@ -29,7 +29,7 @@ def test_each_actor_gets_a_little_credit_that_refills_when_repaid() -> None:
 
 
 def test_half_of_the_reserve_is_for_actors_that_have_none() -> None:
-    trickle = Trickle()
+    trickle = Trickle[object]()
     trickle.open(8 * FEW * LIGHT)
     assert [lend_all(trickle, n) for n in range(4 + 4 * FEW + 1)] == [FEW] * 4 + [1] * 4 * FEW + [0]
     trickle.repay(0, 1)
@@ -38,7 +38,7 @@ def test_half_of_the_reserve_is_for_actors_that_have_none() -> None:
 
 
 def test_a_large_message_is_charged_by_size_and_sent_alone() -> None:
-    trickle, large = Trickle(), SMALL_BATCH + 1
+    trickle, large = Trickle[object](), SMALL_BATCH + 1
     trickle.open(20 * SMALL_BATCH)
     assert lend_all(trickle, "a", large) == 1
     assert lend_all(trickle, "a") == FEW - 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from benchmarks.overload.goodput import Desk, compute
-from ringcast import CallError, Node, NodeConfig, using
+from ringcast import CallError, Node, NodeConfig, tell, using
 from ringcast.testing import cluster, simulated
 
 TURN = 0.01
@@ -14,12 +14,12 @@ LOAD = 4
 CALLS = 2000
 
 
-async def is_answered_in_time(node: Node, number: int) -> bool:
+async def is_answered_in_time(node: Node, number: int, key: int) -> bool:
     await asyncio.sleep(number * TURN / LOAD)
     loop = asyncio.get_running_loop()
     deadline = loop.time() + TIMEOUT
     try:
-        await using(node.ref(Desk, number % 60), timeout=TIMEOUT).serve(0.02, TURN)
+        await using(node.ref(Desk, key), timeout=TIMEOUT).serve(0.02, TURN)
     except CallError:
         return False
     return loop.time() <= deadline
@@ -35,7 +35,9 @@ async def test_a_burst_that_waits_at_its_caller_leaves_time_for_the_replies() ->
             await asyncio.sleep(0)
 
     async def make_calls(node: Node) -> None:
-        answers.extend(await asyncio.gather(*(is_answered_in_time(node, number) for number in range(CALLS))))
+        answers.extend(
+            await asyncio.gather(*(is_answered_in_time(node, number, number % 60) for number in range(CALLS)))
+        )
 
     async with cluster(1, config=NodeConfig(link_in_flight_bytes=65_536)) as c:
         caller = await c.add(hosts=[])
@@ -44,4 +46,20 @@ async def test_a_burst_that_waits_at_its_caller_leaves_time_for_the_replies() ->
 
     second_half = answers[CALLS // 2 :]
     capacity = len(second_half) / LOAD
-    assert sum(second_half) >= 0.6 * capacity
+    assert sum(second_half) >= 0.7 * capacity
+
+
+@simulated
+async def test_many_idle_actors_answer_while_a_slow_one_fills_the_window() -> None:
+    async def make_calls(node: Node) -> None:
+        slow = using(node.ref(Desk, "slow"), timeout=600)
+        await slow.serve(0, 0)
+        await asyncio.gather(*(tell(slow.serve, 1, 0) for _ in range(100)))
+        await asyncio.sleep(0.5)
+        answers = await asyncio.gather(*(is_answered_in_time(node, 0, key) for key in range(100)))
+        assert all(answers)
+
+    async with cluster(1, config=NodeConfig(link_in_flight_bytes=65_536)) as c:
+        caller = await c.add(hosts=[])
+        await c.settled()
+        await caller.run(make_calls)
