@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallCycle, NotAllowed, WrongArguments
-from ringcast.runtime.activation.placement.class_names import stored_name
 
 from .....actors.concurrency import Concurrency, group_and_priority
 from .....actors.ref import display
+from ....activation.placement.class_names import stored_name
 from ...rows.row_names import actor_of_row
 from ...turn.step_receipts import StepAsk
 from ...turn.stored_errors import mark_final

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast._timing.delays import delays
 from ringcast.errors import NOT_SENT, CallError, RingcastError
 from ringcast.interpreter.gc_pacing import expect_garbage
-from ringcast.runtime.activation.placement.class_names import stored_name
 
 from .....actors.messages import concurrency_of
 from .....discovery.partitions.groups import RUN_QUEUE_GROUP
+from ....activation.placement.class_names import stored_name
 from ....transport import rpc
 from ...outbox.receiver import local_cell
 from ...turn.cell import CLAIM_RETRY_DELAY
