@@ -52,12 +52,13 @@ class OutboundMessage:
         view: The number of the view under which it was queued, or 0 if that is not known.
         limit: The call's timeout in seconds, or None for the handler's default.
         is_nested: Whether a running turn has sent it. Such messages are exempt from the link's backpressure.
-        was_held: Whether it has had to wait because of that backpressure.
+        held_at: The monotonic time since which it has waited because of that backpressure, if it has.
     """
 
     __slots__ = (
         "buffers",
         "frame",
+        "held_at",
         "is_nested",
         "is_sent",
         "limit",
@@ -66,7 +67,6 @@ class OutboundMessage:
         "repeats",
         "taken",
         "view",
-        "was_held",
     )
 
     def __init__(
@@ -88,7 +88,7 @@ class OutboundMessage:
         self.view = 0
         self.limit: float | None = None
         self.is_nested = False
-        self.was_held = False
+        self.held_at: float | None = None
 
     @property
     def size(self) -> int:

@@ -24,6 +24,8 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped
 
+from ..flow.overload import NEAR
+from ..flow.refusals import mailbox_full
 from ..transport import frames as wire
 from .node_calls import SYSTEM
 from .overload import OverloadControl
@@ -68,7 +70,7 @@ class RouteSender:
             if outbound.is_nested and route.waiting[-1] is outbound:
                 route.has_nested = True
             elif route.link is not None and route.link.is_held:
-                outbound.was_held = True
+                outbound.held_at = monotonic()
 
     def queued_routes(self, link: PeerLink | None = None) -> list[Route]:
         """Return the routes that have queued messages: all, or those of one link."""
@@ -186,8 +188,23 @@ class RouteSender:
             if self._is_awaited(outbound) and (outbound.is_large or not link.trickle.admits(route, size)):
                 return
             del waiting[0]
-            if self._send_on_credit(route, outbound):
+            if waiting and self._is_stale(outbound, newest=waiting[-1]):
+                place = "waiting for room in the mailbox"
+                self.refuse(outbound, mailbox_full(route.name, outbound.message.name, link.peer, place))
+            elif self._send_on_credit(route, outbound):
                 link.trickle.lend(route, size)
+
+    def _is_stale(self, outbound: OutboundMessage, newest: OutboundMessage) -> bool:
+        """Return whether backpressure has used up most of an ask's time, while much newer calls wait behind it.
+
+        Under a lasting overload, every call would otherwise be sent just before its deadline, and be answered too late.
+        The calls of a single burst are equally old, so none of them is stale.
+        """
+        call = self._calls.get(outbound.number)
+        if call is None or outbound.repeats or outbound.held_at is None or newest.held_at is None:
+            return False
+        margin = NEAR * (call.deadline - outbound.held_at)
+        return call.deadline - monotonic() < margin < newest.held_at - outbound.held_at
 
     def _is_awaited(self, outbound: OutboundMessage) -> bool:
         """Return whether a queued message's sender still waits. One that was cancelled or timed out is never sent."""
@@ -213,7 +230,7 @@ class RouteSender:
         link = route.link
         if not self._is_awaited(outbound):
             return False
-        if outbound.repeats or (outbound.was_held and outbound.number):
+        if outbound.repeats or (outbound.held_at is not None and outbound.number):
             # The frame has the call's whole timeout. With that, an overloaded node would start it too late.
             seconds_left = self._calls[outbound.number].deadline - monotonic()
             outbound.frame = with_time_left(outbound.frame, seconds_left)

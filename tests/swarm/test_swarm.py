@@ -103,3 +103,16 @@ def test_the_swarm_imports_only_the_public_api() -> None:
     nodes = (node for file in files for node in ast.walk(ast.parse(file.read_text("utf-8"))))
     modules = {node.module or "" for node in nodes if isinstance(node, ast.ImportFrom)}
     assert {module for module in modules if module.startswith("ringcast")} == {"ringcast", "ringcast.testing"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(991029, id="calls expire in a short queue"),
+        pytest.param(991032, id="a call with a long timeout begins the probe"),
+        pytest.param(991168, id="calls grow old at their caller"),
+    ],
+)
+def test_a_burst_that_is_hard_to_notice_causes_no_collapse(seed: int) -> None:
+    assert main(["--first", str(seed), "--count", "1"]) == 0
