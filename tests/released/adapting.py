@@ -17,9 +17,20 @@ _PLUGIN = "__import__('old_tests')"
 _MOVED_MODULES = ("clock", "repeated_lines")
 """Private modules that old tests import with ``from ringcast import``, and that are now in a subpackage."""
 
+_MOVED_STORE_IMPORTS = {
+    "stores import postgresql_statements as": "stores.postgresql import statements as",
+    "stores import redis_pool": "stores.redis import pool as redis_pool",
+    "stores import Claim, Write, sqlite, sqlite_mark": (
+        "stores import Claim, Write; from ringcast.runtime.stores.sqlite import store as sqlite, mark as sqlite_mark"
+    ),
+}
+"""Imports of private modules through a public package. They are replaced as text, because one is inside a string."""
+
 
 def adapted(text: str, tests: Container[str], *, is_reworded: bool) -> str:
     """Return the source of a module of a release's tests, in which the functions named `tests` are to run."""
+    for old, new in _MOVED_STORE_IMPORTS.items():
+        text = text.replace(old, new)
     module = _PrivateImports().visit(ast.parse(text))
     if is_reworded:
         module = _Sentences().visit(module)
