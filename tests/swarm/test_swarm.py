@@ -116,3 +116,8 @@ def test_the_swarm_imports_only_the_public_api() -> None:
 )
 def test_a_burst_that_is_hard_to_notice_causes_no_collapse(seed: int) -> None:
     assert main(["--first", str(seed), "--count", "1"]) == 0
+
+
+@pytest.mark.slow
+def test_the_receipts_of_a_long_walk_share_one_search() -> None:
+    assert main(["--first", "991060", "--count", "1"]) == 0

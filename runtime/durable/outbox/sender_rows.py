@@ -102,6 +102,10 @@ class SenderRows:
         if len(self._last_messages) > ORIGINS_MAX:
             self._last_messages.popitem(last=False)
 
+    def needs_search(self, receipt_key: str) -> bool:
+        """Return whether `unneeded` must search the whole store for a receipt, because its sender is not known."""
+        return receipt_key.removeprefix(RECEIPT) not in self._last_messages
+
     async def unneeded(self, receipts: list[Receipt]) -> list[Receipt]:
         """Return those of `receipts` that may be removed, because their senders have deleted the messages."""
         received: list[tuple[str, int]] = []

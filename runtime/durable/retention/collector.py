@@ -166,6 +166,9 @@ class Collector:
 
     async def _round(self, now: float) -> None:
         receipts = self._receipts.take(now)
+        if any(not key.startswith(STEP_RECEIPT) and self.sender_rows.needs_search(key) for _, key in receipts):
+            # A walk notes its receipts over several rounds. Take them all, so that they share one search of the store.
+            receipts |= self._receipts.take(now + RECEIPT_REST)
         rows = self._rows.take(now)
         is_try = False
         try:
