@@ -473,6 +473,10 @@ class Record:
         """Whether each call after a burst or a backlog was answered in time."""
         self.backlog: list[str] = []
         """The keys of the actors for which work was stored. Each has to write one of `backlog_rows`."""
+        self.backlog_runs: dict[str, str] = {}
+        """The id of each run in the backlog, by its actor's key."""
+        self.backlog_overdue: set[str] = set()
+        """The keys whose work is due at the end, but has written no row."""
         self.backlog_rows: FakeTables[str] = FakeTables()
 
         self.calls: dict[int, Call] = {}

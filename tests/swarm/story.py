@@ -74,6 +74,8 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             if BACKLOG in on:
                 await c.running[0].run(surges.call_after_backlog)
             await survey(c)
+            if BACKLOG in on:
+                await c.running[0].run(surges.find_overdue_work)
             note(checks.at_rest())
 
     record.begin(seed, on)

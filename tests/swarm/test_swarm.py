@@ -121,3 +121,8 @@ def test_a_burst_that_is_hard_to_notice_causes_no_collapse(seed: int) -> None:
 @pytest.mark.slow
 def test_the_receipts_of_a_long_walk_share_one_search() -> None:
     assert main(["--first", "991060", "--count", "1"]) == 0
+
+
+@pytest.mark.slow
+def test_a_retry_that_was_scheduled_while_the_date_was_ahead_is_not_overdue() -> None:
+    assert main(["--first", "991015", "--count", "1"]) == 0

@@ -25,17 +25,9 @@ def recovers() -> Iterator[Violation]:
 def finishes_the_backlog() -> Iterator[Violation]:
     rows = Counter(record.backlog_rows.rows)
     for key in record.backlog:
-        if rows[key] > 1 or (rows[key] == 0 and not _has_misdated_retry(key)):
-            yield Violation(f"backlog:{key.partition(' ')[0]}", f"{key} has written {rows[key]} rows")
-
-
-def _has_misdated_retry(key: str) -> bool:
-    """Return whether a run planned to repeat its step while the date was ahead, so that the step is not due yet."""
-    return any(
-        "step" in entry.values and max(record.date_steps(entry.now, entry.now), default=0) > 0
-        for entry in record.cluster.sim.log
-        if entry.values.get("actor") == f"swarm.SurgeChore[{key!r}]"
-    )
+        written = 0 if key in record.backlog_overdue else rows[key]
+        if written > 1 or key in record.backlog_overdue:
+            yield Violation(f"backlog:{key.partition(' ')[0]}", f"{key} has written {written} rows")
 
 
 CHECKS = (keeps_working, recovers, finishes_the_backlog)

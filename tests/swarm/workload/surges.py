@@ -6,8 +6,9 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
-from ringcast import Actor, After, CallError, DurableActor, Node, handler, start, using
+from ringcast import Actor, After, CallError, DurableActor, Node, RunHandle, handler, start, using
 from ringcast.testing import Cluster
+from ringcast.types import RunStep
 
 from ..record import Fault, record
 from .actors import TIRELESS
@@ -135,9 +136,25 @@ async def store_backlog(node: Node) -> None:
         elif source == "reminder":
             await asyncio.gather(*(chore.write_later(delay) for chore in chores))
         else:
-            await asyncio.gather(*(start(chore.write_in_a_run, delay) for chore in chores))
+            runs = await asyncio.gather(*(start(chore.write_in_a_run, delay) for chore in chores))
+            record.backlog_runs = {key: run.id for key, run in zip(keys, runs, strict=True)}
 
 
 async def call_after_backlog(node: Node) -> None:
     """Call new actors of the backlog's class. A call to one that has work would hide that the work was forgotten."""
     record.calls_after_surge += await _offer(lambda number: node.ref(Chore, number).ping(), 0.2, 1.0)
+
+
+async def find_overdue_work(node: Node) -> None:
+    """Note the work that has written no row, except retries that were scheduled while the date was ahead."""
+    # Count the rows first, because a question activates the actor, which would resume a forgotten run.
+    record.backlog_overdue = set(record.backlog) - set(record.backlog_rows.rows)
+    for key, run_id in record.backlog_runs.items():
+        if key in record.backlog_overdue:
+            steps = await RunHandle(node.ref(Chore, key).write_in_a_run, run_id).steps()
+            if any(_is_misdated(step) for step in steps):
+                record.backlog_overdue.remove(key)
+
+
+def _is_misdated(step: RunStep) -> bool:
+    return step.status == "waiting" and any(ended is not None and ended > time.time() for _, ended in step.times)
