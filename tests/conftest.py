@@ -21,6 +21,7 @@ from ringcast.actors import actor as actors
 from ringcast.logger import load
 from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
+from tests.halves import is_in_half
 from tests.servers import turn
 
 # The time that an example takes depends on the machine's load.
@@ -52,7 +53,8 @@ class _OnUvloop:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add ``--uvloop``."""
+    """Add ``--half`` and ``--uvloop``."""
+    parser.addoption("--half", type=int, choices=(1, 2), help="run only half of the tests in tests/halves.py")
     parser.addoption("--uvloop", action="store_true", help="run only the async tests, on uvloop")
 
 
@@ -127,8 +129,10 @@ def _imports_of(name: str) -> set[str]:
     return {each for each in found if each.startswith(_TEST_CODE)}
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Give slow tests their longer time limit, and run those marked `alone` last, when they block few others."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Apply ``--half``, give slow tests a longer time limit, and put `alone` tests last, where they block few."""
+    if half := config.getoption("--half"):
+        items[:] = [item for item in items if is_in_half(item.nodeid, half)]
     for item in items:
         if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(_SLOW_TEST_LIMIT))
