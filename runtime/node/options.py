@@ -212,7 +212,7 @@ def options(
     bootstrap = checked_bootstrap(reader.choose("bootstrap", bootstrap))
     split_brain = checked_split_brain(reader.choose("split_brain", split_brain or None) or "majority")
 
-    # Who this node is, and how it meets the others.
+    # Identity and discovery.
     data_dir = reader.choose("data_dir", data_dir)
     archive = open_archive(data_dir)
     stored_id = archive.node_id if archive is not None else None
@@ -223,7 +223,7 @@ def options(
     if advertise is not None and advertise.startswith("[") and listen.startswith("0.0.0.0:"):
         listen = "[::]" + listen.removeprefix("0.0.0.0")  # nothing would reach an IPv4 socket at an IPv6 address
 
-    # What it runs.
+    # Hosted actors and services.
     reader.choose("config", config)  # only records the origin; the variable is parsed below
     modules = checked_modules(hosts, reader.text("hosts", hosts))
     labels = checked_labels(labels, reader.text("labels", labels))

@@ -1,4 +1,4 @@
-"""What a node knew at its fence, and the rules for which of these actors it brings back after rejoining."""
+"""A snapshot of a fenced node's actors, and the rules for which of them it restarts after rejoining."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ RowsByParent = dict[RowId, list[RegistryRow]]
 
 @dataclass(slots=True)
 class FenceSnapshot:
-    """What a node knew when it was fenced, and has not dealt with yet.
+    """The records that a node held when it was fenced, and has not processed yet.
 
     Attributes:
         last_view: The last view before the fence.

@@ -1,4 +1,4 @@
-"""What happens to an actor's children when that actor, their supervisor, starts, stops or moves."""
+"""Manages a supervisor's children when the supervisor starts, stops or moves."""
 
 from __future__ import annotations
 

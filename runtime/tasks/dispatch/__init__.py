@@ -1,4 +1,4 @@
-"""What `submit`, `map` and executors are built from. It works alike on members and on clients.
+"""Task dispatch for `submit`, `map` and executors. It works the same on members and on clients.
 
 * `mapping` reads a map's items and collects its results. `blocking_map` lets a thread read them.
 * `progress` shows how far a map has come.

@@ -16,7 +16,7 @@ Argument = tuple[Payload, int, tuple[object, ...], str | None]
 
 
 class UnfinishedMap(Protocol):
-    """What reports need to know of a map."""
+    """The interface of a map that status reports use."""
 
     job: Job
 
