@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import random
 from collections import Counter
+from typing import Any
 
 import pytest
 
@@ -49,7 +50,8 @@ async def failures_in_a_release(seed: int, split_brain: str) -> list[str]:
     async def serve(one: ClusterNode) -> None:
         async def call(node: Node) -> None:
             while one in callers:
-                token, ref = next(tokens), node.ref(rng.choice((Desk, Book)), rng.choice(KEYS))
+                token = next(tokens)
+                ref: Any = node.ref(rng.choice((Desk, Book)), rng.choice(KEYS))
                 try:
                     assert await ref.take(token, rng.choice((0, 0, 0.1))) == token
                     assert ran[token] == 1

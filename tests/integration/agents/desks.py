@@ -61,7 +61,7 @@ world = World()
 def deploy(library: str, change: str = "", **options: Any) -> None:
     """Deploy a library's desk. A `change` renames a tool, gives it a parameter, or moves or ends approvals."""
     world.options = options or world.options
-    builders = {
+    builders: dict[str, Callable[..., Answer]] = {
         "pydantic_ai": _pydantic_ai,
         "openai_agents": _openai_agents,
         "langgraph": _langgraph,

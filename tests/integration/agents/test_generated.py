@@ -148,7 +148,7 @@ async def test_the_calls_of_one_round_wait_side_by_side(library: str) -> None:
         run = await begin(c, "ann", "refund:a+order:b+refund:c")
         await asyncio.sleep(30)
         waiting = {pending.request["arguments"]["item"]: pending.name for pending in await run.approvals()}
-        assert (waiting.keys(), world.acts) == ({"a", "c"}, [("ann", "order", "b")])
+        assert (set(waiting), world.acts) == ({"a", "c"}, [("ann", "order", "b")])
         await run.approve(waiting["c"])
         await run.deny(waiting["a"])
         assert (await run.result(), world.acts[1:]) == ("a:denied b:done c:done", [("ann", "refund", "c")])

@@ -75,9 +75,10 @@ class Campaign(DurableActor[bool], name="hash seeds.Campaign"):
         words = words_in([argument, result])
         rng = Random(key)
         pause = rng.randrange(1, len(words))
+        context = self.context
 
         async def mail(numbers: range) -> None:
-            steps = (self.context.step(f"mail {number}", effects[key].append, words[number]) for number in numbers)
+            steps = (context.step(f"mail {number}", effects[key].append, words[number]) for number in numbers)
             if rng.random() < 0.5:
                 await asyncio.gather(*steps)
             else:

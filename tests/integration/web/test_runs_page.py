@@ -69,6 +69,7 @@ async def test_an_approval_is_shown_as_text_and_fits_the_page() -> None:
             page.goto(f"http://{address}/")
             page.click("#runs td a")
             line = page.wait_for_selector("#run p:has-text('The approval')")
+            assert line is not None
             assert (line.inner_text().count(MARKUP), page.locator("img").count()) == (2, 0)
             assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth")
 

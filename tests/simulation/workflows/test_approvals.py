@@ -28,9 +28,11 @@ decisions: defaultdict[tuple[int, str], set[Decision]] = defaultdict(set)
 class Claim(DurableActor[int], name="simulated approvals.Claim"):
     @handler(resumable=True, keep=3600)
     async def settle(self, rounds: list[dict[str, float | None]]) -> None:
+        context = self.context
+
         async def ask(name: str, seconds: float | None) -> None:
-            decision = await self.context.approval(name, self.context.key, timeout=seconds)
-            decisions[self.context.key, name].add(decision)
+            decision = await context.approval(name, context.key, timeout=seconds)
+            decisions[context.key, name].add(decision)
 
         for timeouts in rounds:
             await asyncio.gather(*(ask(name, seconds) for name, seconds in timeouts.items()))

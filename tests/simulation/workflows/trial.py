@@ -72,7 +72,8 @@ class Trial:
             await self._insist(run if _number(program.name) % 3 == 0 else partial(start, run), program.name)
         names = [program.name for program in self.programs if _number(program.name) % 3]
         following = {name: asyncio.ensure_future(followed(partial(self._handle, name))) for name in names[::3]}
-        lining = [asyncio.ensure_future(one.play()) for one in (*self.lines, *self.sagas)]
+        lining = [asyncio.ensure_future(line.play()) for line in self.lines]
+        lining += [asyncio.ensure_future(saga.play()) for saga in self.sagas]
         meddling = [asyncio.ensure_future(work) for work in (self._signal(), self._cancel())]
         for fault in [one for one in self.faults * 2 if one != "cancel"]:
             await asyncio.sleep(self.rng.choice([0.001, 0.5, 1.001, 3, 7]))

@@ -200,10 +200,12 @@ async def read_only_address(store: str) -> str:
 @pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.smoke), "redis"])
 async def test_a_reader_checks_a_store_that_a_node_keeps_writing(kind: str, tmp_path: Path) -> None:
     with contextlib.ExitStack() as servers:
-        start_server = {"postgresql": postgresql_server, "redis": redis_server}.get(kind)
-        store = (
-            f"sqlite:///{tmp_path}/shop.db" if start_server is None else servers.enter_context(start_server()).address
-        )
+        if kind == "postgresql":
+            store = servers.enter_context(postgresql_server()).address
+        elif kind == "redis":
+            store = servers.enter_context(redis_server()).address
+        else:
+            store = f"sqlite:///{tmp_path}/shop.db"
         async with node_with_runs(store) as node:
             churning = [await start(node.ref(Shipment, key).churn) for key in range(5)]
             exit_code, result = await in_own_process("changed_code", await read_only_address(store))

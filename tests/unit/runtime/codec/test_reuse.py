@@ -369,7 +369,11 @@ def test_a_container_that_is_resized_during_its_packing_can_be_read_again(
 ) -> None:
     items: list[object] = [Pause(), "x" * size, 2]
     fields: dict[str, object] = {"items": items, "last": 3}
-    changes = {"append": lambda: items.append(4), "pop": items.pop, "add key": lambda: fields.update(more=5)}
+    changes: dict[str, Callable[[], object]] = {
+        "append": lambda: items.append(4),
+        "pop": items.pop,
+        "add key": lambda: fields.update(more=5),
+    }
     interruptions.append(changes[resize])
     codec, state = new_codec(), Plain(fields) if is_nested else fields
     assert codec.pack(state) == codec.pack(state)

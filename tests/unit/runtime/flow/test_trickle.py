@@ -4,7 +4,7 @@ from ringcast.runtime.flow.in_flight import LIGHT, SMALL_BATCH
 from ringcast.runtime.flow.trickle import FEW, Trickle
 
 
-def lend_all(trickle: Trickle, route: object, size: int = 10) -> int:
+def lend_all(trickle: Trickle[object], route: object, size: int = 10) -> int:
     """Lend an actor as many messages as it may have; return how many."""
     count = 0
     while trickle.admits(route, size):

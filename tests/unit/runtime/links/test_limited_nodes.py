@@ -210,9 +210,12 @@ async def test_a_limited_node_cannot_redirect_replies(edge: Edge) -> None:
 
 async def test_a_limited_node_cannot_tell_in_the_name_of_another(edge: Edge, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = list[str]()
-    monkeypatch.setattr(
-        edge.node._parts.client_listener.guard, "_authorize", lambda who, *_: seen.append(who.name) or True
-    )
+
+    def authorize(who: Any, *_: object) -> bool:
+        seen.append(who.name)
+        return True
+
+    monkeypatch.setattr(edge.node._parts.client_listener.guard, "_authorize", authorize)
     key, teller = key_of(edge.node), _msgpack.packb([edge.other.id, bytes(32), None, None])
     edge.say([wire.DEFINE, 9, SHOP, "say", False, None], [wire.TELL_X, 9, key, 1, [[1], {}, None, None, 1], teller])
     await edge.call("say", key, 1)

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from typing import Any
 
 import pytest
 
@@ -10,7 +11,7 @@ from ringcast.runtime.stores import MemoryStore
 from ringcast.testing import cluster, simulated
 
 DRAIN = 10
-OPTIONS = {"hosts": [__name__], "config": NodeConfig(drain_timeout=DRAIN)}
+OPTIONS: dict[str, Any] = {"hosts": [__name__], "config": NodeConfig(drain_timeout=DRAIN)}
 ended: list[str] = []
 
 

@@ -138,7 +138,7 @@ def test_a_child_that_is_lost_just_after_its_parent_returns_only_if_that_was_tem
 
 def test_a_child_that_starts_elsewhere_while_its_parent_is_lost_is_stopped_after_its_start() -> None:
     world, child, parent_node, child_node = shop_with_child(PERMANENT, True)
-    world.rng.choice = lambda nodes: world.leader(child.id)  # type: ignore[method-assign, assignment]
+    world.rng.choice = lambda nodes: world.leader(child.id)  # type: ignore[method-assign, assignment, return-value]
     lose_without_waiting(world, [child_node])
     lose_without_waiting(world, [parent_node])
     world.stopped.clear()

@@ -64,7 +64,8 @@ async def test_a_task_without_a_node_shows_its_age_while_others_come_and_go() ->
         assert (await overview(c.node(0)))["attention"] == []
         await asyncio.sleep(25)
         [row] = await waiting_rows(c.node(0))
-        assert (row["count"], row["age"]) == (1, pytest.approx(30, abs=0.5))
+        assert row["count"] == 1
+        assert row["age"] == pytest.approx(30.0, abs=0.5)
         assert row["waits_for"] == "no member has slots=1 with the label gpu=1"
         [found] = (await overview(c.node(0)))["attention"]
         assert (found["rule"], found["grave"]) == ("no_node", False)

@@ -85,6 +85,6 @@ async def test_a_pool_grows_again_only_after_a_block_without_growth() -> None:
     pool = ConnectionPool(connect, CONNECTIONS, TIMEOUT)
     with pool.without_growth():
         first = await use()
-        assert await asyncio.gather(use(), use(), use()) == [first] * 3
+        assert list(await asyncio.gather(use(), use(), use())) == [first] * 3
     assert len(set(await asyncio.gather(use(), use(), use()))) == 3
     await pool.close()

@@ -29,7 +29,7 @@ def test_a_copy_that_a_fork_makes_is_another_store() -> None:
 
 def test_a_subclass_may_have_a_method_named_enqueued() -> None:
     class Counting(MemoryStore):
-        def enqueued(self) -> int:  # type: ignore[override]
+        def enqueued(self) -> int:
             return 3
 
     assert Counting().enqueued() == 3

@@ -111,7 +111,7 @@ async def test_timed_turns_keep_their_order_context_cancellation_and_errors() ->
                 await diary.give_up()
             assert "in give_up" in "".join(traceback.format_exception(raised.value))
         with pytest.raises(WrongArguments):
-            await diary.write()  # pyright: ignore[reportCallIssue]
+            await diary.write()  # type: ignore[call-arg]
         assert await diary.read() == ["told", "cancelled"] * 2
 
     async with cluster(1) as c:

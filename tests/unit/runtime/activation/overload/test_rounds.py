@@ -61,11 +61,13 @@ def test_a_round_stays_short_when_quick_turns_are_followed_by_slow_ones() -> Non
 def test_work_after_an_await_is_paid_for_once_and_is_no_other_work() -> None:
     loop = Loop()
     loop.cycle(0.0, after_await=0.006)
-    assert (loop.actors, loop.wait) == (4, pytest.approx(0.024))
+    assert loop.actors == 4
+    assert loop.wait == pytest.approx(0.024)
     loop.now += 0.01
     loop.pacing.spent_after_await(0.024, loop.now)  # of which 0.014 were during the wait
     loop.cycle(0.0, after_await=0.006)
-    assert (loop.length, loop.wait) == (ROUND, pytest.approx(0.014))
+    assert loop.length == ROUND
+    assert loop.wait == pytest.approx(0.014)
 
 
 def test_rounds_slow_down_while_started_turns_pile_up() -> None:

@@ -108,7 +108,7 @@ async def test_an_index_says_whether_clients_may_use_it() -> None:
         assert "queries.Released" in warning
         assert "unsaid" in warning
     with pytest.raises(TypeError, match="expose='no'"):
-        index(len, expose="no")  # type: ignore[arg-type]
+        index(len, expose="no")  # type: ignore[call-overload]
 
 
 @simulated(tls=True)

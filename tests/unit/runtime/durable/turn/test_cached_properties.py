@@ -98,7 +98,8 @@ class Handlers:
     @handler(resumable=True)
     async def in_workflow(self) -> list[int]:
         await self.context.until(lambda: taxes_of(self.state), name="taxed")
-        return await self.context.step("taxes", self.writing)
+        taxes: list[int] = await self.context.step("taxes", self.writing)
+        return taxes
 
     @handler(read_only=True)
     async def streaming(self) -> AsyncIterator[list[int]]:

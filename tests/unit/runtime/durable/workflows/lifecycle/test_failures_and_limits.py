@@ -122,10 +122,11 @@ async def test_an_answered_failure_and_a_step_that_nobody_awaits_are_logged() ->
 
 @simulated()
 async def test_what_cannot_be_written_stops_its_own_run_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    real = encode_record
-    monkeypatch.setattr(
-        run_table, "encode_live_record", lambda stored: real(object() if stored[0] == "ship" else stored)
-    )  # type: ignore[arg-type]
+    def fail_to_encode_shipping(record: Any) -> object:
+        encoded: Any = object() if record[0] == "ship" else record
+        return encode_record(encoded)
+
+    monkeypatch.setattr(run_table, "encode_live_record", fail_to_encode_shipping)
     async with cluster(1, hosts=[MODULE]) as c:
         await tell(c.ref(Job, "one").run, late_failure)
         await asyncio.sleep(6)

@@ -20,7 +20,7 @@ def walk(node: Any) -> bool:
     return True
 
 
-def unpack(pair: Any) -> bool:
+def unpack(pair: tuple[int, int]) -> bool:
     first, second = pair
     return first < second
 
@@ -49,7 +49,12 @@ warnings: list[Any] = []
 
 async def is_accepted(trip: Trip, how: str) -> bool:
     result, test = USES[how]
-    return bool(test(await trip.context.step("other", lambda: acts.append("other") or result)))
+
+    def other() -> object:
+        acts.append("other")
+        return result
+
+    return bool(test(await trip.context.step("other", other)))
 
 
 async def patched(trip: Trip) -> None:
@@ -135,7 +140,10 @@ async def test_middleware_sees_no_result_or_exception_of_a_look_ahead(how: str) 
         return result
 
     async def script(trip: Trip) -> str | None:
-        return await tidied(trip) if await is_accepted(trip, how) else "refused"
+        if not await is_accepted(trip, how):
+            return "refused"
+        await tidied(trip)
+        return None
 
     assert await outcome_of(patched, script, middleware=[audit]) == (["waiting"], ["other"])
     assert seen

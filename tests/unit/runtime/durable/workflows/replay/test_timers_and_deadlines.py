@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from typing import Any
 
 import pytest
 
@@ -93,7 +94,8 @@ async def polling(job: Job) -> None:
     task = asyncio.ensure_future(job._do("slow", 10))
     while not task.done():  # noqa: ASYNC110
         await asyncio.sleep(0.01)
-    seen.append(len(job.context._provider.runs.table._runs[job.context.message_id].records) < 300)
+    provider: Any = job.context._provider
+    seen.append(len(provider.runs.table._runs[job.context.message_id].records) < 300)
 
 
 @pytest.mark.parametrize(("story", "found"), [(hanging_method, []), (partial_result, ["half"] * 2), (polling, [True])])
