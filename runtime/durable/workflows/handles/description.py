@@ -67,14 +67,14 @@ def describe_steps(
     steps = [record for record in by_name.values() if not record.is_internal and _has_begun(record)]
     if not has_ended:
         steps += [
-            record._replace(name=record.name.lstrip(INTERNAL)) for record in by_name.values() if _waits_for_lock(record)
+            record._replace(name=record.name.lstrip(INTERNAL)) for record in by_name.values() if waits_for_lock(record)
         ]
     # Sort by the beginning of the first try. The records of release 0.3 have no times, and go by the history's order.
     steps.sort(key=lambda record: (record.times[:1], record.name in running, record.order))
     return [_all_fields(record, is_running=record.name in running, has_run_ended=has_ended) for record in steps]
 
 
-def _waits_for_lock(record: StepRecord) -> bool:
+def waits_for_lock(record: StepRecord) -> bool:
     """Return whether a record is that of a wait to enter a lock, a semaphore or a limiter, and not to leave one."""
     return record.kind == LOCK and record.is_open and not record.name.endswith(" end")
 

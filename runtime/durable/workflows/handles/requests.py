@@ -16,7 +16,7 @@ from ..history.status import RunStatus
 from ..lifecycle.run import WorkflowRun
 from .approvals import Answer, answer_of_caller, approvals_for_caller, exposed_names
 from .cancelling import TOKEN_MAX, cancel_in_turn, parse_request, refusal_of_force
-from .description import describe_steps
+from .description import describe_steps, waits_for_lock
 from .lookup import Found, find_run, unknown_run
 from .senders import is_from_member
 
@@ -83,7 +83,14 @@ def status_for_handle(found: Found) -> str:
     else:
         # `order` is the queue of the recorded outcomes that the replay has yet to deliver.
         is_unproven = not (execution.is_evicted or execution.has_saved_outcome or execution.scheduler.order.is_empty)
-    return "blocked" if found.was_blocked and is_unproven else str(found.status)
+    if found.was_blocked and is_unproven:
+        return "blocked"
+    # Programs poll for "waiting" to learn that a run has reached its approval or its condition. A wait for a lock on
+    # the way there is stored as waiting too, so that no crash counts against the run, but must not end such a poll.
+    active_steps = () if execution is None else execution.steps.values()
+    if found.status is RunStatus.WAITING and any(waits_for_lock(step.record) for step in active_steps):
+        return "running"
+    return str(found.status)
 
 
 async def _require_run(runner: WorkflowRunner, id: object, call: Envelope) -> Found:

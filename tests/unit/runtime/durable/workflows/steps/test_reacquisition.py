@@ -170,3 +170,27 @@ async def test_a_run_that_crashes_its_node_inside_the_block_is_still_dead_letter
             await c.kill(0)
             await c.start(0)
         assert await handle(c, 1).status() == "failed"
+
+
+@pytest.mark.parametrize("gives_up", [False, True])
+@simulated()
+async def test_a_poll_for_the_status_waiting_does_not_end_at_a_lock(gives_up: bool) -> None:
+    async def script(trip: Trip) -> None:
+        patience = 5 if gives_up and trip.context.key == 1 else None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience), trip.context.lock("stock"):
+                await trip._do("reserve", 15)
+        await trip.context.approval("ship", "May it leave?")
+
+    async def approve_when_waiting(waiter: RunHandle[Any]) -> None:
+        while await waiter.status() != "waiting":  # noqa: ASYNC110
+            await asyncio.sleep(0.5)
+        await waiter.approve("ship")
+
+    use(script)
+    async with cluster(1, hosts=[MODULE]) as c:
+        await begin(c, 0)
+        await asyncio.sleep(3)
+        await begin(c, 1)
+        await asyncio.wait_for(approve_when_waiting(handle(c, 1)), 60)
+        await handle(c, 1).result(5)
