@@ -94,7 +94,11 @@ async def test_an_approver_sees_the_metadata(metadata: Any, shown: object) -> No
 
     tool = Tool[Any](refund, metadata={"ringcast": False})
     agent = Agent("test", name="a", tools=[tool], capabilities=[RingcastDurability(approvals=600)])
-    use(lambda _: agent.run("Refund."))
+
+    async def script(_: object) -> object:
+        return await agent.run("Refund.")
+
+    use(script)
     async with cluster(1, hosts=[MODULE]) as c:
         run = await start(c.ref(Trip, 1).lenient)
         await asyncio.sleep(2)

@@ -95,7 +95,8 @@ def with_langgraph(client: Any, api: str, stream: bool, stream_usage: bool | Non
         config: Any = {"configurable": {"thread_id": "outside" if run is None else run.id}}
         result = await invoke(graph, {"messages": [prompt]}, config, stream=stream, nodes={"think": QUICKLY})
         answers = [message for message in result["messages"] if message.type == "ai"]
-        return [str(answers[-1].text), sum((one.usage_metadata or {}).get("total_tokens", 0) for one in answers)]
+        tokens = sum(one.usage_metadata["total_tokens"] for one in answers if one.usage_metadata)
+        return [str(answers[-1].text), tokens]
 
     return ask
 

@@ -59,7 +59,7 @@ def words_in(value: Any) -> list[str]:
         return [value]
     if kind in (set, frozenset):
         return sorted(value)
-    parts = vars(value).values() if kind in (Order, Parcel) else value
+    parts = value.__dict__.values() if kind in (Order, Parcel) else value
     return [word for part in parts for word in words_in(part)]
 
 
