@@ -41,6 +41,7 @@ class Route:
         last_used: The monotonic time at which the route was last resolved.
         ask_load: The load estimate for asks while the actor is overloaded, otherwise None.
         tell_load: The load estimate for tells while they wait long for mailbox space, otherwise None.
+        late_until: The monotonic time until which backpressure is known to make the route's calls late.
     """
 
     __slots__ = (
@@ -52,6 +53,7 @@ class Route:
         "hidden_credit",
         "key",
         "last_used",
+        "late_until",
         "link",
         "node",
         "tell_load",
@@ -79,6 +81,7 @@ class Route:
         self.last_used = 0.0
         self.ask_load: RemoteLoad | None = None
         self.tell_load: RemoteLoad | None = None
+        self.late_until = 0.0
 
     @property
     def name(self) -> str:
@@ -96,6 +99,7 @@ class Route:
         self.blockers = 0
         self.ask_load = None
         self.tell_load = None
+        self.late_until = 0.0
         if link is not None:
             link.routes[self] = None
 

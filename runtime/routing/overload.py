@@ -19,14 +19,16 @@ from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 
+from ..flow.overload import CALM
 from ..flow.refusals import early
 from ..flow.remote_load import TELLS, RemoteLoad
+from ..links.calls import OutboundMessage
 from ..transport import frames as wire
 from ..transport.turn_effects import outline
 from .timeout_errors import actor_overloaded, no_room_in_time
 
 if TYPE_CHECKING:
-    from ..links.calls import OutboundMessage, OutstandingCall
+    from ..links.calls import OutstandingCall
     from ..links.route import Route
     from .route_sender import RouteSender
 
@@ -48,10 +50,15 @@ class OverloadControl:
     # ---- asks --------------------------------------------------------------------------------------
 
     def on_slow_calls(self, slow_calls: Collection[OutstandingCall], now: float) -> None:
-        """Start a load estimate for each remote actor to which one of these slow or expired calls was made."""
+        """Start a load estimate for each remote actor to which one of these slow or expired calls was made.
+
+        Also mark the routes on which a call has expired after waiting under backpressure.
+        """
         started: set[Route] = set()
         for call in slow_calls:
             route = call.route
+            if call.deadline <= now and _was_held(call):
+                route.late_until = now + CALM
             if route.ask_load is None and route.link is not None and _takes_a_turn(call):
                 route.ask_load = RemoteLoad(route.name, call.deadline)
                 self._sender.set_credit(route, route.credit + route.hidden_credit)  # which now hides it
@@ -146,6 +153,11 @@ class OverloadControl:
 def _takes_a_turn(call: OutstandingCall) -> bool:
     """Return whether a call counts towards an actor's load: it has a deadline, and does not run beside others."""
     return call.deadline < math.inf and not call.message.is_side
+
+
+def _was_held(call: OutstandingCall) -> bool:
+    """Return whether a call has had to wait because of its link's backpressure."""
+    return isinstance(call.outbound, OutboundMessage) and call.outbound.held_at is not None
 
 
 def _has_idempotency_key(outbound: OutboundMessage) -> bool:

@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped
 
-from ..flow.overload import NEAR
-from ..flow.refusals import mailbox_full
+from ..flow.overload import CALM, NEAR
+from ..flow.refusals import early, mailbox_full
 from ..transport import frames as wire
 from .node_calls import SYSTEM
 from .overload import OverloadControl
@@ -189,8 +189,7 @@ class RouteSender:
                 return
             del waiting[0]
             if waiting and self._is_stale(outbound, newest=waiting[-1]):
-                place = "waiting for room in the mailbox"
-                self.refuse(outbound, mailbox_full(route.name, outbound.message.name, link.peer, place))
+                self._refuse_stale(route, link, outbound)
             elif self._send_on_credit(route, outbound):
                 link.trickle.lend(route, size)
 
@@ -198,13 +197,23 @@ class RouteSender:
         """Return whether backpressure has used up most of an ask's time, while much newer calls wait behind it.
 
         Under a lasting overload, every call would otherwise be sent just before its deadline, and be answered too late.
-        The calls of a single burst are equally old, so none of them is stale.
+        A burst may yet be answered in time, so no call is stale until one on its route has missed its deadline.
         """
         call = self._calls.get(outbound.number)
         if call is None or outbound.repeats or outbound.held_at is None or newest.held_at is None:
             return False
+        now = monotonic()
+        if now >= call.route.late_until:
+            return False
         margin = NEAR * (call.deadline - outbound.held_at)
-        return call.deadline - monotonic() < margin < newest.held_at - outbound.held_at
+        return call.deadline - now < margin < newest.held_at - outbound.held_at
+
+    def _refuse_stale(self, route: Route, link: PeerLink, outbound: OutboundMessage) -> None:
+        """Fail a stale ask. That counts like the missed deadline which it has avoided."""
+        now = monotonic()
+        route.late_until = now + CALM
+        error = mailbox_full(route.name, outbound.message.name, link.peer, "waiting for room in the mailbox")
+        self.refuse(outbound, early(error, self._calls[outbound.number].deadline - now))
 
     def _is_awaited(self, outbound: OutboundMessage) -> bool:
         """Return whether a queued message's sender still waits. One that was cancelled or timed out is never sent."""
@@ -230,7 +239,8 @@ class RouteSender:
         link = route.link
         if not self._is_awaited(outbound):
             return False
-        if outbound.repeats or (outbound.held_at is not None and outbound.number):
+        is_held_ask = outbound.held_at is not None and outbound.number != 0
+        if outbound.repeats or (is_held_ask and monotonic() < route.late_until):
             # The frame has the call's whole timeout. With that, an overloaded node would start it too late.
             seconds_left = self._calls[outbound.number].deadline - monotonic()
             outbound.frame = with_time_left(outbound.frame, seconds_left)

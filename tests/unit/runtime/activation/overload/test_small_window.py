@@ -63,3 +63,23 @@ async def test_many_idle_actors_answer_while_a_slow_one_fills_the_window() -> No
         caller = await c.add(hosts=[])
         await c.settled()
         await caller.run(make_calls)
+
+
+@simulated
+async def test_held_calls_are_not_rejected_while_all_meet_their_deadlines() -> None:
+    async def make_calls(node: Node) -> None:
+        desk = using(node.ref(Desk, "slow"), timeout=10)
+        await desk.serve(0, 0)
+        # Another actor keeps the link under backpressure throughout.
+        blocked = using(node.ref(Desk, "blocked"), timeout=600)
+        await tell(blocked.serve, 15, 0)
+        await asyncio.gather(*(tell(blocked.serve, 0, 0) for _ in range(100)))
+        await asyncio.sleep(0.5)
+        burst = asyncio.gather(*(desk.serve(0.05, 0) for _ in range(180)))
+        await asyncio.sleep(5)
+        await asyncio.gather(burst, desk.serve(0, 0))
+
+    async with cluster(1, config=NodeConfig(link_in_flight_bytes=65_536)) as c:
+        caller = await c.add(hosts=[])
+        await c.settled()
+        await caller.run(make_calls)
