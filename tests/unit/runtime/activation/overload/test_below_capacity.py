@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from benchmarks.overload.goodput import Desk, Trial, Workload
+from benchmarks.overload.goodput import Desk, Trial, Workload, compute
 from ringcast import CallTimeout, Node, using
 from ringcast.runtime.activation.overload.demand import LoopDemand
 from ringcast.testing import cluster, run, simulated
@@ -41,6 +41,23 @@ async def test_uneven_calls_with_long_awaits_are_not_rejected(is_remote: bool, s
         await c.settled()
         timeouts = await caller.run(lambda node: count_timeouts(node, 0.8, 0.3, costs))
     assert timeouts <= 0.02 * len(costs)
+
+
+@pytest.mark.parametrize(("is_remote", "seconds"), [(False, 0.5), (True, 0.4)])
+@simulated
+async def test_no_call_fails_while_the_loop_catches_up_after_stalls(is_remote: bool, seconds: float) -> None:
+    async def stall(node: Node) -> None:
+        for _ in range(2):
+            await asyncio.sleep(2)
+            compute(seconds)
+
+    async def make_calls(node: Node) -> None:
+        assert await count_timeouts(node, 0.8, 0.1, [MEAN_COST] * 600) == 0
+
+    async with cluster(1) as c:
+        caller = await c.add(hosts=[]) if is_remote else c.node(0)
+        await c.settled()
+        await asyncio.gather(caller.run(make_calls), c.node(0).run(stall))
 
 
 @pytest.mark.parametrize(
