@@ -352,7 +352,8 @@ def main(folder: Path) -> int:
         servers.main(list(servers.PROGRAMS))  # installs what is missing, which cannot be done in the namespace
     words = apart()
 
-    def try_batch(release: str, tests: list[str]) -> Verdict:
+    def try_batch(batch: tuple[str, list[str]]) -> Verdict:
+        release, tests = batch
         root = releases[release].root
         place = Path(tempfile.mkdtemp(prefix=release, dir=folder))
         bench = Bench(root, code, place / "on-code", words)
@@ -367,7 +368,7 @@ def main(folder: Path) -> int:
     is_well = True
     # Without namespaces, the clusters of two batches would find each other.
     with ThreadPoolExecutor(options.jobs if words else 1) as pool:
-        for (release, tests), verdict in zip(batches, pool.map(lambda batch: try_batch(*batch), batches), strict=True):
+        for (release, tests), verdict in zip(batches, pool.map(try_batch, batches), strict=True):
             report(release, len(tests), verdict)
             # The list is about this checkout: another commit need not have its differences.
             is_lacking = any("needs Python" not in reasons[0] for reasons in verdict.skipped.values())

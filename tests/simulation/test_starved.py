@@ -127,7 +127,10 @@ def test_slow_nodes_that_start_together_let_a_founder_keep_the_row(monkeypatch: 
             assert all([await node.run(is_ready) for node in c.nodes])
 
     def is_founding(event: str, values: dict[str, object]) -> bool:
-        members = values.get("members")
-        return event == "view" and isinstance(members, list) and len(members) == 1
+        match values.get("members"):
+            case [_]:
+                return event == "view"
+            case _:
+                return False
 
     run(story, keeps_log=True)

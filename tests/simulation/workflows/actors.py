@@ -368,7 +368,7 @@ class Player:
         return [one if isinstance(one, str) else _names(one) for one in outcomes]
 
     async def nested_gather_(self, node: Node) -> object:
-        gathered: Awaitable[object] = self.branch(node.parts[0])
+        gathered: Any = self.branch(node.parts[0])
         for _ in range(6):  # callbacks alone lead from the innermost to the outermost
             gathered = asyncio.gather(gathered)
         return await asyncio.gather(gathered, *map(self.branch, node.parts[1:]))

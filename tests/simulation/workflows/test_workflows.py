@@ -99,11 +99,15 @@ def test_a_run_that_stands_still_for_its_slots_is_caught(monkeypatch: Patch) -> 
 
 def outcomes_come_as_they_are_reached(patch: Patch) -> None:
     real = ReplayScheduler.may_deliver
-    patch.setattr(
-        ReplayScheduler,
-        "may_deliver",
-        lambda scheduler, step: step.record.order <= scheduler._history.last_outcome or real(scheduler, step),
-    )
+
+    def may_deliver(scheduler: ReplayScheduler, step: Any) -> object:
+        return step.record.order <= scheduler._history.last_outcome or real(scheduler, step)
+
+    patch.setattr(ReplayScheduler, "may_deliver", may_deliver)
+
+
+def return_false(*_: object) -> bool:
+    return False
 
 
 def any_wait_lets_a_run_leave(patch: Patch) -> None:
@@ -111,20 +115,23 @@ def any_wait_lets_a_run_leave(patch: Patch) -> None:
 
 
 def messages_overtake_the_resumption(patch: Patch) -> None:
-    patch.setattr(RunResumer, "_is_catching_up", lambda resumer, run: False)
+    patch.setattr(RunResumer, "_is_catching_up", return_false)
 
 
 def a_method_shares_its_arguments(patch: Patch) -> None:
-    patch.setattr(ArgumentCopies, "_copy", lambda copies, value: value)
+    def share(_: ArgumentCopies, value: object) -> object:
+        return value
+
+    patch.setattr(ArgumentCopies, "_copy", share)
 
 
 def only_the_running_steps_are_cancelled(patch: Patch) -> None:
-    patch.setattr(WorkflowTasks, "cancel", lambda tasks: None)
+    patch.setattr(WorkflowTasks, "cancel", return_false)
 
 
 def a_call_is_found_by_its_arguments(patch: Patch) -> None:
     for module in (idempotency, keyed_calls):
-        patch.setattr(module, "is_step_ask", lambda envelope: False)
+        patch.setattr(module, "is_step_ask", return_false)
 
 
 def once_is_ignored_for_a_method(patch: Patch) -> None:

@@ -84,7 +84,8 @@ class Trial:
             await self.c.until(lambda: all(passes[-1].has_ended for passes in self.log.passes.values()), 300, "the end")
         await asyncio.wait([*lining, *following.values()], timeout=120)
         for task in (*meddling, *lining):
-            task.cancel() or task.result()
+            if not task.cancel():
+                task.result()
         await asyncio.sleep(3)
         found = [violation for saga in self.sagas for violation in await saga.violations()]
         found += [

@@ -40,7 +40,8 @@ async def queue_job(node: Node, rng: Random) -> None:
     run = None
     with attempt(job):
         run = await start(worker.process, job.id, job.group, rng.randrange(2))
-    if run is not None and rng.random() < 0.2:
+    # pyright does not know that `attempt` suppresses errors.
+    if run is not None and rng.random() < 0.2:  # pyright: ignore[reportUnnecessaryComparison]
         await asyncio.sleep(rng.uniform(0, 1))
         job.is_cancelled = True
         await run.cancel()

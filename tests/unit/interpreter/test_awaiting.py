@@ -48,7 +48,7 @@ async def test_a_wait_is_told_by_the_futures_that_it_was_given() -> None:
     waiting = asyncio.wait([future])
     async with suspended(waiting) as awaited:
         assert awaits_own_tasks(waiting, awaited, {future})
-        assert not awaits_own_tasks(waiting, awaited, set())
+        assert not awaits_own_tasks(waiting, awaited, set[Any]())
 
 
 async def test_a_queue_is_found_through_an_async_generator() -> None:
@@ -67,8 +67,8 @@ async def test_a_queue_is_found_through_an_async_generator() -> None:
     async with suspended(reading) as awaited:
         assert is_running(generator)
         assert awaited_primitive(reading) is queue
-        assert awaits_event_or_queue(reading, awaited, set())
-        assert not awaits_own_tasks(reading, awaited, set())
+        assert awaits_event_or_queue(reading, awaited, set[Any]())
+        assert not awaits_own_tasks(reading, awaited, set[Any]())
         place = suspended_at(reading, suspended.__code__)
         assert place is not None
         assert place.endswith(f"test_awaiting.py:{items.__code__.co_firstlineno + 1}")
@@ -80,4 +80,4 @@ async def test_a_lock_is_no_event() -> None:
     acquiring = lock.acquire()
     async with suspended(acquiring) as awaited:
         assert awaited_primitive(acquiring) is lock
-        assert not awaits_event_or_queue(acquiring, awaited, set())
+        assert not awaits_event_or_queue(acquiring, awaited, set[Any]())

@@ -98,6 +98,8 @@ class World:
                     self.begin(node, effect)
                 case Stopping(row):
                     self.stopped.append(row.id)
+                case _:
+                    pass  # the model does not follow reports of lost rows
 
     def begin(self, node: str, order: Begin) -> None:
         core = self.members[node]

@@ -217,7 +217,8 @@ async def test_a_limited_node_cannot_tell_in_the_name_of_another(edge: Edge, mon
 
     monkeypatch.setattr(edge.node._parts.client_listener.guard, "_authorize", authorize)
     key, teller = key_of(edge.node), _msgpack.packb([edge.other.id, bytes(32), None, None])
-    edge.say([wire.DEFINE, 9, SHOP, "say", False, None], [wire.TELL_X, 9, key, 1, [[1], {}, None, None, 1], teller])
+    forged: list[Any] = [wire.TELL_X, 9, key, 1, [[1], {}, None, None, 1], teller]
+    edge.say([wire.DEFINE, 9, SHOP, "say", False, None], forged)
     await edge.call("say", key, 1)
     assert seen == ["edge", "edge"]
 

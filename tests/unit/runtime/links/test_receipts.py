@@ -89,7 +89,7 @@ async def test_a_read_that_was_sent_once_never_fails_as_not_sent() -> None:
 
 
 @pytest.mark.parametrize("is_client", [False, True])
-@pytest.mark.parametrize(("delay", "outcome"), [(0.1, ([1], [])), (0.4, ([], ["note"]))])
+@pytest.mark.parametrize(("delay", "outcome"), [(0.1, ([1], list[str]())), (0.4, (list[int](), ["note"]))])
 @simulated(tls=True)
 async def test_a_leaving_node_finishes_a_large_tell_in_seconds_or_makes_it_a_dead_letter(
     is_client: bool, delay: float, outcome: object

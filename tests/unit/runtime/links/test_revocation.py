@@ -208,7 +208,11 @@ def test_a_forwarded_tell_is_judged_by_its_sender(tls: bool, moves: int, options
 @simulated(tls=True)
 async def test_a_tell_is_forwarded_to_an_earlier_release_without_its_sender(monkeypatch: pytest.MonkeyPatch) -> None:
     hello, hook = HelloRules.hello, Hook()
-    monkeypatch.setattr(HelloRules, "hello", lambda *args: hello(*args) | {"tellers": None})
+
+    def older_hello(*args: Any) -> object:
+        return hello(*args) | {"tellers": None}
+
+    monkeypatch.setattr(HelloRules, "hello", older_hello)
     async with cluster(1) as c:
         sender, forwarder = await c.add(hosts=[]), c.nodes[0].id
         await tell(sender.ref(Desk, "one").nap, 8)

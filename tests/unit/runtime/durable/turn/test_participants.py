@@ -80,6 +80,7 @@ async def test_a_participant_agrees_with_the_state(seed: int) -> None:
     async with cluster(1) as c:
         c.node(0).node._parts.durable._features.append(Tallies())
         counter = c.ref(Counter, 0)
+        in_state = 0
         for _ in range(15):
             await c.degrade_store(delay=0.01, refuses=rng.choice([0, 0, 0.3]))
             await asyncio.gather(*(add(rng.choice([counter.add, *[counter.add_in_company] * 3])) for _ in range(12)))

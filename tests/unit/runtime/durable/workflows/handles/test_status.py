@@ -15,7 +15,7 @@ from ringcast.runtime.durable.workflows.history.status import (
 )
 
 HEAD = RunHeader("place", 1.0, crashes=2)
-STORED = {
+STORED: dict[str, tuple[RunHeader, dict[str, bool]]] = {
     "queued": (HEAD, {"has_begun": False}),
     "running": (HEAD, {}),
     "waiting": (HEAD._replace(is_suspended=True), {}),

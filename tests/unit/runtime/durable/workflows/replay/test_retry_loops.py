@@ -67,7 +67,10 @@ async def test_one_cancellation_can_still_be_swallowed() -> None:
 
 @simulated()
 async def test_no_branch_acts_while_the_run_is_held_for_a_pause() -> None:
-    use(lambda trip: asyncio.gather(trip._do("report", 20), retry(trip, "mail", 2), retry(trip, "text", 30)))
+    async def script(trip: Trip) -> object:
+        return await asyncio.gather(trip._do("report", 20), retry(trip, "mail", 2), retry(trip, "text", 30))
+
+    use(script)
     async with cluster(1, hosts=[MODULE]) as c:
         run = await cancel(c, 1)
         assert (await run.status(), acts) == ("cancelled", ["report", "mail 0", "text 0"])

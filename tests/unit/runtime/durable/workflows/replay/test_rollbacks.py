@@ -101,7 +101,7 @@ async def test_other_changes_fit(second: str, expected: list[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("second", "expected"), [("a old b wait:end", (True, [])), ("x a new b wait:end", (False, ["x"]))]
+    ("second", "expected"), [("a old b wait:end", (True, list[str]())), ("x a new b wait:end", (False, ["x"]))]
 )
 @simulated()
 async def test_a_patch_that_release_0_5_has_recorded_has_no_position(

@@ -25,7 +25,13 @@ class Audience:
 @pytest.mark.parametrize("is_argument", [False, True])
 @simulated()
 async def test_a_set_is_reported_once(value: object, warnings: int, is_argument: bool) -> None:
-    use(lambda trip, _: trip.context.step("read", lambda: None if is_argument else value))
+    def read() -> object:
+        return None if is_argument else value
+
+    async def script(trip: Trip, _: object) -> object:
+        return await trip.context.step("read", read)
+
+    use(script)
     async with cluster(1, hosts=[MODULE]) as c:
         for key in range(2):
             await c.ref(Trip, key).lenient(value if is_argument else None)

@@ -197,7 +197,10 @@ async def test_a_run_that_release_0_4_has_cancelled_keeps_its_course(monkeypatch
             await order.context.sleep(60, name="cool off")
 
     # For `context.cancel`, that release has stored no request.
-    monkeypatch.setattr(run_table, "cancellation_record", lambda number, _: cancellation_record(number, None))
+    def record_without_request(number: int, _: object) -> object:
+        return cancellation_record(number, None)
+
+    monkeypatch.setattr(run_table, "cancellation_record", record_without_request)
     async with cluster(1) as c:
         run = await started(c, workflow)
         await run.cancel()

@@ -91,7 +91,11 @@ async def test_parents_stay_in_memory_while_a_member_would_not_wake_them(monkeyp
         await tell(c.ref(Job, "one").run, parent)
         await c.until(lambda: calls["child"] == 1 and not total(c, "actors"), 20, "both have left memory")
         real = Parts._features
-        monkeypatch.setattr(Parts, "_features", lambda parts: {k: v for k, v in real(parts).items() if k != PARENTS})
+
+        def older_features(parts: Parts) -> dict[str, str]:
+            return {name: value for name, value in real(parts).items() if name != PARENTS}
+
+        monkeypatch.setattr(Parts, "_features", older_features)
         older = await c.add()
         await asyncio.sleep(60)
         assert total(c, "actors") == 2

@@ -215,7 +215,8 @@ async def test_it_raises_beside_a_step_whose_task_has_not_begun(is_nested: bool)
 async def test_the_cancelled_losers_of_a_race_do_not_count_as_running(replay: bool) -> None:
     async def script(trip: Trip, left: int) -> int:
         steps = [trip._do("fast", 1), trip._do("slow", 50), trip._wait("never")]
-        _, losers = await asyncio.wait(map(asyncio.create_task, steps), return_when=asyncio.FIRST_COMPLETED)
+        tasks: list[asyncio.Task[Any]] = [asyncio.create_task(step) for step in steps]
+        _, losers = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for loser in losers:
             loser.cancel()
         if left:

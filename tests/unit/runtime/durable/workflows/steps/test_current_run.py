@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -84,7 +85,7 @@ async def in_a_library(is_declared: bool) -> None:
         await run.sleep(1000, name="nap")
         ended.set()
 
-    async def events() -> Any:
+    async def events() -> AsyncIterator[bool]:
         yield await ended.wait()
 
     with run.self_contained() if is_declared else contextlib.nullcontext():

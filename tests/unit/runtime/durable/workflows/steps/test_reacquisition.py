@@ -132,7 +132,10 @@ def test_a_deployment_does_not_deadlock_runs_that_need_several_fences(seed: int)
                 await c.settled()
             await asyncio.gather(*(handle(c, key).result(300) for key in range(6)))
 
-    use(lambda trip: asyncio.gather(*(copy(trip, file) for file in range(8))))
+    async def script(trip: Trip) -> object:
+        return await asyncio.gather(*(copy(trip, file) for file in range(8)))
+
+    use(script)
     run(main, seed)
 
 
