@@ -12,8 +12,9 @@ from __future__ import annotations
 import argparse
 import importlib
 import importlib.util
-import subprocess
+import multiprocessing
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -30,34 +31,32 @@ def main() -> int:
     """Fuzz the targets one after the other; return 1 if one has found something."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=int, default=60, help="for all targets together (default 60)")
-    parser.add_argument("--one", help=argparse.SUPPRESS)
     parser.add_argument("targets", nargs="*", metavar="TARGET")
     options = parser.parse_args()
-    if options.one is not None:
-        fuzz(options.one, options.seconds)
     if importlib.util.find_spec("atheris") is None:
         print("atheris is not installed: it has wheels for CPython on Linux, on x86-64 only", file=sys.stderr)
         return 2
-    from tests.faults.fuzz.targets import TARGETS
+    # Instrumenting takes many seconds, so it is done once, and the processes are forked.
+    atheris: Any = importlib.import_module("atheris")
+    with atheris.instrument_imports(include=["ringcast", "msgpack", "tests.faults.fuzz"]):
+        from tests.faults.fuzz.targets import TARGETS
 
     names = options.targets or list(TARGETS)
     share = max(options.seconds // len(names), 1)
     failed: list[str] = []
     for name in names:
         print(f"---- {name}, for {share} s", flush=True)
-        command = [sys.executable, "-m", "tests.faults.fuzz.run", "--one", name, "--seconds", str(share)]
-        if subprocess.run(command, cwd=HERE.parents[2]).returncode:
+        process = multiprocessing.get_context("fork").Process(target=fuzz, args=(atheris, name, TARGETS[name], share))
+        process.start()
+        process.join()
+        if process.exitcode:
             failed.append(name)
     print(f"found something: {', '.join(failed)}: see {FOUND}" if failed else "found nothing")
     return 1 if failed else 0
 
 
-def fuzz(name: str, seconds: int) -> None:
+def fuzz(atheris: Any, name: str, target: Callable[[bytes], object], seconds: int) -> None:
     """Fuzz one target; does not return."""
-    atheris: Any = importlib.import_module("atheris")
-    with atheris.instrument_imports(include=["ringcast", "msgpack", "tests.faults.fuzz"]):
-        from tests.faults.fuzz.targets import TARGETS
-
     learned, known = FOUND / "corpus" / name, HERE / "corpus" / name
     learned.mkdir(parents=True, exist_ok=True)
     atheris.Setup(
@@ -73,7 +72,7 @@ def fuzz(name: str, seconds: int) -> None:
             "-print_final_stats=0",
             "-verbosity=0",
         ],
-        TARGETS[name],
+        target,
     )
     atheris.Fuzz()
 
