@@ -43,7 +43,7 @@ class LoadLimit:
         """The admissions that are left regardless of the limit."""
         self._left_in_round = LOAD_MAX
         self._load_without_progress = 0
-        """What the load would be if nothing had left it in this round."""
+        """The load, plus the work that has left it in this round."""
         self._may_double = True
         self._load_at_review = 0
         self._has_had_room = False
