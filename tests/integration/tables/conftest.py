@@ -39,6 +39,8 @@ async def new_database(server: Server) -> AsyncIterator[Callable[[], Any]]:
         async def create() -> Database:
             name = f"shop_{uuid.uuid4().hex}"
             await admin.execute(f"CREATE DATABASE {name}")
+            # Hundreds of databases would fill gigabytes, and take minutes to delete at the end.
+            stack.push_async_callback(admin.execute, f"DROP DATABASE {name} WITH (FORCE)")
             address = f"{server.address.rpartition('/')[0]}/{name}"
             connection = await _asyncpg.connect(address)
             stack.push_async_callback(connection.close)
