@@ -31,7 +31,9 @@ def private(module: str, name: str) -> Any:
 
     So a file's tests of the public API still run after its other tests have lost their subject.
     """
-    for place in (module, *_places().get(name, ())):
+    # A name such as `run` exists in several places. It has most likely moved into a subpackage of its old one.
+    candidates = sorted(_places().get(name, ()), key=lambda place: not place.startswith(module))
+    for place in (module, *candidates):
         try:
             return getattr(__import__(place, fromlist=[name]), name)
         except (ImportError, AttributeError):
