@@ -54,7 +54,7 @@ class _OnUvloop:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add ``--half`` and ``--uvloop``."""
-    parser.addoption("--half", type=int, choices=(1, 2), help="run only half of the tests in tests/halves.py")
+    parser.addoption("--half", type=int, choices=(1, 2), help="run about half of the tests; see tests/halves.py")
     parser.addoption("--uvloop", action="store_true", help="run only the async tests, on uvloop")
 
 

@@ -6,23 +6,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.halves import DIVIDED
+from tests.halves import IN_BOTH_HALVES
 
 ROOT = Path(__file__).parents[2]
 
 
-def test_the_divided_tests_exist() -> None:
-    for name in DIVIDED:
-        path, _, function = name.partition("::")
-        assert (ROOT / path).exists()
-        if function:
-            assert f"def {function}(" in (ROOT / path).read_text("utf-8")
+def test_the_listed_paths_exist() -> None:
+    assert [path for path in IN_BOTH_HALVES if not (ROOT / path).exists()] == []
 
 
 @pytest.mark.slow
 def test_a_divided_test_is_in_one_half_and_any_other_in_both() -> None:
     divided = "tests/simulation/test_slow_release.py"
-    undivided = "tests/project/test_halves.py"
+    undivided = "tests/unit/interpreter/test_awaiting.py"
 
     def collect(*options: str) -> set[str]:
         command = [sys.executable, "-m", "pytest", "--collect-only", "-q", divided, undivided, *options]
