@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 
 from ringcast import Actor, After, CallError, DurableActor, Node, RunHandle, handler, start, using
 from ringcast.testing import Cluster
-from ringcast.types import RunStep
 
 from ..record import Fault, record
 from .actors import TIRELESS
@@ -152,9 +151,6 @@ async def find_overdue_work(node: Node) -> None:
     for key, run_id in record.backlog_runs.items():
         if key in record.backlog_overdue:
             steps = await RunHandle(node.ref(Chore, key).write_in_a_run, run_id).steps()
-            if any(_is_misdated(step) for step in steps):
+            attempt_ends = [ended for step in steps if step.status == "waiting" for _, ended in step.times]
+            if any(ended is not None and ended > time.time() for ended in attempt_ends):
                 record.backlog_overdue.remove(key)
-
-
-def _is_misdated(step: RunStep) -> bool:
-    return step.status == "waiting" and any(ended is not None and ended > time.time() for _, ended in step.times)
