@@ -81,6 +81,9 @@ async def serving(folder: Path) -> AsyncGenerator[str, None]:
             log += (await process.communicate())[1]
         assert log.count(b'"node has left"') == 2, log.decode()
         assert b"Traceback" not in log, log.decode()
+    except TimeoutError as error:
+        error.add_note(f"The server's log:\n{log.decode()}")
+        raise
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
