@@ -55,7 +55,9 @@ async def add(key: str) -> dict[str, object]:
 async def serving(folder: Path) -> AsyncGenerator[str, None]:
     """Run the service with two workers; give its URL."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGCAST_")}
-    arguments = ("--workers", "2", "--host", "127.0.0.1", "--port", "0", "--no-use-colors")
+    arguments = ["--workers", "2", "--host", "127.0.0.1", "--port", "0", "--no-use-colors"]
+    # By default, uvicorn restarts a worker whose imports take five seconds, as they can on a busy machine.
+    arguments += ["--timeout-worker-healthcheck", "90"]
     process = await asyncio.create_subprocess_exec(
         sys.executable,
         *("-m", "uvicorn", "counting:app", *arguments),
