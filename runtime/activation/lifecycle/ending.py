@@ -26,6 +26,7 @@ from ..messages.call_errors import stopped
 from ..messages.envelope import Envelope
 from ..messages.idempotency import forget_replies
 from ..tasks.handler_tasks import cancel_tasks
+from ..turns.handler_errors import absorb_late_cancellation
 from .life import FENCED, NextAction
 
 if TYPE_CHECKING:
@@ -103,7 +104,12 @@ async def _end_background_calls(cell: Cell) -> None:
         if seconds:
             await _wait_while(cell, lambda: bool(cell.finishing_seconds()), seconds)
     if cell.has_background():
-        await run_to_end(_cancel_side_turns(cell, only_background=True))
+        try:
+            await run_to_end(_cancel_side_turns(cell, only_background=True))
+        except asyncio.CancelledError:
+            if cell.host.runners.is_closed or cell.task is None:
+                raise
+            cell.task.uncancel()  # the end is overdue, which has cancelled the remaining calls too
         await _wait_while(cell, cell.has_background)
 
 
@@ -112,6 +118,11 @@ async def _deactivate(cell: Cell, reason: str) -> None:
     cell.life.deactivating(is_done=False)
     try:
         cell.cancel_timers()
+        # The cancellation of overdue turns may still be on its way, if the last of them ended just before it. Only a
+        # node that stops also cancels the deactivation itself.
+        is_cancelled = cell.task is not None and cell.task.cancelling()
+        if is_cancelled and not (cell.host.is_leaving or cell.host.runners.is_closed):
+            await absorb_late_cancellation(cell)
         # This stops the children, unless they are kept for the actor's next start.
         await cell.host.supervision.close(cell, reason)
         await _run_on_stop(cell, reason)

@@ -75,7 +75,7 @@ def withdraw_cancellation(cell: Cell, task: asyncio.Task[Any]) -> None:
 async def absorb_late_cancellation(cell: Cell) -> None:
     """Receive the cancellation of a call whose turn has ended without suspending again.
 
-    asyncio delivers a cancellation where the task next suspends, which would be in another caller's turn.
+    asyncio delivers a cancellation where the task next suspends, which would be in another turn or in `on_stop`.
     """
     assert cell.task is not None
     try:
