@@ -112,6 +112,7 @@ def test_the_swarm_imports_only_the_public_api() -> None:
         pytest.param(991029, id="calls expire in a short queue"),
         pytest.param(991032, id="a call with a long timeout begins the probe"),
         pytest.param(991168, id="calls grow old at their caller"),
+        pytest.param(815145335, id="calls expire before the delayed probe runs"),
     ],
 )
 def test_a_burst_that_is_hard_to_notice_causes_no_collapse(seed: int) -> None:
@@ -126,3 +127,8 @@ def test_the_receipts_of_a_long_walk_share_one_search() -> None:
 @pytest.mark.slow
 def test_a_retry_that_was_scheduled_while_the_date_was_ahead_is_not_overdue() -> None:
     assert main(["--first", "991015", "--count", "1"]) == 0
+
+
+@pytest.mark.slow
+def test_a_move_that_becomes_overdue_before_the_last_save_still_ends() -> None:
+    assert main(["--first", "815145286", "--count", "1"]) == 0
