@@ -128,7 +128,7 @@ def test_slow_nodes_that_start_together_let_a_founder_keep_the_row(monkeypatch: 
 
     def is_founding(event: str, values: dict[str, object]) -> bool:
         match values.get("members"):
-            case [_]:
+            case [str()]:
                 return event == "view"
             case _:
                 return False

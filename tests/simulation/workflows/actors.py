@@ -368,9 +368,9 @@ class Player:
         return [one if isinstance(one, str) else _names(one) for one in outcomes]
 
     async def nested_gather_(self, node: Node) -> object:
-        gathered: Any = self.branch(node.parts[0])
+        gathered: Awaitable[object] = self.branch(node.parts[0])
         for _ in range(6):  # callbacks alone lead from the innermost to the outermost
-            gathered = asyncio.gather(gathered)
+            gathered = cast("Awaitable[object]", asyncio.gather(gathered))
         return await asyncio.gather(gathered, *map(self.branch, node.parts[1:]))
 
     async def race_on_(self, node: Node) -> object:

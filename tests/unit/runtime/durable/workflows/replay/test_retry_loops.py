@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable
 from typing import Any
 
 import pytest
@@ -68,7 +69,8 @@ async def test_one_cancellation_can_still_be_swallowed() -> None:
 @simulated()
 async def test_no_branch_acts_while_the_run_is_held_for_a_pause() -> None:
     async def script(trip: Trip) -> object:
-        return await asyncio.gather(trip._do("report", 20), retry(trip, "mail", 2), retry(trip, "text", 30))
+        report: Awaitable[object] = trip._do("report", 20)
+        return await asyncio.gather(report, retry(trip, "mail", 2), retry(trip, "text", 30))
 
     use(script)
     async with cluster(1, hosts=[MODULE]) as c:
