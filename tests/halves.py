@@ -1,7 +1,7 @@
-"""Divides the slow tests between the two Python versions on which `.ci/full` runs them.
+"""Divides tests between two Python versions for `.ci/full`. Those whose subject differs between versions run on both.
 
-Most slow tests repeat code that the quick tests cover on every version, with more seeds, faults, stores or processes.
-Each of those runs on one of the two versions. Tests whose subject differs between versions run on both.
+Most slow tests repeat code that the quick tests cover, with more seeds, faults, stores or processes, so the oldest and
+the newest version share them. All quick tests run on 3.11, 3.14 and 3.15, so 3.12 and 3.13 share those.
 """
 
 import zlib
