@@ -73,6 +73,18 @@ def test_a_cancelled_step_that_one_deployment_adds_and_the_next_removes_is_no_vi
     assert not violations(7002)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "rivals"), [(324847025, 5), (324847029, 5), (324847052, 0)])
+def test_a_step_that_is_added_before_the_latest_or_a_cancelled_one_is_no_violation(seed: int, rivals: int) -> None:
+    assert not violations(seed, rivals=rivals)
+
+
+@pytest.mark.slow
+def test_a_replay_that_inserts_no_steps_is_caught(monkeypatch: Patch) -> None:
+    monkeypatch.setattr(StallRules, "_choose_insertion", Mock(return_value=None))
+    assert any("other-past" in dict(violations(seed, ("release",), extra=0)) for seed in range(10))
+
+
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
 def test_no_rollback_lets_both_sides_of_a_patch_act_unnoticed(seed: int) -> None:
     assert not rollbacks.violations(seed, count=10 if seed else 4)

@@ -24,9 +24,18 @@ from ringcast import RingcastError, RunHandle, start, using
 from ringcast.testing import Cluster, ProcessGone, cluster, run
 from ringcast.types import Overlap
 from tests.simulation.workflows import actors
-from tests.simulation.workflows.actors import ITEMS, Desk, Flow, KeptFlow, Log, Register, SharedRegister
+from tests.simulation.workflows.actors import ITEMS, Desk, Flow, KeptFlow, Log, Register, SharedRegister, Trace
 from tests.simulation.workflows.handles import Line, Page, Violation, followed, listed
-from tests.simulation.workflows.programs import SIDE_BY_SIDE, SIGNALLING, SLOTS, Node, draw, draw_rival, draw_saga
+from tests.simulation.workflows.programs import (
+    CALLS,
+    SIDE_BY_SIDE,
+    SIGNALLING,
+    SLOTS,
+    Node,
+    draw,
+    draw_rival,
+    draw_saga,
+)
 from tests.simulation.workflows.sagas import CancelledSaga
 
 WORKFLOWS = 20
@@ -162,10 +171,13 @@ class Trial:
     def _decisions(self) -> Iterator[Violation]:
         """Each pass sees what the earlier ones had seen when they acted, and nothing but outcomes of its steps."""
         for (name, _), passes in self.log.passes.items():
+            ambiguous = self._ambiguous_steps(passes)
             for earlier, later in itertools.combinations(passes, 2):
                 past = earlier.seen[: earlier.acted_on]
                 if later.is_released != earlier.is_released:
                     past = past[: earlier.diverted_at]  # without that step, the task gets the next one's own outcome
+                    for trace in (earlier, later):
+                        past = past[: _first_position(trace, ambiguous)]
                 if (later.acted_on or later.has_ended) and later.seen[: len(past)] != past:
                     at = next(
                         (n for n, pair in enumerate(zip(past, later.seen, strict=False)) if len(set(pair)) > 1), 0
@@ -177,6 +189,21 @@ class Trial:
                     yield "stray-failure", f"{step}: {what}"
                 if "StepInterrupted" in words and not self.is_harsh:
                     yield "step-cut-short", step
+
+    def _ambiguous_steps(self, passes: list[Trace]) -> set[str]:
+        """Return the steps that may lose their place in the order, by "The default mode" in workflow-rules.md.
+
+        A deployment has added a step in front of them, and they were the run's latest or were cancelled. That looks
+        like a replacement. They count only if a node has warned that it skips them.
+        """
+        candidates: set[str] = set()
+        for trace in passes:
+            candidates.update(step for step, what in trace.seen[: trace.acted_on] if "CancelledError" in what)
+            ended = [step for step, what in trace.seen if "CancelledError" not in what]
+            calls = [step for step in ended if self.log.nodes[step].kind in CALLS]
+            candidates.update(calls[-1:])
+        skipped = {entry.values["step"] for entry in self.c.sim.log if entry.event.startswith("a run skips a record")}
+        return {step for step in candidates & skipped if self.log.nodes[step].release}
 
     def _effects(self) -> Iterator[Violation]:
         """Each step takes effect as often as its kind promises."""
@@ -261,6 +288,10 @@ class Trial:
         known = {name for name, _ in self.log.passes}
         wrong = [one for one in others if one[0] not in known or one[0] in names or one[2] not in ("done", "failed")]
         return found + [("run-wrongly-listed", str(one)) for one in wrong]
+
+
+def _first_position(trace: Trace, steps: set[str]) -> int | None:
+    return next((position for position, (step, _) in enumerate(trace.seen) if step in steps), None)
 
 
 def _number(name: str) -> int:
