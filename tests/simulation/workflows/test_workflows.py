@@ -90,6 +90,10 @@ def test_no_rollback_lets_both_sides_of_a_patch_act_unnoticed(seed: int) -> None
     assert not rollbacks.violations(seed, count=10 if seed else 4)
 
 
+def test_a_step_that_is_added_to_the_loser_of_a_race_is_not_taken_for_a_rollback() -> None:
+    assert not rollbacks.violations(324847073)
+
+
 @pytest.mark.slow
 def test_an_unguarded_rollback_is_caught(monkeypatch: Patch) -> None:
     monkeypatch.setattr(RollbackGuard, "suspects", Mock(return_value=False))

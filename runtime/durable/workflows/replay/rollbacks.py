@@ -85,6 +85,10 @@ class RollbackGuard:
         """Return whether only a look-ahead can tell that a `new` step may run where the history has `recorded`."""
         if recorded.order <= self._run.look_ahead.checked_until or self._unasked_patch(recorded.name) is None:
             return False
+        state = self._run.look_ahead
+        if new.cancellation is not None and recorded.name not in self._suspects and state.guess is not None:
+            # The task has been cancelled, as after losing a race, so no look-ahead sees what follows the new step.
+            state.doubtful.add(recorded.name)
         self._suspects.setdefault(recorded.name, Suspect(recorded, new.record))
         self._last_suspect = max(self._last_suspect, recorded.order)
         return True
