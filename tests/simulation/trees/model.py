@@ -76,12 +76,20 @@ class Tree:
         notices: The paths of the watched actors that have ended since the last check.
         release_at: Gives the release of the node on which the supervisor of a path runs.
         word_at: Gives the word with which an actor runs, for the one case in which the manual allows two.
+        has_restarted: Tells whether an actor has restarted, for the one case in which the manual leaves that open.
     """
 
-    def __init__(self, cls: str, release_at: Callable[[str], Release], word_at: Callable[[str], str]) -> None:
+    def __init__(
+        self,
+        cls: str,
+        release_at: Callable[[str], Release],
+        word_at: Callable[[str], str],
+        has_restarted: Callable[[str], bool],
+    ) -> None:
         self.top = Kid("top", cls, "", PERMANENT, False)
         self.notices: list[str] = []
         self.release_at, self.word_at = release_at, word_at
+        self.has_restarted = has_restarted
         self._outdated: list[Kid] = []
 
     def find(self, path: str) -> Kid:
@@ -142,7 +150,13 @@ class Tree:
 
     def _move(self, kid: Kid) -> None:
         if kid.has_moved and kid.cls not in LEAVES:
+            moved = [below for below in kid.kids if below.has_moved]
             self._declare(kid)
+            # A lost child that is no longer declared restarts its siblings only if it gets a node before it is stopped.
+            if kid.cls in ON_LOSS and any(below not in kid.kids for below in moved):
+                for below in kid.kids:
+                    if below.has_memory and self.has_restarted(below.path):
+                        self._restart_group(below)
         for below in list(kid.kids):
             self._move(below)
             if below.has_moved and kid.cls in ON_LOSS:

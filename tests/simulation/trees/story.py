@@ -45,7 +45,12 @@ class Story:
         self._release = self._author.first(self._cls)
         self._stage.releases = {node.name: self._release for node in c.nodes}
         stage = self._stage
-        self._tree = Tree(self._cls, lambda at: stage.releases[stage.live[at].node], lambda at: stage.live[at].word)
+        self._tree = Tree(
+            self._cls,
+            lambda at: stage.releases[stage.live[at].node],
+            lambda at: stage.live[at].word,
+            lambda at: stage.live[at] is not self._seen.get(at),
+        )
         self._seen: dict[str, Life] = {}
         STAGES[:] = [self._stage]
 
