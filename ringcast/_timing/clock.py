@@ -31,13 +31,17 @@ def keep_real_time(loop: asyncio.AbstractEventLoop) -> None:
 
 
 _users: list[asyncio.AbstractEventLoop] = []
-"""A loop for each `real_time` block that is open."""
+"""A loop for each `real_time` block that is open, unless the loop has a clock of its own."""
 
 
 @contextlib.contextmanager
 def real_time(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     """Apply `keep_real_time` to a loop of the application, and undo it when the last such block for that loop ends."""
     keep_real_time(loop)
+    if loop.time is not monotonic:
+        # There is nothing to undo. A killed simulated node never leaves this block, so the list would keep it alive.
+        yield
+        return
     _users.append(loop)
     try:
         yield

@@ -296,6 +296,7 @@ class Simulation:
         machines = [*self.machines.values(), self._story]
         for machine in machines:
             machine.kill()
+        hooks = sys.get_asyncgen_hooks()
         with _silence():
             for machine in machines:
                 for process in machine.former:
@@ -303,6 +304,7 @@ class Simulation:
                 machine.former.clear()
             self.ether.listeners.clear()
             self.world.forget()
+            sys.set_asyncgen_hooks(*hooks)  # discarding a task has installed those of its dead loop
             collect_garbage()
 
     def digest(self) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import sys
+import weakref
 from collections.abc import AsyncIterator
 
 import pytest
@@ -190,3 +191,15 @@ def test_a_killed_stream_with_a_turn_in_its_finally_causes_no_warning(monkeypatc
     run(main)
     gc.collect()
     assert ignored == []
+
+
+def test_a_killed_node_is_freed_after_its_simulation() -> None:
+    async def kill_a_node() -> weakref.ref[asyncio.AbstractEventLoop]:
+        async with cluster(1) as c:
+            loop = await c.node(0).run(lambda _: weakref.ref(asyncio.get_running_loop()))
+            await c.kill(0)
+            return loop
+
+    loop = run(kill_a_node)
+    gc.collect()
+    assert loop() is None
