@@ -25,28 +25,30 @@ class LoopDemand:
 
     Attributes:
         is_excessive: Whether turns are to be paced.
+        excess: The balance in seconds.
     """
 
     def __init__(self, now: float) -> None:
         self.is_excessive = False
-        self._excess = 0.0
+        self.excess = 0.0
         self._counted_at = now
 
     @property
     def has_reserve(self) -> bool:
         """Whether the loop has had time for more than the work that was counted."""
-        return self._excess < 0
+        return self.excess < 0
 
-    def add(self, seconds: float, now: float, turn_share: float) -> None:
+    def add(self, seconds: float, now: float, turn_share: float, uncertainty: float = 0.0) -> None:
         """Count work, or correct an estimate.
 
         Paced turns get only `turn_share` of the time. Until they are paced, other work is to be counted here instead.
+        `uncertainty` is the number of seconds by which the estimates may be too high. They are tolerated in addition.
         """
         available = (turn_share if self.is_excessive else 1.0) * (now - self._counted_at)
         self._counted_at = now
         # Rejected calls count too, so without an upper limit the pacing would long outlast a burst.
-        self._excess = min(max(self._excess - available, -RESERVE) + seconds, 2 * TOLERATED)
-        if self._excess > TOLERATED:
+        self.excess = min(max(self.excess - available, -RESERVE) + seconds, 2 * TOLERATED + uncertainty)
+        if self.excess > TOLERATED + uncertainty:
             self.is_excessive = True
 
     def queue_emptied(self) -> None:

@@ -43,6 +43,15 @@ async def test_uneven_calls_with_long_awaits_are_not_rejected(is_remote: bool, s
     assert timeouts <= 0.02 * len(costs)
 
 
+@pytest.mark.parametrize("seed", [1, 3, 15, 18])
+@simulated
+async def test_several_expensive_calls_in_a_row_are_not_taken_for_overload(seed: int) -> None:
+    costs = [9.1 * MEAN_COST] * 50 + [0.1 * MEAN_COST] * 450
+    random.Random(seed).shuffle(costs)
+    async with cluster(1) as c:
+        assert await c.node(0).run(lambda node: count_timeouts(node, 0.9, 0.1, costs)) == 0
+
+
 @pytest.mark.parametrize(("is_remote", "seconds"), [(False, 0.5), (True, 0.4)])
 @simulated
 async def test_no_call_fails_while_the_loop_catches_up_after_stalls(is_remote: bool, seconds: float) -> None:
