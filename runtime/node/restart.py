@@ -113,7 +113,7 @@ class Restarts:
     def _cancel_turns(self, cell: Cell, epoch: int) -> None:
         is_running = cell.current is not None or cell.side
         if is_running and cell.epoch == epoch and cell.life.is_ending and not cell.is_saving:
-            cell.cancel_turns()
+            self._host.cancel_overdue_turns(cell)
 
 
 async def _wait_until_started(cell: Cell) -> Actor | None:
