@@ -52,6 +52,25 @@ async def test_several_expensive_calls_in_a_row_are_not_taken_for_overload(seed:
         assert await c.node(0).run(lambda node: count_timeouts(node, 0.9, 0.1, costs)) == 0
 
 
+@pytest.mark.parametrize("backed_up", [1, 4])
+@simulated
+async def test_backlogs_of_actors_that_only_wait_cause_no_rejections_for_others(backed_up: int) -> None:
+    async def call_slow_service(node: Node, key: int, arrival: float) -> None:
+        await asyncio.sleep(arrival)
+        await using(node.ref(Desk, key), timeout=0.3).serve(0.1, 0.0)
+
+    async def make_calls(node: Node) -> None:
+        costs = [9.1 * MEAN_COST] * 50 + [0.1 * MEAN_COST] * 450
+        random.Random(1).shuffle(costs)
+        calls = [call_slow_service(node, key, 0.05 * number) for key in range(-backed_up, 0) for number in range(140)]
+        backlog = asyncio.gather(*calls, return_exceptions=True)
+        assert await count_timeouts(node, 0.7, 0.2, costs) == 0
+        assert any(isinstance(outcome, CallTimeout) for outcome in await backlog)
+
+    async with cluster(1) as c:
+        await c.node(0).run(make_calls)
+
+
 @pytest.mark.parametrize(("is_remote", "seconds"), [(False, 0.5), (True, 0.4)])
 @simulated
 async def test_no_call_fails_while_the_loop_catches_up_after_stalls(is_remote: bool, seconds: float) -> None:
