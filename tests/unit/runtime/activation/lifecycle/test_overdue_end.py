@@ -1,11 +1,14 @@
-"""An activation that moves ends completely, whenever its overdue turns are cancelled."""
+"""An activation that moves or is restarted ends completely, whenever its overdue turns are cancelled."""
 
 from __future__ import annotations
 
 import asyncio
 import time
 
+import pytest
+
 from ringcast import DurableActor, Node, handler, using
+from ringcast.runtime.node.restart import Restarts
 from ringcast.testing import cluster, simulated
 
 ITERATION = 0.4
@@ -52,3 +55,43 @@ async def test_a_cancellation_that_comes_just_after_the_last_turn_spares_the_dea
 
     first_node = before[0][0]
     assert {stops for node, stops in after if node != first_node} == {1}
+
+
+class Watcher(Diary, name="overdue.Watcher"):
+    @handler(background=True)
+    async def watch(self, cleanup: float) -> None:
+        try:
+            await asyncio.sleep(1000)
+        finally:
+            await asyncio.sleep(cleanup)
+
+    async def on_stop(self, reason: str) -> None:
+        await asyncio.sleep(0.5)
+        await super().on_stop(reason)
+
+
+@pytest.mark.parametrize(
+    ("calls", "cleanup", "forced_after"),
+    [
+        pytest.param(50, 0, 0, id="while background calls are being cancelled"),
+        pytest.param(1, 60, 5.2, id="during on_stop, with a background call that has outlived its 5 s"),
+    ],
+)
+@simulated
+async def test_a_forced_restart_spares_the_deactivation(calls: int, cleanup: float, forced_after: float) -> None:
+    async def restart(node: Node) -> tuple[str, int]:
+        watcher = node.ref(Watcher, 1)
+        watching = asyncio.gather(*(watcher.watch(cleanup) for _ in range(calls)), return_exceptions=True)
+        await asyncio.sleep(1)
+        restarts = Restarts(node._instance.reports)
+        if forced_after:
+            restarts.begin("overdue.Watcher[1]", is_forced=False)
+            await asyncio.sleep(forced_after)
+        restarts.begin("overdue.Watcher[1]", is_forced=True)
+        await watching
+        await asyncio.sleep(cleanup)
+        return await watcher.stops()
+
+    async with cluster(1) as c:
+        _, stops = await c.node(0).run(restart)
+    assert stops == 1
