@@ -255,6 +255,12 @@ class Verdict:
     broken: list[str]
     """Tests that fail on their own release too, as with a newer library, or a tight time limit on a busy machine."""
     skipped: Failures
+    first_failures: Failures
+
+    def first_error(self, test: str) -> str:
+        """Return the end of what a test said in its first try, on one line."""
+        said = self.first_failures.get(test, ["it passed, although it is listed"])[0]
+        return " ".join(said.split())[-300:]
 
 
 def judge(
@@ -272,7 +278,8 @@ def judge(
             else (test not in listed and test not in failures)
         )
 
-    failures, skipped = run(tests)
+    first_failures, skipped = run(tests)
+    failures = first_failures
     first = odd = [test for test in tests if test not in skipped and not is_expected(test, failures)]
     broken: list[str] = []
     for number in range(RERUNS):
@@ -289,6 +296,7 @@ def judge(
         unsteady=[test for test in first if test not in {*odd, *broken}],
         broken=broken,
         skipped=skipped,
+        first_failures=first_failures,
     )
 
 
@@ -300,9 +308,9 @@ def report(release: str, count: int, verdict: Verdict) -> None:
     for test, reasons in verdict.skipped.items():
         print(f"SKIPPED  {release} {test}: {reasons[0]}")
     for test in verdict.unsteady:
-        print(f"needed another try  {release} {test}")
+        print(f"needed another try  {release} {test}: {verdict.first_error(test)}")
     for test in verdict.broken:
-        print(f"fails on its own release too  {release} {test}")
+        print(f"fails on its own release too  {release} {test}: {verdict.first_error(test)}")
     print(f"-- {release}: {count} tests, {len(verdict.listed)} listed differences, {len(verdict.new)} new", flush=True)
 
 

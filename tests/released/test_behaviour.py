@@ -76,6 +76,7 @@ def test_only_a_steady_failure_that_is_not_listed_is_a_new_difference() -> None:
     assert verdict.new == {"new": ["x"], "otherwise": ["y"]}
     assert (verdict.listed, verdict.gone) == (["listed"], ["gone"])
     assert (verdict.unsteady, verdict.broken) == (["busy"], ["rotten"])
+    assert verdict.first_error("busy") == "x"
 
 
 def test_batches_have_every_test_once_and_split_no_file() -> None:
