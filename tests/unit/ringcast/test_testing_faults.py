@@ -194,9 +194,12 @@ def test_a_killed_stream_with_a_turn_in_its_finally_causes_no_warning(monkeypatc
 
 
 def test_a_killed_node_is_freed_after_its_simulation() -> None:
+    async def loop_of(node: object) -> weakref.ref[asyncio.AbstractEventLoop]:
+        return weakref.ref(asyncio.get_running_loop())
+
     async def kill_a_node() -> weakref.ref[asyncio.AbstractEventLoop]:
         async with cluster(1) as c:
-            loop = await c.node(0).run(lambda _: weakref.ref(asyncio.get_running_loop()))
+            loop = await c.node(0).run(loop_of)
             await c.kill(0)
             return loop
 
