@@ -1,13 +1,15 @@
 """Checks that the names and the stored data of every release go on working. `behaviour` checks what programs do.
 
-    python -m tests.released.check [surface] [data] [store] [upgrade | newest-upgrade | older-upgrades] [RELEASE ...]
+    python -m tests.released.check [surface] [data] [store] [jobs] [upgrade | newest-upgrade | older-upgrades]
+                                   [RELEASE ...]
 
 surface   every public name, parameter, command, option, fixture, route and metric of a release is still there; from
           c998b3c on also its environment variables, exit codes and fields of `--json`; from 97e0fcf6 on the module
           paths under which its own classes are stored and sent (surface-RELEASE.json)
 data      what a release has stored in SQLite, PostgreSQL and Redis opens, whole; a node starts on its data_dir; and
           from c998b3c on its backup is restored; from 8f42bf3a on its waiting agents go on, which needs their
-          libraries; from 97e0fcf6 on what was enqueued in PostgreSQL is delivered, also from the backup (data-RELEASE/)
+          libraries; from 97e0fcf6 on what was enqueued in PostgreSQL is delivered, also from the backup; from d7a2022f
+          on its jobs run once, in order and within their limits, and its checkpoints are read (data-RELEASE/)
 store     stores that an application wrote against the documented interface still serve a node
 upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of this checkout, under calls: none fails,
           durable state goes on, and from e849f8e on so do shared objects, streams, tasks and clients; from c998b3c on
@@ -15,8 +17,9 @@ upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of 
           keep running, the cluster's row and a supervision tree; from 8f42bf3a on also handles, followers, parents, an
           SQL view and a tree whose declaration changes; from 97e0fcf6 on also approvals, rounds and forced ends. The
           release's code is taken from this checkout's history, so a shallow clone does not do.
+jobs      from d7a2022f on, two nodes on PostgreSQL are upgraded and rolled back, with kills, under jobs and checkpoints
 
-Without a word, all four run. `newest-upgrade` is the upgrade from the newest release alone, which `.ci/run` has, and
+Without a word, all five run. `newest-upgrade` is the upgrade from the newest release alone, which `.ci/run` has, and
 `older-upgrades` are the others, which `.ci/full` has.
 
 It exits with 1 for what falls short. `tests.servers` installs the servers that are missing. Two parts run at a time.
@@ -59,7 +62,8 @@ FOURTH = "973eae86"
 FIFTH = "8f42bf3a"
 """The release that has those too, but no approvals, strict runs or enqueued messages."""
 BEFORE_APPROVALS = FIRST, SECOND, THIRD, FOURTH, FIFTH
-RELEASES = [*BEFORE_APPROVALS, "97e0fcf6"]
+BEFORE_JOBS = *BEFORE_APPROVALS, "97e0fcf6"
+RELEASES = [*BEFORE_JOBS, "d7a2022f"]
 """The commits that were released, oldest first."""
 PSQL = ("psql", "-qX", "-v", "ON_ERROR_STOP=1", "-d")
 AT_ONCE = 2
@@ -109,6 +113,14 @@ def surface(releases: list[str]) -> list[Job]:
 
 
 def opens(commit: str, address: str, *how: str) -> None:
+    if commit not in BEFORE_JOBS:
+        program("jobs.py", "read", address)  # first, because any node would serve its queues
+        if not address.startswith("sqlite"):  # only SQLite's own file has the programs that send nothing
+            if address.startswith("postgresql"):
+                program("tables.py", "read", address)
+            program("outboxes.py", "read", address)
+            program("ledger.py", "read", address)
+            return
     if commit not in (FIRST, SECOND, THIRD):
         program("runs.py", "read", address, *how)
     if commit not in (FIRST, SECOND, THIRD, FOURTH):
@@ -146,6 +158,8 @@ def in_postgresql(folders: dict[str, Path]) -> None:
             if commit not in BEFORE_APPROVALS:  # only this store delivers the enqueued messages of a backup
                 run(*PSQL, server.address, "-c", f"CREATE DATABASE of_{commit}_restored")
                 restore(release, f"{address}_restored")
+                if commit not in BEFORE_JOBS:
+                    program("jobs.py", "read", f"{address}_restored")
                 program("tables.py", "read", f"{address}_restored", "restored")
 
 
@@ -163,7 +177,9 @@ def in_redis(folders: dict[str, Path]) -> None:
 def in_files(folders: dict[str, Path]) -> None:
     program("data_dir.py", "read", *folders.values())
     for commit, release in folders.items():
-        if commit not in (FIRST, SECOND):
+        if commit not in BEFORE_JOBS:
+            program("checkpoints.py", "read", release)
+        elif commit not in (FIRST, SECOND):
             with tempfile.TemporaryDirectory() as folder:
                 address = f"sqlite:///{folder}/store.sqlite"
                 restore(release, address)
@@ -206,15 +222,24 @@ def older_upgrades(releases: list[str]) -> list[Job]:
     return upgrade([one for one in releases if one != RELEASES[-1]])
 
 
+def mixed_jobs(releases: list[str]) -> list[Job]:
+    def roll(commit: str) -> None:
+        with tempfile.TemporaryDirectory() as folder, postgresql_server() as server:
+            program("rolling_jobs.py", extract(commit, Path(folder)), CHECKOUT, server.address)
+
+    return [(f"jobs from {commit}", partial(roll, commit)) for commit in releases if commit not in BEFORE_JOBS]
+
+
 CHECKS: dict[str, Callable[[list[str]], list[Job]]] = {
     "surface": surface,
     "upgrade": upgrade,
+    "jobs": mixed_jobs,
     "data": data,
     "store": store,
     "newest-upgrade": newest_upgrade,
     "older-upgrades": older_upgrades,
 }
-EVERYTHING = ["surface", "upgrade", "data", "store"]
+EVERYTHING = ["surface", "upgrade", "jobs", "data", "store"]
 
 
 def passes(job: Job) -> bool:

@@ -41,6 +41,10 @@ STEPS = [
     ("approvals.py", "past"),
 ]
 """The writers' clocks go back from step to step, so that no step finds an earlier one's reminders due."""
+FEW_STEPS = [step for step in STEPS if step[0] in ("outboxes.py", "ledger.py")]
+"""The servers and the backup get only these, and the jobs. The other rows are the same in each store."""
+JOBS = "jobs.py", "past"
+"""The last step that starts a node, because any node would serve the queues."""
 
 WRITER = """
 import os, runpy, sys
@@ -54,8 +58,8 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 """Runs a writer as if the store's server had the writer's date. The server's own date would put expiry off."""
 
 
-def write(store: str, *more: tuple[str, str]) -> None:
-    for name, step in (*STEPS, *more):
+def write(store: str, *steps: tuple[str, str]) -> None:
+    for name, step in steps:
         run(sys.executable, "-c", WRITER, HERE / "programs" / name, step, store)
 
 
@@ -68,8 +72,9 @@ def main() -> None:
     out = HERE / sys.argv[1]
     out.mkdir()
     program("data_dir.py", "write", str(out))
+    program("checkpoints.py", "write", str(out))
     with tempfile.TemporaryDirectory() as folder:
-        write(f"sqlite:///{folder}/store.sqlite")
+        write(f"sqlite:///{folder}/store.sqlite", *STEPS, JOBS)
         with contextlib.closing(sqlite3.connect(f"{folder}/store.sqlite")) as database:
             database.execute("VACUUM")  # free pages hold what was deleted
         impersonal(stored := Path(folder, "store.sqlite").read_bytes())
@@ -77,7 +82,7 @@ def main() -> None:
         for file in Path(folder).glob("store.sqlite-cluster-*"):  # the cluster's row
             (out / file.name).write_bytes(file.read_bytes())
     with postgresql_server() as server:
-        write(server.address, ("tables.py", "past"), ("tables.py", "idle"))
+        write(server.address, *FEW_STEPS, ("tables.py", "past"), JOBS, ("tables.py", "idle"), ("jobs.py", "idle"))
         run(sys.executable, "-m", "ringcast", "store", "backup", out / "store.backup", "--store", server.address)
         (out / "store.backup").chmod(0o644)
         impersonal((out / "store.backup").read_bytes())
@@ -91,7 +96,7 @@ def main() -> None:
         ]
         (out / "postgresql.sql").write_text("\n".join(["SET default_toast_compression = lz4;", *lines, ""]), "utf-8")
     with redis_server() as server:
-        write(server.address)
+        write(server.address, *FEW_STEPS, JOBS)
         client: Any = redis.Redis.from_url(server.address)  # pyright: ignore[reportUnknownMemberType]
         rows = {b64encode(key).decode(): b64encode(client.dump(key)).decode() for key in sorted(client.keys("*"))}
         client.config_set("rdbcompression", "no")
