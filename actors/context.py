@@ -30,6 +30,7 @@ from .approvals import Decision
 from .awaited import awaited
 from .dicts import DictAccess
 from .indexes import IndexAccess
+from .job_target import JobTarget
 from .keys import ActorKey
 from .locks import LockAccess
 from .placement import Placement
@@ -434,7 +435,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
 
         Args:
             name: Identifies the step's record, regardless of its position. A run uses each name once.
-            call: A function, async or not. Use `functools.partial` for keyword arguments.
+            call: A function, async or not. A `job` is enqueued as a child. For keywords, use `functools.partial`.
             args: Its arguments, which are not stored.
             tries: The maximum number of attempts if it raises.
             once: Record the start first, so that an interrupted step raises instead of running again.
@@ -455,7 +456,10 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
                 raise TypeError('step takes a name first, and then the function: step("charge", charge, cents)')
             raise TypeError(f"step takes a function and its arguments, uncalled: step({name!r}, charge, cents)")
         policy = checked_policy(name, tries, once, timeout, backoff, retry_if)
-        return self._steps("step()").step(name, functools.partial(call, *args), policy)
+        bound = functools.partial(call, *args)  # This also flattens a `partial` that the caller has made.
+        if isinstance(bound.func, JobTarget):
+            return bound.func._as_step(self._steps("step()"), name, bound, policy)
+        return self._steps("step()").step(name, bound, policy)
 
     def patched(self: Context[DurableActor[Any]], name: str) -> Coroutine[Any, Any, bool]:
         """In a workflow, return whether this run takes a changed piece of code: ``if await patched("receipt"): …``.
@@ -640,7 +644,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
     def send(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
         """Save a message with a durable actor's turn, and deliver it afterwards: ``await context.send(ref.add, 1)``.
 
-        `method` is a message of a ref, `put` of a queue, or `publish` of a topic. The message survives crashes and
+        `method` is a ref's message, a `job`, a queue's `put` or a topic's `publish`. The message survives crashes and
         restarts. Messages to one target arrive in order. At a durable actor, a queue or a kept topic each takes effect
         exactly once. At other actors and `background` handlers it runs at least once; see `message_id`. If the handler
         keeps raising, the message is dead-lettered until an operator retries or drops it.
@@ -652,7 +656,12 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
             RuntimeError: If called outside a turn or from a `read_only` handler.
             TypeError: If the actor is not durable, or the arguments do not match the handler.
         """
-        self._activation.send(method, args, kwargs)  # at once: a forgotten `await` must not save the turn without it
+        # This happens at once, because a forgotten `await` must not save the turn without the message.
+        if isinstance(method, JobTarget):
+            message = method._to_send(self.ref, kwargs)
+            self._activation.send(message.method, args, message.kwargs)
+        else:
+            self._activation.send(method, args, kwargs)
 
         async def send() -> None:
             pass

@@ -81,6 +81,9 @@ PARENTS = "parents"
 ENDS = "ends"
 """The feature of members that stay correct when empty rows and receipts are removed from the store."""
 
+JOB_WORKERS = "jobs"
+"""The feature of members that can run the plain function of a job that is sent by value."""
+
 KEY_BYTES = 32
 """The length of a public key's fingerprint, SHA-256."""
 

@@ -108,6 +108,8 @@ if TYPE_CHECKING:
     from .runtime.codec.registered import register
     from .runtime.config import NodeConfig
     from .runtime.flow.dead_letters import DeadLetter
+    from .runtime.jobs.current import current_job
+    from .runtime.jobs.definition import job
     from .runtime.links.authorization import ActorName, Authorize
     from .runtime.node.executor import Executor
     from .runtime.node.node import Node
@@ -135,6 +137,8 @@ _LATER = {
     "register": ".runtime.codec.registered",
     "NodeConfig": ".runtime.config",
     "DeadLetter": ".runtime.flow.dead_letters",
+    "current_job": ".runtime.jobs.current",
+    "job": ".runtime.jobs.definition",
     "ActorName": ".runtime.links.authorization",
     "Authorize": ".runtime.links.authorization",
     "Executor": ".runtime.node.executor",
@@ -266,11 +270,13 @@ __all__ = [
     "Zeroconf",
     "broadcast",
     "connect",
+    "current_job",
     "current_run",
     "handler",
     "index",
     "init_store",
     "is_ref",
+    "job",
     "named",
     "props",
     "provided",

@@ -47,6 +47,8 @@ from .runtime.clients.client import Client
 from .runtime.durable.enqueue.uncommitted import SentMessage, sent_messages
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
+from .runtime.jobs.access import JobAccess
+from .runtime.jobs.definition import Job
 from .runtime.node.node import Node
 from .runtime.simulation import Machine, Network, Observer, Process, ProcessGone, Quality, Simulation, Stalled
 from .runtime.simulation.checks.checkers import OneViewPerNumber
@@ -98,7 +100,7 @@ SKIP_MAX = 36_525 * 86_400
 _running: list[Simulation] = []
 
 
-class ClusterNode(IndexAccess):
+class ClusterNode(IndexAccess, JobAccess):
     """One node of a simulated cluster, and the process that it runs in."""
 
     def __init__(self, sim: Simulation, name: str, options: dict[str, Any]) -> None:
@@ -169,6 +171,10 @@ class ClusterNode(IndexAccess):
         """Return a ref to a keyed actor whose calls go through this node; see `Node.ref`."""
         return self._forwarder().wrap_refs(self.node.ref(cls, key))
 
+    @property
+    def _job_key_owner(self) -> str:
+        return self.node._job_key_owner
+
     async def spawn(
         self,
         props: Props[A],
@@ -211,7 +217,7 @@ class ClusterNode(IndexAccess):
 
     def runs(
         self,
-        cls: type[DurableActor[Any]],
+        cls: type[DurableActor[Any]] | Job[..., object, object],
         status: RunStatus | None = None,
         *,
         after: str | None = None,
@@ -255,7 +261,7 @@ class ClusterNode(IndexAccess):
         return ForwardingCaller(self.node, self._sim.process(self.name))
 
 
-class ClusterClient(IndexAccess):
+class ClusterClient(IndexAccess, JobAccess):
     """A `Client` of a simulated cluster, in a process on its own machine. Get one from `Cluster.client`.
 
     Attributes:
@@ -294,6 +300,10 @@ class ClusterClient(IndexAccess):
         """Return a ref to a keyed actor whose calls go through this client; see `Client.ref`."""
         return self._forwarder.wrap_refs(self.client.ref(cls, key))
 
+    @property
+    def _job_key_owner(self) -> str:
+        return self.client._job_key_owner
+
     async def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         """Run `work` in this client's process and return its result.
 
@@ -317,7 +327,7 @@ Party = ClusterNode | ClusterClient | int
 """The target of a fault: a node, its index, or a client."""
 
 
-class Cluster(IndexAccess):
+class Cluster(IndexAccess, JobAccess):
     """A simulated cluster, with methods that inject faults. Faults take effect at once.
 
     Attributes:
@@ -364,7 +374,7 @@ class Cluster(IndexAccess):
 
     def runs(
         self,
-        cls: type[DurableActor[Any]],
+        cls: type[DurableActor[Any]] | Job[..., object, object],
         status: RunStatus | None = None,
         *,
         after: str | None = None,

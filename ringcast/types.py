@@ -29,6 +29,8 @@ from .runtime.activation.middleware import Middleware
 from .runtime.durable.enqueue.uncommitted import AsyncClosable
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
+from .runtime.jobs.current import CurrentJob
+from .runtime.jobs.definition import Job, JobDecorator
 from .runtime.tasks.api import Items, MapKeywords
 from .runtime.tasks.executor import TaskExecutor, TaskFuture
 from .runtime.tasks.options import TaskKeywords
@@ -48,12 +50,15 @@ __all__ = [
     "AsyncpgPool",
     "CacheOptions",
     "ClassKeywords",
+    "CurrentJob",
     "CurrentRun",
     "DeadLetters",
     "DeclaredIndex",
     "FoundRun",
     "Index",
     "Items",
+    "Job",
+    "JobDecorator",
     "KeepingTasks",
     "MapKeywords",
     "Middleware",

@@ -21,6 +21,7 @@ from ..durable.workflows.actor_host import ErrorT, TurnT
 from ..durable.workflows.history.records import StepRecord, StoredRun, step_id
 from ..durable.workflows.history.unsaved_steps import UnsavedSteps
 from ..durable.workflows.lifecycle.cell_host import is_turn_method
+from ..durable.workflows.steps.calls import StepCall
 from ..durable.workflows.steps.locks import RunLocks
 from ..durable.workflows.steps.workflow_api import WorkflowApi
 
@@ -269,11 +270,13 @@ class InertWorkflowApi(WorkflowApi):
         self.locks = _InertLocks(execution)
         self.handled_errors: dict[str, BaseException] = {}
 
-    def step(self, name: str, call: Callable[[], Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:
+    def step(
+        self, name: str, call: Callable[[], Any], policy: StepPolicy, kind: type[StepCall] = StepCall
+    ) -> Coroutine[Any, Any, Any]:
         error = sys.exception()
         if isinstance(error, Exception) and not self.is_recorded(name):
             self.handled_errors[name] = error
-        return super().step(name, call, policy)
+        return super().step(name, call, policy, kind)
 
 
 class _InertLocks(RunLocks):

@@ -29,6 +29,7 @@ from ringcast.system.forks import notify_after_fork
 
 from ...actors.durable import DurableActor
 from ...actors.indexes import Found, Index
+from ...actors.job_target import JobTarget
 from ...actors.keys import ActorKey
 from ...actors.props import ActorT
 from ...actors.queues import QueueWriterAccess
@@ -39,6 +40,7 @@ from ...actors.turn import current_turn
 from ...actors.verbs import message_parts, tell
 from ...discovery.sources.dns import Dns
 from ...discovery.threads import LoopThread
+from ..jobs.definition import Job, require_job
 from .client import Client
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -118,6 +120,20 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
         run = self._current().run(lambda client: start(bind(client), *args, **kwargs))
         return run._through(message_parts(method, "start")[0])
 
+    def enqueue(self, job: Job[P, object, R], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
+        """Enqueue a job, and return once it is saved: ``run = shop.enqueue(export, "acme")``; see `Node.enqueue`.
+
+        Give the handle's methods to `call` and `stream`, as in ``shop.call(run.result)``.
+        """
+        require_job(job, "enqueue")
+        job._check_arguments(args, kwargs)
+        message = job._to_ask(self.ref, kwargs, job._new_id(self._model._job_key_owner))
+        return self.start(message.method, *args, **message.kwargs)
+
+    def job_handle(self, job: Job[..., object, R], id: str, /) -> RunHandle[R]:
+        """Return the handle of a job by its id, for `call` and `stream`; see `Node.job_handle`."""
+        return self._model.job_handle(job, id)
+
     def tell(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Send a one-way message, and return when it is on its way: ``shop.tell(cart.add, "tea")``; see `tell`."""
         bind = _binder(method, "tell", streams=False)
@@ -134,6 +150,10 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
         `connection` is that of Django or psycopg, or a session or connection of SQLAlchemy. The message is inserted on
         the calling thread, and no node is called. Returns the message's id; see `Client.send`.
         """
+        if isinstance(method, JobTarget):
+            message = method._to_send(self.ref, kwargs, self._model._job_key_owner)
+            self._model._sender.send_blocking(connection, message.method, args, message.kwargs)
+            return message.id
         return self._model._sender.send_blocking(connection, method, args, kwargs)
 
     def stream(

@@ -25,6 +25,7 @@ from ringcast.system.forks import leave_to_parent, notify_after_fork
 
 from ...actors.actor import Actor
 from ...actors.indexes import IndexAccess
+from ...actors.job_target import JobTarget
 from ...actors.keys import ActorKey, plain_key
 from ...actors.messages import Message, is_timeout
 from ...actors.props import ActorT
@@ -42,6 +43,7 @@ from ..activation.placement.lease import LeaseWatch
 from ..activation.turns.carry import CarriedVariables, checked_variables
 from ..codec.codec import Codec
 from ..flow.dead_letters import DeadLetters
+from ..jobs.access import JobAccess
 from ..logs.setup import set_up_logs
 from ..routing.router import Router
 from ..routing.timeout_errors import GATEWAY
@@ -70,7 +72,7 @@ HALF_FRAME = 10.0
 DEAD_LETTERS_KEPT = 100
 
 
-class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
+class Client(TopicAccess, QueueWriterAccess, IndexAccess, JobAccess, TaskMethods):
     """Calls a cluster's actors from outside: ``async with Client(["host:7400"], credential="web.credential")``.
 
     Attributes:
@@ -258,7 +260,15 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, TaskMethods):
         Raises:
             ConfigError: If the connection's database has no store.
         """
+        if isinstance(method, JobTarget):
+            message = method._to_send(self.ref, kwargs, self._job_key_owner)
+            await self._sender.send(connection, message.method, args, message.kwargs)
+            return message.id
         return await self._sender.send(connection, method, args, kwargs)
+
+    @property
+    def _job_key_owner(self) -> str:
+        return f"client {self.name}: "
 
     @cached_property
     def _sender(self) -> ClientSender:

@@ -185,7 +185,7 @@ class DurableCell(TransactionalCell):
         The only streams that come here are those of a `RunHandle`.
         """
         if envelope.message.options.resumable:
-            return self.open_runs().starter.begin(envelope)
+            return self.open_runs().starter.begin_sent(envelope)
         if envelope.message.streams:
             return self.open_runs().streams.serve(envelope)
         return self.host.invoke(self, envelope)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from ...discovery.member import CALLER, ENDS, HOST, INDEXES, PARENTS, ROLE, WITH_CALLERS, provider_feature
+from ...discovery.member import CALLER, ENDS, HOST, INDEXES, JOB_WORKERS, PARENTS, ROLE, WITH_CALLERS, provider_feature
 from ...discovery.partitions.groups import ENQUEUE, RUN_QUEUES, SHARED, WITH_STORE
 from ...discovery.profile import Profile
 from ..transport.rpc import BATCHES, CHECKPOINTS, HOLDER, HOLDS, LIMITED, STOPS, TRACED_SENDS, TREES
@@ -48,4 +48,6 @@ def announced_features(
     if not is_limited:
         features[RUN_QUEUES] = ""
     features[CHECKPOINTS] = "" if is_limited or hosts_nothing else HOLDER
+    if not is_limited and options.config.job_workers != 0:
+        features[JOB_WORKERS] = ""
     return features

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from ringcast.errors import ConfigError
 
 from ...actors.actor import ActorType, imported_types
+from ...actors.job_target import is_job_class, needs_job_workers
 from ...actors.naming import main_module_name
 from ...actors.placement import Labels
 from ...actors.provided import needs_of
@@ -15,7 +16,17 @@ from ...discovery.messages.fields import HOSTS_MAX
 from ...discovery.partitions.groups import BUILT_IN
 
 if TYPE_CHECKING:
-    pass
+    from .options import Options
+
+
+def hosted_with(options: Options) -> frozenset[str]:
+    """Return the names of the classes that a node with these options hosts, without the jobs that it cannot run."""
+    names = hosted(options.hosts, options.labels, options.provide)
+    if options.trust.is_limited:  # It cannot reach their queues.
+        return names - {actor.name for actor in imported_types(is_job_class)}
+    if options.config.job_workers == 0:
+        return names - {actor.name for actor in imported_types(needs_job_workers)}
+    return names
 
 
 def hosted(modules: Sequence[str] | None, labels: Mapping[str, str], provided: Collection[str] = ()) -> frozenset[str]:

@@ -42,7 +42,7 @@ from .assembly import Parts
 from .cluster_events import ClusterEvents
 from .control import Control
 from .handover import hand_over, wait_out_lease_gap
-from .hosting import hosted
+from .hosting import hosted_with
 from .node_requests import ControlledNode, NodeRequests
 from .pending_work import reporting_pending_work
 from .providers import Providers
@@ -535,7 +535,7 @@ class NodeInstance:
     # ---- hosted classes ----------------------------------------------------------------------
 
     def _hosted(self) -> frozenset[str]:
-        return hosted(self.options.hosts, self.options.labels, self.options.provide)
+        return hosted_with(self.options)
 
     def _class_defined(self) -> None:
         """Schedule the announcement of a newly defined actor class. May be called on any thread."""
@@ -551,3 +551,4 @@ class NodeInstance:
             self.parts.durable.look(names)
         else:
             self.parts.durable.class_defined()
+        self.parts.job_schedules.check_soon()

@@ -26,6 +26,7 @@ from ...actors.approvals import PendingApproval
 from ...actors.dicts import DictAccess
 from ...actors.durable import DurableActor
 from ...actors.indexes import IndexAccess
+from ...actors.job_target import JobTarget
 from ...actors.keys import ActorKey
 from ...actors.locks import LockAccess
 from ...actors.placement import Placement
@@ -48,6 +49,8 @@ from ..activation.middleware import Middleware
 from ..config import NodeConfig
 from ..durable.workflows.handles.listing import FoundRun
 from ..flow.dead_letters import DeadLetters
+from ..jobs.access import JobAccess
+from ..jobs.definition import Job
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
 from ..shared.shared import Shared
@@ -71,7 +74,7 @@ A = TypeVar("A")
 P = ParamSpec("P")
 
 
-class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAccess, TaskMethods):
+class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAccess, JobAccess, TaskMethods):
     """A member of a cluster, which hosts actors and calls them.
 
     Use it as an async context manager. It joins the cluster on entry and leaves on exit::
@@ -368,12 +371,13 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
 
         Args:
             connection: A session or connection of SQLAlchemy, asyncpg, psycopg or Django, to the store's database.
-            method: A message of a ref, a queue's ``put``, or a topic's ``publish``.
+            method: A message of a ref, a `job`, a queue's ``put``, or a topic's ``publish``.
             args: Its arguments, which are stored like state.
             kwargs: Its keyword arguments.
 
         Returns:
-            The message's `Context.message_id`. A run that it starts has this id too, for `RunHandle`.
+            The message's `Context.message_id`. A run that it starts has this id too, for `RunHandle`. For a job it
+            is the job's id, for `job_handle`.
 
         Raises:
             ConfigError: If the store is neither PostgreSQL nor in memory, or the connection leads to another database.
@@ -382,7 +386,16 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             StoreError: If the arguments take more than `NodeConfig.max_state_bytes`.
         """
         refuse_between_steps("send()", "send inside a step")
+        if isinstance(method, JobTarget):
+            message = method._to_send(self.ref, kwargs, self._job_key_owner)
+            await self._parts.durable.enqueue(connection, message.method, args, message.kwargs)
+            return message.id
         return await self._parts.durable.enqueue(connection, method, args, kwargs)
+
+    @property
+    def _job_key_owner(self) -> str:
+        trust = self._instance.options.trust
+        return f"node {trust.node_id}: " if trust.is_limited else ""
 
     async def spawn(
         self,
@@ -476,7 +489,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
 
     def runs(
         self,
-        cls: type[DurableActor[Any]],
+        cls: type[DurableActor[Any]] | Job[..., object, object],
         status: RunStatus | None = None,
         *,
         after: str | None = None,
@@ -490,7 +503,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
                 print(found.key, found.id, found.error)
 
         Args:
-            cls: A durable class.
+            cls: A durable class, or a `job`.
             status: Only the runs with this status. Ended runs are listed for as long as they are kept.
             after: The `FoundRun.cursor` of the last result of the previous page.
             limit: The maximum number of results.
@@ -503,7 +516,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_running("runs")
         refuse_between_steps("runs()", "list them inside a step")
-        return self._parts.durable.list_runs(cls, status, after, limit)
+        return self._parts.durable.list_runs(cls.actor_class if isinstance(cls, Job) else cls, status, after, limit)
 
     def approvals(
         self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from ...discovery.member import View
     from ..clients.listener import ClientListener
+    from ..jobs.schedules import JobSchedules
     from ..shared.shared import Shared
     from ..tasks.service import TaskService
 
@@ -47,9 +48,11 @@ class Service:
         return {}
 
 
-def services(tasks: TaskService, client_listener: ClientListener, shared: Shared) -> Sequence[Service]:
+def services(
+    tasks: TaskService, client_listener: ClientListener, shared: Shared, schedules: JobSchedules
+) -> Sequence[Service]:
     """Return an instance's services. Tasks come first, so they end last: actors and clients wait for them."""
-    return _Tasks(tasks), _Clients(client_listener), _SharedObjects(shared)
+    return _Tasks(tasks), _Clients(client_listener), _SharedObjects(shared), _Schedules(schedules)
 
 
 class _Tasks(Service):
@@ -107,3 +110,13 @@ class _SharedObjects(Service):
 
     async def stop(self, why: str) -> None:
         self._shared.stop(why)
+
+
+class _Schedules(Service):
+    """The schedules of jobs."""
+
+    def __init__(self, schedules: JobSchedules) -> None:
+        self._schedules = schedules
+
+    def view_changed(self, view: View) -> None:
+        self._schedules.check_soon()

@@ -23,6 +23,7 @@ from ringcast.logger import get_logger
 
 from ....actors.actor import Actor, ActorType, actor_type, imported_type
 from ....actors.index_tokens import announced_by, announcement
+from ....actors.job_target import needs_job_workers
 from ....actors.keys import key_for, without_enums
 from ....actors.messages import HandlerOptions, Message
 from ....actors.naming import NAME_MAX, are_script_copies, class_blob, class_from_blob, is_of_hidden_script
@@ -33,7 +34,7 @@ from ....actors.ref import POOL, ActorRef, Caller, UnknownRef, display, is_spawn
 from ....actors.stored import declared_in
 from ....actors.supervisor import Supervisor
 from ....actors.topics import TOPIC_ENDPOINT
-from ....discovery.member import FEATURE, Member, View, provider_feature
+from ....discovery.member import FEATURE, JOB_WORKERS, Member, View, provider_feature
 from ....discovery.partitions.groups import SHARED, Groups, Wanted, owners_of
 from ....discovery.partitions.pins import Pins
 from ....discovery.partitions.ring import check_key, key_hash, partition_of
@@ -497,6 +498,8 @@ class HostedClasses:
                 wanted = actor.options.placement.wanted
             # A member announces each of its providers as a feature, so a needed provider is one more wanted label.
             wanted += tuple((FEATURE + provider_feature(need), "") for need in needs_of(actor.cls))
+            if needs_job_workers(actor.cls):
+                wanted += ((FEATURE + JOB_WORKERS, ""),)
         # Classes that want the same labels share a group, which is registered at its first use.
         return self.groups.learn(wanted)
 
@@ -567,6 +570,8 @@ class HostedClasses:
             )
         else:
             advice = "import its module on a node (`ringcast up MODULE`), and check Node(hosts=…) and the labels"
+            if actor_class.is_here and needs_job_workers(actor_class.actor.cls):
+                advice += ", and that job_workers is not 0"
             if actor_class.is_here:  # this node may only be missing a provider
                 advice = lack(needs_of(actor_class.actor.cls), self.provided) or advice
             what = f"no member of the cluster hosts {actor_class.name}, so {actor} cannot run: {advice}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -27,10 +27,16 @@ class ActorWorkflows(WorkflowRunner):
         overtaking: Takes the cancellations that would otherwise wait in the mailbox.
     """
 
-    def __init__(self, node: NodeServices, cell: TransactionalCell, index_id: str | None) -> None:
+    def __init__(
+        self,
+        node: NodeServices,
+        cell: TransactionalCell,
+        index_id: str | None,
+        new_starter: Callable[[WorkflowRunner], RunStarter],
+    ) -> None:
         """`index_id` is the id of the index that lists the runs of the actor's class, if the store keeps indexes."""
         super().__init__(node, cell, index_id)
-        self.starter = RunStarter(self)
+        self.starter = new_starter(self)
         self.streams = RunStreams(self)
         self.overtaking = Overtaking(self)
 

@@ -17,6 +17,7 @@ from ..turn.participant import DurableFeature
 from .actor_workflows import ActorWorkflows
 from .handles.approval_listing import ApprovalListing
 from .handles.listing import RunIndex
+from .handles.starter import RunStarter
 from .history.unsaved_steps import UnsavedSteps
 from .lifecycle.parent_wakeups import ParentWakeups
 from .run_queue.node_queues import NodeRunQueues
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from ..turn.cell import TransactionalCell
     from .lifecycle.failed_runs import FailedRuns
     from .lifecycle.run import WorkflowRun
+    from .lifecycle.runner import WorkflowRunner
 
 
 class NodeWorkflows(DurableFeature):
@@ -48,6 +50,7 @@ class NodeWorkflows(DurableFeature):
         failed: The failed and the blocked runs of each actor that has any, by its class and key.
         warned: The class and the topic of each warning that is logged only once, and has been.
         replays: Whether a test has asked for each run to be evicted and replayed after each step.
+        new_starter: Creates the starter of an activation. The layer for jobs replaces it.
     """
 
     def __init__(self, host: Host, store: NodeStore, alarms: Alarms, relay: OutboxRelay) -> None:
@@ -62,6 +65,7 @@ class NodeWorkflows(DurableFeature):
         self.failed: dict[tuple[HostedClass, Any], FailedRuns] = {}
         self.warned: set[tuple[str, str]] = set()
         self.replays = False
+        self.new_starter: Callable[[WorkflowRunner], RunStarter] = RunStarter
 
     def approvals(self, cls: type[Any], ref: Callable[[Any, Any], Any]) -> ApprovalListing:
         """Return the listing of a class's approvals, whose handles get their refs from `ref`."""
@@ -87,7 +91,9 @@ class NodeWorkflows(DurableFeature):
         """
         workflows = self.find(cell)
         if workflows is None:
-            workflows = cell.join(ActorWorkflows(self, cell, self.index.id_of(cell.actor_class.actor)))
+            workflows = cell.join(
+                ActorWorkflows(self, cell, self.index.id_of(cell.actor_class.actor), self.new_starter)
+            )
         return workflows
 
     # ---- failed and blocked runs ----

@@ -248,6 +248,10 @@ class RunStarter:
 
     # ---- a new run ----
 
+    async def begin_sent(self, envelope: Envelope) -> None:
+        """Add a run for a sent message or a reminder's tick to the transaction that its turn has opened."""
+        await self.begin(envelope)
+
     async def begin(self, envelope: Envelope, *, is_started: bool = False) -> WorkflowRun:
         """Add a run for a call to the open transaction, and return it. `is_started` says that it has a handle.
 

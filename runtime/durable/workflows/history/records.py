@@ -42,7 +42,8 @@ NEEDS_PATCHED = "patched()"
 NEEDS_ROUNDS = "continue_as_new()"
 NEEDS_APPROVAL = "approval()"
 NEEDS_CONCURRENCY = "concurrency="
-KNOWN_NEEDS = frozenset({NEEDS_APPROVAL, NEEDS_CONCURRENCY, NEEDS_STRICT, NEEDS_PATCHED, NEEDS_ROUNDS})
+NEEDS_JOB = "@job"
+KNOWN_NEEDS = frozenset({NEEDS_APPROVAL, NEEDS_CONCURRENCY, NEEDS_JOB, NEEDS_STRICT, NEEDS_PATCHED, NEEDS_ROUNDS})
 
 TIMES_MAX = 40
 """The most `StepRecord.times` that are kept: those of a step's first try, and of its latest tries."""

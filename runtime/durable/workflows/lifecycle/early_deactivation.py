@@ -56,7 +56,7 @@ class EarlyDeactivation:
     def _check(self) -> None:
         cell = self._cell
         self._timer = None
-        has_started_run = any(not run.metadata.is_queued and run.stop_reason is None for run in self._table)
+        has_started_run = any(not run.waits_without_slot and run.stop_reason is None for run in self._table)
         if has_started_run or cell.life.is_ending or cell.is_always_on or cell.children or cell.timers:
             return
         has_queued_run = any(run.stop_reason is None for run in self._table)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from ..history.event_feed import EventFeed
-from ..history.records import INTERNAL, NO_EXTRAS, NO_METADATA, RunExtras, RunHeader, RunMetadata, StepRecord
+from ..history.records import INTERNAL, NEEDS_JOB, NO_EXTRAS, NO_METADATA, RunExtras, RunHeader, RunMetadata, StepRecord
 from ..history.status import RunStatus, status_of
 from ..replay.idleness import BUSY, Idleness
 
@@ -76,12 +76,22 @@ class WorkflowRun:
         return self.blocked_reason if self.header.error is None else self.header.error
 
     @property
+    def is_job(self) -> bool:
+        """Whether it is the run of a ``@job``, which holds a slot only for its attempts, and never compensates."""
+        return NEEDS_JOB in self.extras.needs
+
+    @property
+    def waits_without_slot(self) -> bool:
+        """Whether it is queued, or is a job that waits for the time of an attempt."""
+        return self.metadata.is_queued or (self.is_job and not self.extras.slot)
+
+    @property
     def is_cancelled_in_queue(self) -> bool:
         """Whether it was cancelled before it took any step, so that it ends without being executed."""
         is_cancelled = self.metadata.is_queued and self.header.is_cancelled and self.header.error is None
         # A failed run that a retry has queued again has taken steps, and must get the chance to compensate.
         # The records whose names begin with `INTERNAL` are the engine's own, such as that of the cancellation.
-        return is_cancelled and all(name[0] == INTERNAL for name in self.records)
+        return is_cancelled and (self.is_job or all(name[0] == INTERNAL for name in self.records))
 
     @property
     def idleness(self) -> Idleness:

@@ -22,6 +22,7 @@ from ...collections.stored_collections import position_of
 from ..history.keys import digest
 from ..history.reader import stored_runs
 from ..history.records import NEEDS_CONCURRENCY, SlotState
+from ..history.status import StatusEvent
 from ..run_queue.keeper import BATCH_MAX, FAILURES_PER_WARNING
 from ..run_queue.rules import NO_GROUP, QueuedRun, new_ticket
 from .early_deactivation import EarlyDeactivation
@@ -116,6 +117,25 @@ class RunSlots:
             table.stage_metadata(run, is_queued=False)
         table.stage_report(run)
 
+    def stage_giving_up(self, run: WorkflowRun) -> None:
+        """Free the slot of a job that now waits for the time of its next attempt."""
+        if self._goes_on(run):
+            self._table.stage_extras(run, slot="", ticket="")
+            self._table.stage_event(run, StatusEvent.SUSPENDED)
+            self._table.stage_report(run)
+
+    def stage_queuing_again(self, run: WorkflowRun) -> None:
+        """Put a job whose wait is over at the back of its queue. The runner evicts its execution after the write."""
+        if self._goes_on(run):
+            self._table.stage_event(run, StatusEvent.STEP_OPENED)  # This ends the status "waiting".
+            self._table.stage_metadata(run, is_queued=True)
+            self.stage_next_at_actor(run)
+
+    def _goes_on(self, run: WorkflowRun) -> bool:
+        """Return False if a run was cancelled or has ended while a change of its slot was waiting for its write."""
+        header = self._table.header(run)
+        return header is not None and not header.is_cancelled
+
     def _stage_unlimited(self, run: WorkflowRun) -> None:
         """Remove all traces of the option from a run, so that release 0.5 could execute it too."""
         needs = tuple(need for need in self._table.extras(run).needs if need != NEEDS_CONCURRENCY)
@@ -136,7 +156,7 @@ class RunSlots:
         """Send what a run's saved state calls for: "release" for a lost ticket, "enqueue" for a new one."""
         extras = run.extras
         old = self._tickets.pop(run, None)
-        if old is None and not extras.slot:
+        if old is None and not extras.slot and not run.is_job:
             return
         new = None
         if extras.ticket and run in self._table and run.header.error is None:

@@ -379,6 +379,10 @@ class WorkflowRunner(TurnParticipant):
             else:
                 # An earlier execution has dropped the arguments and results from memory, so they are read again first.
                 self.restart(run)
+        elif run.is_job and run.metadata.is_queued and run.execution is not None:  # It has queued again.
+            run.execution.evict()
+            run.execution = None
+            self.hold(run)
         self.queues.update(run)
         self.slots.follow(run)
         self._update_failed_runs(run)

@@ -82,9 +82,8 @@ class StepCall:
             step.record = record._replace(status=StepStatus.WAITING)
         has_ended = False
         while not has_ended:
-            if step.record.due is not None:  # the pause after the last try
-                await until_due(execution, step, None)
             try:
+                await self._wait_before_try(step)
                 has_ended = await self._make_try(step)
             except ActivationEnding:
                 # This waits outside the try's scope, because the activation cannot end while that is open.
@@ -139,6 +138,11 @@ class StepCall:
         return self._actor.error(StepInterrupted, self._execution.message, what, MAYBE_EXECUTED)
 
     # ---- one try ----
+
+    async def _wait_before_try(self, step: ActiveStep) -> None:
+        """Wait out the pause after the last try. This counts towards no timeout, and delays no move."""
+        if step.record.due is not None:
+            await until_due(self._execution, step, None)
 
     async def _make_try(self, step: ActiveStep) -> bool:
         """Make one try. Return True if the step's outcome is saved, and False if the time of another try is."""
@@ -195,8 +199,12 @@ class StepCall:
                     outcome = self._done(counted, result)
                 except CodecError as error:  # The call has taken effect, so it is not tried again.
                     outcome = execution.failed_record(counted, error)
-            await execution.finish(step, outcome)
+            await self._finish(step, outcome)
             return True
+
+    def _finish(self, step: ActiveStep, outcome: StepRecord) -> Coroutine[Any, Any, None]:
+        """Save the outcome of the last try. A job adds to that write."""
+        return self._execution.finish(step, outcome)
 
     def _done(self, record: StepRecord, result: object) -> StepRecord:
         """Return the record of a try that has returned. Raise `CodecError` if its result cannot be stored."""

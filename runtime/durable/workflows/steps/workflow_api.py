@@ -47,10 +47,12 @@ class WorkflowApi:
         self.counts: dict[str, int] = {}
         self._patches: set[str] = set()
 
-    def step(self, name: str, call: Callable[[], Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:
-        """Return the coroutine of a step that calls `call`, which is bound to its arguments."""
+    def step(
+        self, name: str, call: Callable[[], Any], policy: StepPolicy, kind: type[StepCall] = StepCall
+    ) -> Coroutine[Any, Any, Any]:
+        """Return the coroutine of a step that calls `call`, which is bound to its arguments. Jobs pass a `kind`."""
         execution = self._execution
-        work = StepCall(execution, call, policy)
+        work = kind(execution, call, policy)
         step = run_step(execution, self._claim_name(name, STEP), STEP, work, call=work)
         execution.awaited_calls.add(step)
         return step

@@ -1,0 +1,21 @@
+"""Background jobs: plain functions with ``@job``, as a thin layer on workflows.
+
+Each function gets a generated durable class, whose workflow ``run`` has ``concurrency=`` and a single step. Each job
+that is enqueued is an actor of that class, and its *id* is both the actor's key and the id of its run. So queues,
+listings, handles, permissions and placement need to know nothing of jobs.
+
+An *attempt* is one try of that step. It needs a *slot* of the function's queue, which limits the whole cluster, and
+for a plain function also one of the node's worker processes, which `isolation` manages.
+
+A worker process imports only these, so they must not import the rest of the runtime:
+
+* `definition` has the decorator, and turns a call of a job into a message. `access` gives callers ``enqueue``.
+* `job_actor` generates the class.
+* `current` is what a running function sees: `current_job`.
+
+On a node:
+
+* `starter` saves a message as a job's run.
+* `attempts` makes the attempts, and `child_step` lets a workflow wait for a job.
+* `schedules` keeps the stored schedules in line with the code.
+"""

@@ -1,0 +1,152 @@
+"""`JobAttempts`: the work of a job's only step.
+
+Before each attempt the job waits for three things, in this order: its time, a slot, and a worker process. All of that
+lies outside the attempt, so it counts towards no timeout and delays no move. Counting, timeouts, backoff and
+cancellation are those of any step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+from ringcast._timing.delays import delays
+from ringcast.errors import NodeStopped, StoreError
+from ringcast.interpreter.event_loop import running_loop
+
+from ...actors.resumable import emit
+from ...actors.step_policy import StepPolicy
+from ..activation.context.activation_context import cell_of
+from ..durable.workflows.history.records import SlotState, StepRecord, StepStatus
+from ..durable.workflows.replay.active_step import ActiveStep
+from ..durable.workflows.replay.execution import Execution
+from ..durable.workflows.steps.calls import StepCall
+from ..durable.workflows.steps.outages import LONGEST_PAUSE, is_outage
+from ..durable.workflows.steps.try_scope import ActivationEnding, wait_until_may_call
+from ..isolation.job_workers import JobInterrupted, Reservation
+from .current import CurrentJob, FollowUp, attempt_in_worker, running
+from .definition import defined_jobs
+from .job_actor import JobActor
+
+if TYPE_CHECKING:
+    from ..durable.durable_cell import DurableCell
+
+
+class _AttemptInterrupted(BaseException):
+    """The node has stopped the process, because it has lost its lease. It is no `Exception`, so it uses up no try."""
+
+
+class JobAttempts(StepCall):
+    """One job in one execution of its run."""
+
+    __slots__ = ("_attempt", "_cell", "_follow_ups", "_instance", "_job", "_reservation")
+
+    def __init__(self, execution: Execution, call: Callable[[], Any], policy: StepPolicy) -> None:
+        """`call` is a `partial` of the function and its arguments."""
+        super().__init__(execution, call, policy)
+        self._instance = cast("JobActor", execution.actor.instance)
+        self._cell = cast("DurableCell", cell_of(self._instance))
+        self._job = self._instance.__ringcast_job__
+        self._attempt = 0
+        self._reservation: Reservation | None = None
+        self._follow_ups: list[FollowUp] = []
+
+    # ---- before an attempt ----
+
+    async def _wait_before_try(self, step: ActiveStep) -> None:
+        """Wait for the attempt's time without a slot, and then get one."""
+        execution = self._execution
+        if not self._actor.is_ready:
+            await wait_until_may_call(execution)  # The replay of `ringcast check`, which has no slots, ends here.
+        runs = self._cell.open_runs()
+        run = runs.table.get(execution.run.id)
+        execution.check_open(step)
+        assert run is not None, "the end of a run evicts its execution"
+
+        due = step.record.due
+        if due is not None and due > self._actor.now() and run.extras.ticket:
+            await execution.run.save(partial(runs.slots.stage_giving_up, run))
+        await super()._wait_before_try(step)
+        if run.extras.slot != SlotState.HELD:
+            # That write evicts this execution. The run gets a new one with its slot.
+            execution.run.save_soon(partial(runs.slots.stage_queuing_again, run))
+            await execution.wait_for_eviction()
+
+    async def _make_try(self, step: ActiveStep) -> bool:
+        """Make an attempt. For a plain function, wait for a worker process first."""
+        self._attempt = step.record.tries + 1
+        if self._job._is_async:
+            return await super()._make_try(step)
+        try:
+            reservation = await self._cell.host.isolation.job_workers.reserve(self._job.name, self._job, self._cell)
+        except NodeStopped:
+            raise ActivationEnding from None
+        self._reservation = reservation
+        try:
+            return await super()._make_try(step)
+        except _AttemptInterrupted:
+            return False
+        finally:
+            reservation.release()
+
+    # ---- the attempt ----
+
+    async def _call(self, call: Callable[[], Any]) -> Any:
+        """Call the function in the reserved process, or on this loop if it is async."""
+        assert isinstance(call, partial)
+        id = str(self._cell.key)
+        if self._reservation is None:
+            with running(CurrentJob(id, self._attempt, self._emit_from_any_thread)) as self._follow_ups:
+                return await super()._call(call)
+
+        in_worker = partial(self._reservation.run, attempt_in_worker, id, self._attempt, call.args, call.keywords)
+        try:
+            result, self._follow_ups = await super()._call(partial(in_worker, on_item=emit))
+        except JobInterrupted:
+            raise _AttemptInterrupted from None
+        finally:
+            self._reservation.release()  # The process is not needed while the outcome is saved.
+        return result
+
+    def _emit_from_any_thread(self, item: object) -> None:
+        if running_loop() is self._actor.loop:
+            emit(item)
+        else:  # `asyncio.to_thread` has copied the attempt's context, and the callback gets it from there.
+            self._actor.loop.call_soon_threadsafe(emit, item)
+
+    # ---- after the last attempt ----
+
+    async def _finish(self, step: ActiveStep, outcome: StepRecord) -> None:
+        """Save the outcome. A success shares its write with the messages for the jobs that it has enqueued."""
+        if outcome.status != StepStatus.DONE or not self._follow_ups:
+            await super()._finish(step, outcome)
+            return
+        store = self._actor.store
+        for pause in delays(0.05, LONGEST_PAUSE):
+            failures_before = store.failures.count
+            try:
+                await self._save_with_follow_ups(step, outcome)
+                return
+            except Exception as error:
+                if not self._actor.is_sound:
+                    # The store did not say whether the write went through. The next activation will see that.
+                    raise ActivationEnding from None
+                has_store_failed = store.failures.count != failures_before
+                if not (isinstance(error, StoreError) and is_outage(error, has_store_failed=has_store_failed)):
+                    # They cannot be stored. As with such a result, another attempt would only repeat the effects.
+                    await super()._finish(step, self._execution.failed_record(outcome, error))
+                    return
+            await asyncio.sleep(pause)
+
+    async def _save_with_follow_ups(self, step: ActiveStep, outcome: StepRecord) -> None:
+        classes = self._cell.host.classes
+        async with self._actor.exclusive_turn():
+            self._execution.check_open(step)
+            for name, id, args, kwargs in self._follow_ups:
+                # The function may have imported a job that only other nodes have.
+                job = defined_jobs.get(name)
+                ref: Any = classes.ref_by_name(name, id, None) if job is None else classes.ref(job.actor_class, id)
+                await self._instance.context.send(ref.run, *args, **kwargs)
+            self._execution.stage_finish(step, outcome)

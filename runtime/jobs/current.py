@@ -1,0 +1,104 @@
+"""`current_job`, and the code around one call of a job's function, in a worker process or on the node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+import inspect
+from collections.abc import Callable, Generator
+from contextvars import ContextVar
+from typing import Any, NamedTuple, ParamSpec
+
+from .definition import Job, require_job
+
+P = ParamSpec("P")
+
+
+class FollowUp(NamedTuple):
+    """A job that an attempt has enqueued. Its options are among the `kwargs`."""
+
+    name: str
+    id: str
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class CurrentJob:
+    """The job that the calling code belongs to; see `current_job`.
+
+    Attributes:
+        id: The id of its handle. It is the same in each attempt, and so serves as an idempotency key.
+        attempt: The number of this attempt, starting at 1. One that was interrupted is repeated under the same number.
+    """
+
+    def __init__(self, id: str, attempt: int, emit: Callable[[object], object]) -> None:
+        """Describe an attempt, whose items go to `emit`."""
+        self.id = id
+        self.attempt = attempt
+        self._emit = emit
+        self._follow_ups: list[FollowUp] = []
+        self._has_ended = False
+
+    def __repr__(self) -> str:
+        """Show the id and the attempt."""
+        return f"<attempt {self.attempt} of job {self.id}>"
+
+    def emit(self, item: object) -> None:
+        """Report progress to those who call `RunHandle.follow`."""
+        self._require_running("emit")
+        self._emit(item)
+
+    def enqueue(self, job: Job[P, object, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+        """Enqueue another job if this attempt succeeds, and return its id. It is saved with this job's result.
+
+        Raises:
+            TypeError: If `job` is not a job, or the arguments do not match its parameters.
+        """
+        self._require_running("enqueue")
+        require_job(job, "enqueue")
+        job._check_arguments(args, kwargs)
+        id = job._new_id()
+        # The arguments are encoded only after the attempt, and a loop may reuse its list for the next batch.
+        self._follow_ups.append(FollowUp(job.name, id, copy.deepcopy(args), job._with_delay(copy.deepcopy(kwargs))))
+        return id
+
+    def _require_running(self, method: str) -> None:
+        if self._has_ended:
+            raise RuntimeError(f"{method}() was called after {self!r} has ended: wait for the job's threads and tasks")
+
+
+_current: ContextVar[CurrentJob | None] = ContextVar("ringcast_current_job", default=None)
+
+
+def current_job() -> CurrentJob | None:
+    """Return the job that the calling code belongs to, or None outside a job."""
+    return _current.get()
+
+
+@contextlib.contextmanager
+def running(attempt: CurrentJob) -> Generator[list[FollowUp]]:
+    """Make `attempt` the current job during a block, and give the list of the jobs that it enqueues."""
+    token = _current.set(attempt)
+    try:
+        yield attempt._follow_ups
+    finally:
+        attempt._has_ended = True
+        with contextlib.suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.
+            _current.reset(token)
+
+
+def attempt_in_worker(
+    function: Callable[..., Any],
+    emit: Callable[[object], object],
+    id: str,
+    attempt: int,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+) -> tuple[Any, list[FollowUp]]:
+    """Call a plain function as one attempt. Return its result, and the jobs that it has enqueued."""
+    with running(CurrentJob(id, attempt, emit)) as follow_ups:
+        result = function(*args, **kwargs)
+        if inspect.iscoroutine(result):  # A plain decorator hides an `async def`.
+            result = asyncio.run(result)
+    return result, follow_ups

@@ -1,0 +1,281 @@
+"""The decorator `job`, and the `Job` that it returns."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import inspect
+import os
+import sys
+import weakref
+from collections.abc import Callable, Coroutine
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar, overload
+
+from ringcast.errors import NOT_SENT, ConfigError, WrongArguments
+
+from ...actors.concurrency import Concurrency
+from ...actors.durable import DurableActor
+from ...actors.job_target import DELAY_KEYWORD, OWNER_KEYWORD, JobMessage, JobTarget, RefFactory
+from ...actors.messages import KEEP_MAX, handler
+from ...actors.naming import MAIN_MODULES, main_module_name
+from ...actors.placement import Placement, Ring
+from ...actors.reminders import Cron, Every, in_seconds
+from ...actors.run_handle import ID_MAX
+from ...actors.signatures import why_not_bound
+from ...actors.step_policy import RetryIf, StepPolicy, checked_policy
+from ...actors.supervision import Backoff
+from ...actors.verbs import using
+from .job_actor import generate_class, workflow_for
+
+if TYPE_CHECKING:
+    from ..durable.workflows.steps.workflow_api import WorkflowApi
+
+P = ParamSpec("P")
+R = TypeVar("R")
+Returned_co = TypeVar("Returned_co", covariant=True)
+Result_co = TypeVar("Result_co", covariant=True)
+
+KEYED_PREFIX = "key-"
+"""Begins an id that is derived from an idempotency key. Others can compute such an id, so it must grant no access."""
+
+
+class Job(JobTarget, Generic[P, Returned_co, Result_co]):
+    """A function with `job`. Calling it is an ordinary call, and ``enqueue``, ``send`` and ``step`` run it as a job.
+
+    The type parameters are the function's parameters, what a call returns, and the job's result. The last two differ
+    for an ``async def``, whose call returns a coroutine.
+
+    Attributes:
+        name: The name under which its jobs are stored and listed.
+        actor_class: The generated class. Each job is an actor of it, whose key is the job's id.
+    """
+
+    name: str
+    actor_class: type[DurableActor[Any]]
+    __wrapped__: Callable[..., Any]
+    __name__: str
+    __qualname__: str
+
+    def __init__(
+        self, function: Callable[P, Returned_co], name: str, policy: StepPolicy, schedule: Cron | Every | None
+    ) -> None:
+        """Wrap a function. Use `job` instead, which also generates the class."""
+        functools.update_wrapper(self, function)
+        self.name = name
+        self._policy = policy
+        self._schedule = schedule
+        self._is_async = inspect.iscoroutinefunction(function)
+        self._workflow = workflow_for(function)
+        # These differ in the copies that `using` makes.
+        self._original = self
+        self._delay = 0.0
+        self._idempotency_key: str | None = None
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Returned_co:
+        """Call the function here and now, without any of the job's options."""
+        result: Returned_co = self.__wrapped__(*args, **kwargs)
+        return result
+
+    def using(self, *, delay: float | timedelta | None = None, idempotency_key: str | None = None) -> Self:
+        """Return a copy with options for enqueuing: ``await node.enqueue(export.using(delay=60), "acme")``.
+
+        Args:
+            delay: For how long the job waits before it joins its queue. A negative delay counts as none.
+            idempotency_key: Enqueuing again with this key finds the first job, for as long as that is kept. Each
+                function and each client has its own keys.
+
+        Raises:
+            ConfigError: If a value is invalid.
+        """
+        copy = object.__new__(type(self))
+        vars(copy).update(vars(self))
+        if delay is not None:
+            seconds = in_seconds(delay)
+            if not is_delay(seconds):
+                raise ConfigError(f"{self.name}.using(delay={delay!r:.60}): give seconds or a timedelta, to 100 years")
+            copy._delay = max(float(seconds), 0.0)
+        if idempotency_key is not None:
+            if not isinstance(idempotency_key, str) or len(idempotency_key) > ID_MAX:
+                given = f"{self.name}.using(idempotency_key={idempotency_key!r:.60})"
+                raise ConfigError(f"{given}: it takes a str of at most {ID_MAX:,} characters")
+            copy._idempotency_key = idempotency_key
+        return copy
+
+    def __repr__(self) -> str:
+        """Show the name."""
+        return f"<job {self.name}>"
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        """Pickle like a function: by name if other processes can import it, and otherwise by value."""
+        if self._original is not self:
+            with_options = functools.partial(type(self).using, delay=self._delay, idempotency_key=self._idempotency_key)
+            return with_options, (self._original,)
+        module = None if self.__module__ in MAIN_MODULES else sys.modules.get(self.__module__)
+        if getattr(module, self.__qualname__, None) is self:
+            return self.__qualname__
+        return object.__new__, (type(self),), vars(self)
+
+    # ---- from a call to a message ----
+
+    def _check_arguments(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        mismatch = why_not_bound(self._workflow, len(args), *kwargs)
+        if mismatch:
+            raise WrongArguments(f"the job {self.name} was not enqueued: {mismatch}", certainty=NOT_SENT)
+
+    def _new_id(self, owner: str = "") -> str:
+        """Return the id that the idempotency key determines for `owner`, or else a random one."""
+        if self._idempotency_key is None:
+            return os.urandom(16).hex()
+        text = "\0".join((self.name, owner, self._idempotency_key))
+        return KEYED_PREFIX + hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+
+    def _with_delay(self, kwargs: dict[str, Any]) -> dict[str, Any]:
+        return {**kwargs, DELAY_KEYWORD: self._delay} if self._delay else kwargs
+
+    def _to_ask(self, ref: RefFactory, kwargs: dict[str, Any], id: str) -> JobMessage:
+        """Return the message for a caller that gets an answer. The receiver knows whose idempotency key it has."""
+        target = ref(self.actor_class, id)
+        if self._idempotency_key is not None:
+            target = using(target, idempotency_key=id)
+        return JobMessage(id, target.run, self._with_delay(kwargs))
+
+    def _to_send(self, ref: RefFactory, kwargs: dict[str, Any], owner: str = "") -> JobMessage:
+        id = self._new_id(owner)
+        if owner and self._idempotency_key is not None:  # A stored message does not show who has sent it.
+            kwargs = {**kwargs, OWNER_KEYWORD: owner}
+        return JobMessage(id, ref(self.actor_class, id).run, self._with_delay(kwargs))
+
+    def _as_step(
+        self, workflow: WorkflowApi, name: str, call: functools.partial[Any], policy: StepPolicy
+    ) -> Coroutine[Any, Any, Any]:
+        from .child_step import ChildJobStep  # A worker process should not import the engine.
+
+        return workflow.step(name, call, policy, ChildJobStep)
+
+
+AnyJob: TypeAlias = Job[..., Any, Any]
+
+defined_jobs: weakref.WeakValueDictionary[str, AnyJob] = weakref.WeakValueDictionary()
+"""The latest definition of each job in this process, by name."""
+
+
+def is_delay(seconds: object) -> bool:
+    """Return whether a value is a number of seconds by which a job can be delayed."""
+    return isinstance(seconds, int | float) and not isinstance(seconds, bool) and seconds <= KEEP_MAX
+
+
+def require_job(given: object, function_name: str) -> None:
+    """Raise `TypeError` unless `given` is a function with `job`."""
+    if not isinstance(given, Job):
+        if inspect.iscoroutine(given):
+            given.close()
+        raise TypeError(
+            f"{function_name} takes a function whose outermost decorator is @job, uncalled, as in "
+            f"{function_name}(export, …); not {given!r:.100}"
+        )
+
+
+class JobDecorator(Protocol):
+    """What ``job(…)`` returns."""
+
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Job[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> Job[P, R, R]: ...
+
+
+@overload
+def job(function: Callable[P, Coroutine[Any, Any, R]], /) -> Job[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+
+
+@overload
+def job(function: Callable[P, R], /) -> Job[P, R, R]: ...
+
+
+@overload
+def job(
+    *,
+    name: str | None = None,
+    placement: Placement | None = None,
+    expose: bool = False,
+    keep: float | timedelta | None = None,
+    concurrency: int | Concurrency = 10,
+    tries: int = 1,
+    backoff: Backoff | None = None,
+    retry_if: RetryIf | None = None,
+    timeout: float | timedelta | None = None,
+    schedule: Cron | Every | None = None,
+) -> JobDecorator: ...
+
+
+def job(
+    function: Any = None,
+    /,
+    *,
+    name: str | None = None,
+    placement: Placement | None = None,
+    expose: bool = False,
+    keep: float | timedelta | None = None,
+    concurrency: int | Concurrency = 10,
+    tries: int = 1,
+    backoff: Backoff | None = None,
+    retry_if: RetryIf | None = None,
+    timeout: float | timedelta | None = None,
+    schedule: Cron | Every | None = None,
+) -> Any:
+    """Make a function a background job, which `Node.enqueue` stores and any node that imports it may run.
+
+    A plain function runs in a worker process, so it may block, hang or crash. An ``async def`` runs on the node's event
+    loop. An attempt that a deployment or a lost node interrupts is made again, so the function must be safe to repeat.
+
+    Args:
+        function: The function, when the decorator is used without parentheses.
+        name: The name under which its jobs are stored. The default, ``module:function``, changes if the function moves.
+        placement: ``Labels(…)`` restricts it to the nodes that have these labels.
+        expose: Whether clients may enqueue it and use its handles.
+        keep: How long an ended job is retained, with its result. The default is a day.
+        concurrency: The most attempts at a time in the whole cluster. A `Concurrency` adds groups and priorities.
+        tries: The maximum number of attempts if it raises, times out or crashes its process.
+        backoff: The delay between attempts.
+        retry_if: Receives the exception, and returns False to give up, True to retry, or the seconds to wait.
+        timeout: The time limit for each attempt, after which it is stopped and fails with `CallTimeout`.
+        schedule: Enqueue it without arguments at these times, unless the previous scheduled job has not ended.
+
+    Raises:
+        TypeError: If the target is not a function that returns one result, or an option does not fit.
+        ConfigError: If `concurrency`, or an option for attempts, is invalid.
+    """
+    if not isinstance(schedule, Cron | Every | None):
+        raise TypeError(f'@job(schedule={schedule!r:.100}): it takes Cron("0 3 * * *") or Every(seconds)')
+    limit = concurrency if isinstance(concurrency, Concurrency) else Concurrency(concurrency)
+    mark_as_workflow = handler(resumable=True, keep=keep, concurrency=limit)
+
+    def decorate(function: Callable[..., Any]) -> AnyJob:
+        _check_function(function)
+        job_name = _default_name(function) if name is None else name
+        policy = checked_policy(job_name, tries, False, timeout, backoff, retry_if)
+        defined: AnyJob = Job(function, job_name, policy, schedule)
+        if schedule is not None and (mismatch := why_not_bound(defined._workflow, 0)):
+            raise TypeError(f"the job {job_name} has a schedule, so it is called without arguments: {mismatch}")
+        mark_as_workflow(defined._workflow)
+        defined.actor_class = generate_class(defined, Ring() if placement is None else placement, expose=expose)
+        defined_jobs[job_name] = defined
+        return defined
+
+    return decorate if function is None else decorate(function)
+
+
+def _check_function(function: object) -> None:
+    if isinstance(function, type | JobTarget) or not callable(function) or not hasattr(function, "__qualname__"):
+        raise TypeError(f'@job goes on a function, and takes keywords, as in @job(name="…"); not {function!r:.100}')
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(f"{function.__qualname__} yields, but a job has one result: use current_job().emit(item)")
+
+
+def _default_name(function: Callable[..., Any]) -> str:
+    module = function.__module__
+    if module in MAIN_MODULES:
+        module = main_module_name() or "__main__"
+    return f"{module}:{function.__qualname__}"

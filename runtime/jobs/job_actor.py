@@ -1,0 +1,96 @@
+"""Generates the durable class behind a function with ``@job``."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import sys
+import types
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from ...actors.actor import forget_class
+from ...actors.durable import DurableActor
+from ...actors.naming import given_names, named_classes
+from ...actors.placement import Placement
+from ...actors.signatures import signature
+
+if TYPE_CHECKING:
+    from .definition import AnyJob
+
+STEP_NAME = "run"
+"""The name of a job's only step. It is stored."""
+
+
+class JobActor(DurableActor[str | None]):
+    """The base of the generated classes, which add the workflow ``run``.
+
+    An actor is one job, and has no state. The exception is the actor that keeps the function's schedule, whose state is
+    the id of the last job that it has enqueued.
+
+    The methods import what they need, so that a worker process can import a job without the engine.
+    """
+
+    __ringcast_job__: ClassVar[AnyJob]
+
+    def initial_state(self) -> str | None:
+        """Return None, for no scheduled job."""
+        return None
+
+    # Classes without a schedule have these handlers too. Otherwise a deployment that adds or removes a schedule would
+    # move all jobs to the nodes that have it.
+    async def tick(self) -> None:
+        """Enqueue the scheduled job. A reminder calls this."""
+        from .schedules import enqueue_scheduled
+
+        await enqueue_scheduled(self)
+
+    async def reschedule(self) -> None:
+        """Store the schedule of a job that is sent by value."""
+        from .schedules import store_schedule
+
+        await store_schedule(self)
+
+    async def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        from .attempts import JobAttempts
+
+        job = self.__ringcast_job__
+        call = functools.partial(job.__wrapped__, *args, **kwargs)
+        return await self.context._steps("step()").step(STEP_NAME, call, job._policy, JobAttempts)
+
+
+forget_class(JobActor)
+
+
+def workflow_for(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, Any, Any]]:
+    """Return a handler that runs its actor's job, and shows the parameters and type hints of `function`."""
+
+    async def run(actor: JobActor, /, *args: Any, **kwargs: Any) -> Any:
+        return await actor._run(args, kwargs)
+
+    functools.update_wrapper(run, function, updated=())
+    run.__name__ = "run"
+    declared = signature(function)
+    actor = inspect.Parameter("_job_actor", inspect.Parameter.POSITIONAL_ONLY)
+    vars(run)["__signature__"] = declared.replace(parameters=[actor, *declared.parameters.values()])
+    return run
+
+
+def generate_class(job: AnyJob, placement: Placement, *, expose: bool) -> type[JobActor]:
+    """Return a new class for a job. Raise `TypeError` if an option is invalid."""
+    # A node hosts a class only if its module and qualified name lead back to it. If the function cannot be imported,
+    # neither can the class, which is then sent by value like any other.
+    body = {
+        "__module__": job.__module__,
+        "__qualname__": f"{job.__qualname__}.actor_class",
+        "__doc__": job.__doc__,
+        "__ringcast_job__": job,
+        "run": job._workflow,
+    }
+    keywords = {"name": job.name, "placement": placement, "expose": expose}
+    cls: type[JobActor] = types.new_class("actor_class", (JobActor,), keywords, lambda empty: empty.update(body))
+    if getattr(sys.modules.get(job.__module__), job.__qualname__, None) is job.__wrapped__:
+        # As in `export_later = job(export)`, the function's name does not lead to the job.
+        given_names[cls] = f"job {job.name}"
+        named_classes[given_names[cls]] = cls
+    return cls
