@@ -408,7 +408,7 @@ class Host(HostServices):
     def _cancel_overdue(self, cells: list[Cell]) -> Job:
         """Cancel the turns of moving activations that did not finish within `move_seconds`."""
         for cell in consume(cells):
-            if cell.is_registered:
+            if cell.is_registered and not self.lingering.keeps_for_step(cell):
                 self.cancel_overdue_turns(cell)
                 yield TASK
             yield CHECK

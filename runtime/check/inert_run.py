@@ -243,6 +243,9 @@ class InertRunHost:
     def began_waiting(self) -> None:
         pass
 
+    def allow_move(self, turn: int) -> NoReturn:
+        _unreachable()
+
     def release_streams(self) -> None:
         pass
 

@@ -29,6 +29,7 @@ from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import check_key
 from ...security.identity import HTTP_SIGNER
 from ..activation.messages.envelope import Envelope, ErrorReplyTarget
+from ..activation.messages.mailbox import charge, uncharge
 from ..codec.digests import digest_of, either
 from ..codec.explain import without_data
 from ..flow.slices import BUDGET, CHECK
@@ -300,7 +301,10 @@ class IncomingMessages:
 
             # The actor belongs here.
             if message.function is None:
-                raise self._unknown_handler(actor_class, key, message)
+                if not self.host.lingering.gives_way(actor_class, key, message.name):
+                    raise self._unknown_handler(actor_class, key, message)
+                self._hold_for_new_owner(EarlyMessage(link, actor_class, key, envelope, hops, idempotency_key, view))
+                return
             if envelope.sealed is not None:
                 self._unseal(envelope, envelope.sealed, key)
             if cell is None:
@@ -340,6 +344,25 @@ class IncomingMessages:
             link.grant(envelope.message, key, 1)
         self.forwarded += 1
         self._forwarder.forward(actor_class, key, envelope, hops, idempotency_key)
+
+    def _hold_for_new_owner(self, received: EarlyMessage) -> None:
+        """Keep a message whose handler this node lacks until its lingering actor has moved, and then forward it."""
+        link, actor_class, key, envelope, *_ = received
+
+        def forward() -> None:
+            uncharge(envelope)
+            if self.drop_if_cancelled(link, key, envelope):
+                return
+            if self._classes.owner_or_none(actor_class, key) == self.node_id:  # The new owner has gone again.
+                self.refuse(link, key, envelope, self._unknown_handler(actor_class, key, envelope.message))
+                return
+            try:
+                self._hold_or_forward(received._replace(view=HAS_WAITED))
+            except CallError as error:
+                self.refuse(link, key, envelope, error)
+
+        charge(envelope)  # Its bytes count towards the sender's backpressure, as they would in a mailbox.
+        self.host.lingering.after_release((actor_class.name, key), forward)
 
     def _unseal(self, envelope: Envelope, sealed: bytes, key: Any) -> None:
         """Check that a client may call the handler, and only then decode its arguments into the envelope.

@@ -89,6 +89,8 @@ class NodeDrain:
 
     async def run(self, seconds: float) -> None:
         """Retire all activations and wait up to `seconds` for them. Then cancel the remaining turns."""
+        if self._host.lingering:
+            self._host.lingering.check_all()  # Those that have stayed for their steps must start no further ones.
         await self._wait_for_activations(seconds)
         self.is_over = True
         await run_to_end(self._cancel_remaining())

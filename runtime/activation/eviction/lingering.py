@@ -10,6 +10,10 @@ node leaves (`Host.serves_feeds`). An actor with long work goes through these st
    A long exclusive turn is followed by no other.
 4. Its key is *released*, and its new messages wait until the members know that.
 
+A running step of a workflow makes its actor linger too, within the limits of `running_steps`. That wait ends early if
+a call needs a handler that only the new owner has. It also ends when this node leaves: the actor then retires, so that
+the running steps have all of the drain, and no further ones start.
+
 A leaving node waits no longer than `Host.drain` allows. If a member does not honour pins, or does not acknowledge them
 in time, the work gets `Host.move_seconds` like any other.
 """
@@ -17,10 +21,13 @@ in time, the work gets `Host.move_seconds` like any other.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextvars import Context
+from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from ringcast._timing.clock import monotonic
 
@@ -32,16 +39,47 @@ from ...flow.slices import CHECK, TASK, UPDATE, Job
 from ..messages.envelope import Envelope
 from ..placement.ownership import NOT_ADMITTED
 from ..turns.streams import is_feed
+from .running_steps import is_running_step, step_to_wait_for
 
 if TYPE_CHECKING:
     from ..cell import Cell
     from ..host import Host
+    from ..placement.hosted_classes import HostedClass
 
 ANNOUNCE_TIMEOUT: Final = 20.0
 """Seconds that partitions may wait for a member to acknowledge pins. A failed member leaves the view sooner."""
 
 RELEASE_TIMEOUT: Final = 0.5
 """Seconds that the messages of a released key wait for all members to learn of the release."""
+
+TIMER_RESOLUTION: Final = 0.01
+"""The shortest wait for a step's deadline, in seconds. A timer may fire slightly early, and is then set again."""
+
+
+@dataclass(slots=True)
+class _Stay:
+    """The state of one lingering actor.
+
+    Attributes:
+        pinned_at: The monotonic time at which its key was pinned.
+        is_for_long_work: Whether it had long work at that time, and not only running steps.
+        is_needed_elsewhere: Whether a call needs the new owner's code, so that steps no longer delay the move.
+        awaited_step: The turn number of the step whose end it waits for, if any.
+        step_timer: Fires when that step's time is up.
+    """
+
+    pinned_at: float
+    is_for_long_work: bool
+    is_needed_elsewhere: bool = False
+    awaited_step: int | None = None
+    step_timer: asyncio.TimerHandle | None = None
+
+    def forget_step(self) -> None:
+        """Stop waiting for a particular step."""
+        if self.step_timer is not None:
+            self.step_timer.cancel()
+        self.step_timer = None
+        self.awaited_step = None
 
 
 class LingeringActors:
@@ -55,8 +93,10 @@ class LingeringActors:
         """Called when there may be updates to send. The argument says whether owners have changed."""
         self._host = host
         self._pins = host.classes.pins
-        self._pinned_at: dict[Cell, float] = {}
-        """The lingering actors, with the monotonic time at which each was pinned."""
+        self._stays: dict[Cell, _Stay] = {}
+        """The lingering actors."""
+        self._after_release: dict[Key, list[Callable[[], None]]] = {}
+        """The callbacks of `after_release`."""
         self._partitions: dict[Key, tuple[Share, int]] = {}
         """The share and the partition of each key that is pinned here."""
         self._pin_counts: dict[Share, Counter[int]] = {}
@@ -71,7 +111,7 @@ class LingeringActors:
 
     def __len__(self) -> int:
         """Return the number of lingering actors."""
-        return len(self._pinned_at)
+        return len(self._stays)
 
     @property
     def _may_linger(self) -> bool:
@@ -80,21 +120,19 @@ class LingeringActors:
     # ---- one actor -------------------------------------------------------------------------------
 
     def keeps(self, cell: Cell) -> bool:
-        """Return whether a keyed actor whose partition has moved stays here. If it has long work, pin it now."""
+        """Return whether a keyed actor whose partition has moved stays here. If it has reason to, pin it now."""
         actor_class = cell.actor_class
         key = (actor_class.name, cell.key)
         if self._pins.is_mine(key):
             return True
-        if (
-            not self._may_linger
-            or not _has_long_work(cell)
-            or actor_class.share is None
-            or not actor_class.traits.may_linger
-        ):
+        if not self._may_linger or actor_class.share is None or not actor_class.traits.may_linger:
+            return False
+        has_long_work = _has_long_work(cell)
+        if not has_long_work and not self._has_running_step(cell):
             return False
 
         partition = partition_of(key_hash(actor_class.name, cell.key))
-        self._pinned_at[cell] = monotonic()
+        self._stays[cell] = _Stay(monotonic(), has_long_work)
         self._still_counted[cell] = None
         self._partitions[key] = (actor_class.share, partition)
         self._pin_counts.setdefault(actor_class.share, Counter())[partition] += 1
@@ -103,35 +141,72 @@ class LingeringActors:
         self._pins_changed(has_moved=True)
         return True
 
+    def keeps_for_step(self, cell: Cell) -> bool:
+        """Like `keeps`, for an actor that is retiring already. A run whose caller waits may have begun a step since."""
+        return self._has_running_step(cell) and self.keeps(cell)
+
+    def _waits_for_steps(self, stay: _Stay | None) -> bool:
+        """Return whether running steps may delay the move of an actor. `stay` is None unless it lingers already."""
+        return not self._host.is_leaving and (stay is None or not stay.is_needed_elsewhere)
+
+    def _has_running_step(self, cell: Cell) -> bool:
+        """Return whether an actor runs a step for which its move waits."""
+        stay = self._stays.get(cell)
+        moved_at = monotonic() if stay is None else stay.pinned_at
+        return self._waits_for_steps(stay) and is_running_step(cell, moved_at)
+
     def _retire_unless_busy(self, cell: Cell) -> None:
-        """Retire a lingering actor. If it has a long side turn, let it keep answering, and try again after that."""
-        if cell not in self._pinned_at:
+        """Retire a lingering actor. During a long side turn or a step, let it keep answering, and try again later."""
+        stay = self._stays.get(cell)
+        if stay is None:
             return
+        stay.forget_step()
         if self._may_linger and cell.side:
-            turn = long_side_turn(cell, readers_until=self._pinned_at[cell])
+            try_again = partial(self._retire_unless_busy, cell)
+            turn = long_side_turn(cell, readers_until=stay.pinned_at)
             if turn is not None:
-                cell.side.when_ended(turn, partial(self._retire_unless_busy, cell))
+                cell.side.when_ended(turn, try_again)
+                return
+            step = step_to_wait_for(cell, stay.pinned_at) if self._waits_for_steps(stay) else None
+            if step is not None:
+                stay.awaited_step = step.turn
+                cell.side.when_ended(step.turn, try_again)
+                if step.deadline < math.inf:
+                    seconds = max(step.deadline - monotonic(), TIMER_RESOLUTION)
+                    stay.step_timer = self._host.loop.call_later(seconds, try_again)
                 return
         cell.retire("moved")
         self._check_overdue_later(cell)
 
+    def step_saved(self, cell: Cell, turn: int) -> None:
+        """Retire an actor that has lingered only for the step with this turn number, whose outcome is now saved.
+
+        The callback of `SideTurns.when_ended` comes too late for that: by then, the run has begun its next step.
+        """
+        stay = self._stays.get(cell)
+        if stay is not None and stay.awaited_step == turn:
+            # The empty context keeps the timers and tasks of the retirement from counting as the workflow's own.
+            Context().run(self._retire_unless_busy, cell)
+
     def _check_overdue_later(self, cell: Cell) -> None:
         host = self._host
-        had_long_work = _has_long_work(cell)
+        had_long_work = _has_long_work(cell) or self._has_running_step(cell)
         host.after_move_seconds(lambda: self._check_overdue(cell, had_long_work))
 
     def _check_overdue(self, cell: Cell, had_long_work: bool) -> None:
         """Cancel the turns of a retiring actor that had no long work at the last check, `move_seconds` ago."""
-        if cell not in self._pinned_at or self._host.is_leaving:  # a leaving node has its own time limit
+        if cell not in self._stays or self._host.is_leaving:  # a leaving node has its own time limit
             return
-        if had_long_work and self._may_linger:
+        if (had_long_work or self._has_running_step(cell)) and self._may_linger:
             self._check_overdue_later(cell)
         else:
             self._host.cancel_overdue_turns(cell)
 
     def removed(self, cell: Cell) -> None:
         """Release the key of a lingering actor that has ended, once the output of its turns is written."""
-        if self._pinned_at.pop(cell, None) is not None:
+        stay = self._stays.pop(cell, None)
+        if stay is not None:
+            stay.forget_step()
             self._still_counted.pop(cell, None)
             key = (cell.actor_class.name, cell.key)
             self._host.ownership.after_output(partial(self._release, key))
@@ -164,6 +239,48 @@ class LingeringActors:
             host.loop.call_later(RELEASE_TIMEOUT, self._stop_waiting_for_members, key, partition)
         else:
             self.follow(self._pins.let_go(key))
+
+    # ---- calls that need a newer release of the application --------------------------------------
+
+    def gives_way(self, actor_class: HostedClass, key: Any, method: str) -> bool:
+        """Stop waiting for an actor's steps, because it is called with a handler that only its new owner may have.
+
+        Return whether the actor is about to move there. If not, the call must be refused.
+        """
+        host = self._host
+        if not self._pins.is_mine((actor_class.name, key)):
+            return False
+        # If any member had more handlers than this node, this node would own no partition of the class.
+        if host.node_id in host.classes.owners(actor_class):
+            return False
+        cell = actor_class.cells.get(key)
+        if cell is None or cell not in self._stays:
+            return True  # The activation has ended, and its key is being released.
+        stay = self._stays[cell]
+        if stay.is_for_long_work and _has_long_work(cell):
+            return False  # A handler's `timeout` promises that no join interrupts it.
+        if not stay.is_needed_elsewhere:
+            if self._has_running_step(cell):
+                host.log.warning(
+                    "a move stops waiting for running steps, because a call needs the new release",
+                    actor=cell.name,
+                    method=method,
+                    advice="if these steps must not be interrupted, call a new handler only after its rollout",
+                )
+            stay.is_needed_elsewhere = True
+            Context().run(self._retire_unless_busy, cell)
+        return True
+
+    def after_release(self, key: Key, callback: Callable[[], None]) -> None:
+        """Call `callback` when a key that is pinned here has passed to its new owner."""
+        self._after_release.setdefault(key, []).append(callback)
+
+    def _notify_released(self, keys: Iterable[Key]) -> None:
+        """Run the callbacks of `after_release` for those of the keys that this node no longer holds."""
+        for key in keys:
+            if key in self._after_release and not self._pins.is_mine(key):
+                for callback in self._after_release.pop(key):
+                    callback()
 
     # ---- all actors ------------------------------------------------------------------------------
 
@@ -199,7 +316,7 @@ class LingeringActors:
         self._host.run_in_slices(self._check_all())
 
     def _check_all(self) -> Job:
-        for cell in list(self._pinned_at):
+        for cell in list(self._stays):
             self._retire_unless_busy(cell)
             yield TASK
 
@@ -207,6 +324,7 @@ class LingeringActors:
         """React to an event of `Pins`, which has changed the nodes that hold these keys. The list may be empty."""
         if self._host.ended is None:
             self._pins_changed(has_moved=bool(keys))
+            self._notify_released(keys)
             self._host.run_in_slices(self._place_waiting_cells(keys))
 
     def _place_waiting_cells(self, keys: Iterable[Key]) -> Job:
@@ -274,7 +392,11 @@ class LingeringActors:
             share.pinned = 0
         self._are_pins_honoured = False
         self._pins.fence()
-        self._pinned_at.clear()
+        for stay in self._stays.values():
+            stay.forget_step()
+        self._stays.clear()
+        if self._after_release:
+            self._host.loop.call_soon(self._notify_released, list(self._after_release))
         self._partitions.clear()
         self._pin_counts.clear()
         self._still_counted.clear()

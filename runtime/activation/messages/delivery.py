@@ -30,6 +30,7 @@ class WorkflowReplyTarget:
         run_id: The id of the run's handle.
         try_number: In a step, the number of its try, from 1.
         emit: In a step, gives an item to the run's followers.
+        finishes_before_move: In a step, whether a join waits for it even beyond ``drain_timeout``.
     """
 
     peer: str
@@ -38,6 +39,7 @@ class WorkflowReplyTarget:
     run_id: str | None = None
     try_number: int | None = None
     emit: Callable[[object], None] | None = None
+    finishes_before_move: bool = False
 
     def reply(self, number: int, value: Any = None) -> None:
         """Drop a result, an item or the end of a stream."""

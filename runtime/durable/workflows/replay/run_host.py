@@ -141,6 +141,10 @@ class RunHost(Protocol):
         """Return the encoded items that the latest try of a step has emitted."""
         ...
 
+    def allow_move(self, turn: int) -> None:
+        """Let a move that waits for the step with this turn number happen now, before the run takes its next step."""
+        ...
+
     def release_streams(self) -> None:
         """End the streams of followers that would only keep the activation from ending."""
         ...

@@ -155,7 +155,8 @@ class StepCall:
         uncounted = step.record
         counted = uncounted.tried()
         store_failures = self._actor.store.failures.count
-        scope = TryScope(execution, step, counted.tries, is_durable_ask=target.is_durable_ask)
+        has_timeout = self._policy.timeout is not None
+        scope = TryScope(execution, step, counted.tries, is_durable_ask=target.is_durable_ask, has_timeout=has_timeout)
         with scope:
             if self._policy.once and not target.is_durable_ask:
                 await execution.save_open_step(step, counted._replace(status=StepStatus.BEGUN))

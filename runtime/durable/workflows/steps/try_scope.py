@@ -5,10 +5,11 @@ from __future__ import annotations
 from ringcast.interpreter.event_loop import running_loop
 
 from .....actors.call_limits import LimitedCalls, limited_calls
+from .....actors.messages import concurrency_of
 from .....actors.turn import AskingStep, Turn
 from ....activation.messages.delivery import WorkflowReplyTarget
 from ....activation.messages.envelope import Envelope
-from ..replay.active_step import ActiveStep
+from ..replay.active_step import SAVED, ActiveStep
 from ..replay.as_turn import AsTurn
 from ..replay.execution import Execution
 
@@ -40,7 +41,9 @@ class TryScope(AsTurn):
 
     __slots__ = ("_actor", "_execution", "_step", "limited_calls")
 
-    def __init__(self, execution: Execution, step: ActiveStep, try_number: int, *, is_durable_ask: bool) -> None:
+    def __init__(
+        self, execution: Execution, step: ActiveStep, try_number: int, *, is_durable_ask: bool, has_timeout: bool
+    ) -> None:
         actor = execution.actor
         run_call = execution.envelope
         assert isinstance(run_call.reply_to, WorkflowReplyTarget)
@@ -53,6 +56,7 @@ class TryScope(AsTurn):
             run_call.reply_to.run_id,
             try_number,
             self._emit,
+            finishes_before_move=has_timeout or concurrency_of(run_call.message) is not None,
         )
         envelope = Envelope(execution.message, reply_to=reply_to, trace=run_call.trace)
         super().__init__(actor.new_turn(AskingStep if is_durable_ask else Turn, envelope))
@@ -91,6 +95,8 @@ class TryScope(AsTurn):
         # The ask of a durable actor has another class of turn, and was never counted as a call for which a move waits.
         if type(self._turn) is Turn:
             self._actor.end_background_call(self._turn)
+            if execution is not None and step.phase is SAVED:
+                execution.run.allow_move(self._turn.number)
         # The turn's reply target refers back to this object. Only the garbage collector would free that cycle, and the
         # step.
         del self._turn
