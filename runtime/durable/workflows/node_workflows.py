@@ -18,6 +18,7 @@ from .actor_workflows import ActorWorkflows
 from .handles.approval_listing import ApprovalListing
 from .handles.listing import RunIndex
 from .history.unsaved_steps import UnsavedSteps
+from .lifecycle.crash_suspects import CrashSuspects
 from .lifecycle.parent_wakeups import ParentWakeups
 from .run_queue.node_queues import NodeRunQueues
 from .run_queue.rules import QueuedRun
@@ -44,6 +45,7 @@ class NodeWorkflows(DurableFeature):
         parents: Wakes the workflows that wait for a child.
         run_queues: Reaches and hosts the queues behind ``concurrency=``.
         index: Lists the runs of a class across its actors.
+        crash_suspects: Resumes the runs that have shared several crashes one at a time.
         unsaved_steps: The results that steps could not save.
         failed: The failed and the blocked runs of each actor that has any, by its class and key.
         warned: The class and the topic of each warning that is logged only once, and has been.
@@ -58,6 +60,7 @@ class NodeWorkflows(DurableFeature):
         self.parents = ParentWakeups(host, store)
         self.run_queues = NodeRunQueues(host, store, alarms)
         self.index = RunIndex(host, store)
+        self.crash_suspects = CrashSuspects(host)
         self.unsaved_steps = UnsavedSteps()
         self.failed: dict[tuple[HostedClass, Any], FailedRuns] = {}
         self.warned: set[tuple[str, str]] = set()

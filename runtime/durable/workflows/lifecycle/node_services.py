@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from ...reminders.alarms import Alarms
     from ..history.unsaved_steps import UnsavedSteps
     from ..run_queue.node_queues import NodeRunQueues
+    from .crash_suspects import CrashSuspects
     from .parent_wakeups import ParentWakeups
 
 
@@ -22,6 +23,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
         relay: Activates actors, and remembers which runs have ended here without a crash.
         parents: Wakes the workflows that wait for a child.
         run_queues: Reaches the queues behind ``concurrency=``.
+        crash_suspects: Resumes the runs that have shared several crashes one at a time.
         unsaved_steps: The results that steps could not save.
         warned: The class and the topic of each warning that is logged only once, and has been.
         replays: Whether a test has asked for each run to be evicted and replayed after each step.
@@ -31,6 +33,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
     relay: OutboxRelay
     parents: ParentWakeups
     run_queues: NodeRunQueues
+    crash_suspects: CrashSuspects
     unsaved_steps: UnsavedSteps
     warned: set[tuple[str, str]]
     replays: bool

@@ -7,6 +7,7 @@ of a running run is counted first. And the actor's messages must wait until the 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
@@ -16,8 +17,9 @@ from ringcast._timing.clock import monotonic
 from ....flow.slices import TASK, Job
 from ...outbox.batches import REMEMBERED_IDS_MAX
 from ..history.records import CANCEL, UNTIL, StepStatus
-from ..history.status import RunStatus, StatusEvent
+from ..history.status import CRASHES_MAX, RunStatus, StatusEvent
 from ..replay.stall import REPLAY_TIMEOUT
+from .crash_suspects import SUSPECT_AT
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
@@ -64,8 +66,9 @@ class RunResumer:
         self._writer = runner.writer
         self._survived = runner.node.relay.true_crash_counts
         """By run id: the true count of crashes of each run whose activation has ended in this process."""
-        self._delayed: set[WorkflowRun] = set()
-        """The runs that are suspected of crashes, and so are resumed only after a random pause."""
+        self._suspects = runner.node.crash_suspects
+        self._delayed: dict[WorkflowRun, asyncio.TimerHandle] = {}
+        """The runs that are suspected of crashes. Each has a timer: first for its pause, later to clear its count."""
         self._clearing_timer: asyncio.TimerHandle | None = None
 
     async def resume_all(self) -> None:
@@ -129,15 +132,41 @@ class RunResumer:
             saved.add_done_callback(start_if_saved, context=Context())
 
         real_crashes = crashes - 1 if has_survived else crashes
-        if real_crashes > 1:
-            # All runs of a process share its crashes. Random pauses move them apart, so that the innocent ones record
-            # an outcome, which clears their count, before the guilty one ends the process again.
-            self._delayed.add(run)
-            node.loop.call_later(node.rng.uniform(0, 0.25 * 2**crashes), count_and_start, context=Context())
+        if real_crashes >= SUSPECT_AT:
+            self._resume_suspect(run, real_crashes, count_and_start)
         else:
             count_and_start()
         if self._clearing_timer is None:
             self._clearing_timer = node.loop.call_later(CLEARED_AFTER, self._clear_crashes, context=Context())
+
+    def _resume_suspect(self, run: WorkflowRun, crashes: int, count_and_start: Callable[[], None]) -> None:
+        """Resume a run that may have caused several crashes, apart from the node's other suspects."""
+        node = self._cell.host
+
+        def resume() -> None:
+            # Only the time for which the run has executed can clear it, and not its wait.
+            self._delayed[run] = node.loop.call_later(CLEARED_AFTER, self._clear, run, context=Context())
+            count_and_start()
+
+        def enqueue() -> None:
+            if crashes >= CRASHES_MAX:
+                resume()  # It fails without being executed, so it need not wait.
+            else:
+                self._suspects.add(run, crashes, resume)
+
+        # The random pause varies the order, and tends to put the runs with the most crashes last.
+        pause = node.rng.uniform(0, 0.25 * 2**run.header.crashes)
+        self._delayed[run] = node.loop.call_later(pause, enqueue, context=Context())
+
+    def run_saved(self, run: WorkflowRun) -> None:
+        """Let the next suspect go ahead, if a write has ended this one or has cleared its count of crashes."""
+        if run not in self._delayed:
+            return
+        if run not in self._table:
+            self._delayed.pop(run).cancel()
+            self._suspects.remove(run)
+        elif not run.header.crashes:
+            self._suspects.release(run)
 
     def _stage_resumption(self, run: WorkflowRun, has_survived: bool) -> None:
         """Count the resumption of a running run in the open transaction, and make up for what release 0.3 omits."""
@@ -156,13 +185,20 @@ class RunResumer:
     def _clear_crashes(self) -> None:
         """Reset the count of crashes of each run, since the process has lived for `CLEARED_AFTER` with them."""
         for run in self._table:
-            if run.header.crashes:
-                self._writer.save_soon(partial(self._table.stage_event, run, StatusEvent.CLEARED), run)
+            if run not in self._delayed:
+                self._clear(run)
+
+    def _clear(self, run: WorkflowRun) -> None:
+        if run.header.crashes:
+            self._writer.save_soon(partial(self._table.stage_event, run, StatusEvent.CLEARED), run)
 
     def close(self) -> None:
         """Remember on the node that this activation has ended without a crash, in case that cannot be saved."""
         if self._clearing_timer is not None:
             self._clearing_timer.cancel()
+        for run, timer in self._delayed.items():
+            timer.cancel()
+            self._suspects.remove(run)
         for run in self._table:
             if run.header.crashes:
                 self._survived[run.id] = run.header.crashes - 1

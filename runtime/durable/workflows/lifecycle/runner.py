@@ -379,6 +379,7 @@ class WorkflowRunner(TurnParticipant):
             else:
                 # An earlier execution has dropped the arguments and results from memory, so they are read again first.
                 self.restart(run)
+        self._resumer.run_saved(run)
         self.queues.update(run)
         self.slots.follow(run)
         self._update_failed_runs(run)
