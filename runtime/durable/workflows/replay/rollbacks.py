@@ -191,6 +191,8 @@ class RollbackGuard:
             # A placeholder cannot notice `is` or a pattern either, so code that still has one of the names gets the
             # benefit of the doubt. But code that has the patch's name and goes straight past it has switched it off.
             may_be_hidden = step not in state.passed if patch in literals else step in literals
+            # A computed name, such as f"pack {item}", has only its beginning among the literals.
+            may_be_hidden |= step not in state.passed and _begins_with_literal(step, literals)
             if step not in state.doubtful and not may_be_hidden:
                 return _reason(patch, state.suspects[step])
         for step, patch in unasked.items():
@@ -201,6 +203,11 @@ class RollbackGuard:
                 advice="if so, both steps take effect; @handler(strict=True) blocks such a run",
             )
         return None
+
+
+def _begins_with_literal(step: str, literals: Iterable[str]) -> bool:
+    """Return whether a step's name begins with one of the literals that end in a separator, such as a space."""
+    return any(step.startswith(text) for text in literals if text and not text[-1].isalnum())
 
 
 def _reason(patch: str, suspect: Suspect) -> str:

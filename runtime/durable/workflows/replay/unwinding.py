@@ -280,7 +280,9 @@ class Unwinding:
         # Only a loop comes back to the same block. Any other may be a compensation that begins with a pause.
         is_looping = is_first_pause and state.is_handling and state.block in state.left_blocks
         state.has_swallowed |= is_looping
-        if state.has_swallowed and (is_looping or not state.works_for_handler):
+        # A loop that has run out of attempts raises an exception of its own, whose handlers compensate too.
+        is_in_block = state.works_for_handler or (not is_pause and sys.exception() is not None)
+        if state.has_swallowed and (is_looping or not is_in_block):
             state.refused_pauses += is_pause
             if not is_pause or state.refused_pauses <= REFUSED_PAUSES_MAX:
                 task.set_cancellation_pending(True)
