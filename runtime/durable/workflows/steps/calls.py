@@ -44,6 +44,12 @@ from .targets import StepTarget
 from .try_scope import ActivationEnding, TryScope, wait_until_may_call
 from .waits import until_due
 
+_THREAD_ADVICE = (
+    ". Its thread may still be running, because a thread cannot be stopped, or may never have started, because all "
+    "calls of asyncio.to_thread share a few threads. Use @job for blocking work that must stop at its timeout"
+)
+"""Ends the error of a step whose call of `asyncio.to_thread` has timed out."""
+
 
 class _UnstorableResult(Exception):
     """Rolls back the turn of a method whose result cannot be stored. Its argument is the `CodecError`."""
@@ -130,11 +136,11 @@ class StepCall:
         # A durable actor that was asked knows for itself whether its handler has begun.
         return self._policy.once and was_abandoned_in_try and not self._target.is_durable_ask
 
-    def _interrupted_error(self, cause: str, name: str) -> Exception:
+    def _interrupted_error(self, cause: str, name: str, advice: str = "") -> Exception:
         """Return the `StepInterrupted` for a step with ``once=True`` that was cut off by `cause`."""
         what = (
             f"{self._execution.name}: its step {name!r} was cut off by {cause}, and may have taken effect. "
-            f"It has once=True, so it does not run again: find out what happened, in a further step"
+            f"It has once=True, so it does not run again: find out what happened, in a further step{advice}"
         )
         return self._actor.error(StepInterrupted, self._execution.message, what, MAYBE_EXECUTED)
 
@@ -231,12 +237,13 @@ class StepCall:
         except TimeoutError:
             if not timeout.expired():
                 raise  # The call itself has raised it.
+        advice = _THREAD_ADVICE if self._target.function is asyncio.to_thread else ""
         # `StepInterrupted` prevents another try. A durable ask may have one, since that only waits for the same call.
         if self._policy.once and not self._target.is_durable_ask:
-            raise self._interrupted_error(f"its timeout of {seconds} s", record.name)
+            raise self._interrupted_error(f"its timeout of {seconds} s", record.name, advice)
         what = (
             f"{self._execution.name}: try {record.tries} of its step {record.name!r} has not ended "
-            f"within its timeout of {seconds} s"
+            f"within its timeout of {seconds} s{advice}"
         )
         raise self._actor.error(CallTimeout, self._execution.message, what, MAYBE_EXECUTED)
 
