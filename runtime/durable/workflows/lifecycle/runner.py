@@ -383,6 +383,7 @@ class WorkflowRunner(TurnParticipant):
             run.execution.evict()
             run.execution = None
             self.hold(run)
+        self._resumer.run_saved(run)
         self.queues.update(run)
         self.slots.follow(run)
         self._update_failed_runs(run)
