@@ -129,3 +129,12 @@ def _uncollected(read: Callable[[], T]) -> T:
     except BaseException:
         gc.enable()
         raise
+
+
+def importing_module() -> str | None:
+    """Return the module whose top-level code has called into the caller's module, or None if a function has."""
+    frame = sys._getframe(1)
+    own_globals = frame.f_globals
+    while frame.f_globals is own_globals and frame.f_back is not None:
+        frame = frame.f_back
+    return frame.f_globals.get("__name__") if frame.f_code.co_name == "<module>" else None

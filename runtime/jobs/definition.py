@@ -13,6 +13,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar, overload
 
 from ringcast.errors import NOT_SENT, ConfigError, WrongArguments
+from ringcast.interpreter.frames import importing_module
 
 from ...actors.concurrency import Concurrency
 from ...actors.durable import DurableActor
@@ -254,13 +255,19 @@ def job(
 
     def decorate(function: Callable[..., Any]) -> AnyJob:
         _check_function(function)
+        module = importing_module()
+        if name is None and module is not None and "<" in function.__qualname__:
+            raise TypeError(
+                f"@job has got {function.__qualname__}, a name that other jobs may share: give it name=, or use "
+                f"@functools.wraps in the decorator below it"
+            )
         job_name = _default_name(function) if name is None else name
         policy = checked_policy(job_name, tries, False, timeout, backoff, retry_if)
         defined: AnyJob = Job(function, job_name, policy, schedule)
         if schedule is not None and (mismatch := why_not_bound(defined._workflow, 0)):
             raise TypeError(f"the job {job_name} has a schedule, so it is called without arguments: {mismatch}")
         mark_as_workflow(defined._workflow)
-        defined.actor_class = generate_class(defined, Ring() if placement is None else placement, expose=expose)
+        defined.actor_class = generate_class(defined, module, Ring() if placement is None else placement, expose=expose)
         defined_jobs[job_name] = defined
         return defined
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from ...actors.actor import forget_class
 from ...actors.durable import DurableActor
-from ...actors.naming import given_names, named_classes
+from ...actors.naming import MAIN_MODULES, given_names, named_classes
 from ...actors.placement import Placement
 from ...actors.signatures import signature
 
@@ -76,21 +76,27 @@ def workflow_for(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, A
     return run
 
 
-def generate_class(job: AnyJob, placement: Placement, *, expose: bool) -> type[JobActor]:
-    """Return a new class for a job. Raise `TypeError` if an option is invalid."""
-    # A node hosts a class only if its module and qualified name lead back to it. If the function cannot be imported,
-    # neither can the class, which is then sent by value like any other.
+def generate_class(job: AnyJob, module: str | None, placement: Placement, *, expose: bool) -> type[JobActor]:
+    """Return a new class for a job. Raise `TypeError` if an option is invalid.
+
+    `module` is the one whose top-level code defines the job, or None if a function does.
+    """
+    # A node hosts a class only if it can find that by name, which is usually through the job in its module. If the job
+    # cannot be imported, neither can the class, which is then sent by value like any other.
+    qualname = job.__qualname__
+    # As in `export_later = job(export)`, or with a decorator that lacks `functools.wraps`:
+    keeps_own_name = getattr(sys.modules.get(job.__module__), qualname, None) is job.__wrapped__
+    has_other_name = keeps_own_name or (module is not None and module not in MAIN_MODULES and "<" in qualname)
     body = {
-        "__module__": job.__module__,
-        "__qualname__": f"{job.__qualname__}.actor_class",
+        "__module__": module or job.__module__,
+        "__qualname__": f"{job.__name__ if has_other_name else qualname}.actor_class",
         "__doc__": job.__doc__,
         "__ringcast_job__": job,
         "run": job._workflow,
     }
     keywords = {"name": job.name, "placement": placement, "expose": expose}
     cls: type[JobActor] = types.new_class("actor_class", (JobActor,), keywords, lambda empty: empty.update(body))
-    if getattr(sys.modules.get(job.__module__), job.__qualname__, None) is job.__wrapped__:
-        # As in `export_later = job(export)`, the function's name does not lead to the job.
+    if has_other_name:
         given_names[cls] = f"job {job.name}"
         named_classes[given_names[cls]] = cls
     return cls

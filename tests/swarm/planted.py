@@ -37,6 +37,7 @@ from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
 from ringcast.runtime.durable.outbox.sender_rows import SenderRows
 from ringcast.runtime.durable.transactions.application_transaction import ApplicationTransaction
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
+from ringcast.runtime.durable.workflows.lifecycle.run_slots import RunSlots
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
 from ringcast.runtime.durable.workflows.run_queue.rules import QueueLimits, QueueUpdate
 from ringcast.runtime.flow.overload import Line
@@ -628,6 +629,11 @@ def groups_have_no_limit(real: Method, update: QueueUpdate, limits: QueueLimits)
 @bug("job-stuck", "jobs", around(QueueUpdate, "release"))
 async def slots_are_never_freed(real: Method, update: QueueUpdate, tickets: object) -> None:
     await real(update, ())
+
+
+@bug("job-follow-up", "functions", around(RunSlots, "stage_queuing_again"))
+def a_job_that_has_waited_never_queues(real: Method, slots: RunSlots, run: object) -> None:
+    pass
 
 
 @bug("enqueued-count", "enqueue", around(Node, "send"))

@@ -294,6 +294,19 @@ class LimitedJob(Operation):
 
 
 @dataclass(eq=False, kw_only=True)
+class FunctionJob(Operation):
+    """A `@job` whose first attempts fail, and each of whose attempts enqueues a follow-up."""
+
+    failures: int
+    follow_ups: dict[str, int] = field(default_factory=dict[str, int])
+    """By the id of each follow-up that has run, the attempt that has enqueued it."""
+
+    @property
+    def is_owed(self) -> bool:
+        return self.is_ok and not self.follow_ups
+
+
+@dataclass(eq=False, kw_only=True)
 class Enqueued(Operation):
     """A message that the application sends in a transaction, which also adds its id to a table."""
 
@@ -508,6 +521,7 @@ class Record:
 
         self.transfers: dict[int, Transfer] = {}
         self.enqueued: dict[int, Enqueued] = {}
+        self.function_jobs: dict[int, FunctionJob] = {}
         self.limited_jobs: dict[int, LimitedJob] = {}
         self.bookings: dict[int, Booking] = {}
         self.booked_rows: FakeTables[int] = FakeTables()

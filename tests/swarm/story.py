@@ -28,6 +28,7 @@ from .workload import (
     echoes,
     ends,
     enqueued,
+    job_functions,
     jobs,
     long_work,
     runs,
@@ -93,6 +94,7 @@ def _hosts() -> list[str]:
     hosts = [*HOSTS, checkpoints.__name__] if "checkpoints" in record.on else HOSTS
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
+    hosts = [*hosts, job_functions.__name__] if "functions" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 
 
@@ -170,6 +172,7 @@ async def _wake_targets(node: Node) -> None:
 async def _rest(c: Cluster) -> None:
     """Wait until every call has timed out, the backlog is worked off, and the last reminder is due."""
     await jobs.wait_for_jobs()
+    await job_functions.wait_for_jobs()
     has_due_rows = {"reminders", "durable"} <= record.on or bool(
         {BACKLOG, "transfers", "enqueue", "tables", "kept", "runs", "ends"} & record.on
     )

@@ -6,6 +6,7 @@ from typing import Literal
 
 from ringcast import (
     Actor,
+    BlockingClient,
     Client,
     DurableActor,
     Every,
@@ -14,7 +15,9 @@ from ringcast import (
     Supervisor,
     broadcast,
     connect,
+    current_job,
     handler,
+    job,
     props,
     provided,
     stored_dict,
@@ -168,3 +171,19 @@ async def between_nodes(node_calls: NodeCalls) -> str:
     await node_calls.call("node", rpc.HALT("shop:Cart"))  # error: a request has all arguments
     await node_calls.call("node", rpc.ENDED("1", "lost"))  # error: of the declared types
     return await node_calls.call("node", rpc.LOAD())  # error: a call has the result of its operation
+
+
+@job(tries=3)
+def export(tenant: str) -> str:
+    return tenant
+
+
+async def jobs(node: Node, blocking: BlockingClient) -> int:
+    await node.enqueue(export, 1)  # error: a job's argument
+    await node.enqueue(export.using(delay=1))  # error: a missing argument
+    await node.enqueue(blob_of, "name")  # error: not a job
+    await node.send(object(), export, 1)  # error: a sent job's argument
+    blocking.enqueue(export, 1)  # error: the same from blocking code
+    if (running := current_job()) is not None:
+        running.enqueue(export, 1)  # error: and from a job
+    return await node.job_handle(export, "id").result()  # error: a job's result

@@ -19,8 +19,10 @@ from ringcast import (
     ActorName,
     At,
     Authorize,
+    BlockingClient,
     ChildSpec,
     Client,
+    Context,
     DurableActor,
     Every,
     Fatal,
@@ -38,9 +40,11 @@ from ringcast import (
     Supervisor,
     Timer,
     broadcast,
+    current_job,
     current_run,
     handler,
     is_ref,
+    job,
     props,
     provided,
     start,
@@ -276,3 +280,28 @@ async def handles(node: Node) -> None:
     run = await start(node.ref(Adviser, 1).answer, "Why?")
     assert_type(run, RunHandle[int])
     assert_type(await RunHandle(node.ref(Adviser, 1).answer, run.id).result(), int)
+
+
+@job(name="typing.export", tries=3)
+def export(tenant: str, *, pages: int = 1) -> str:
+    if (running := current_job()) is not None:
+        assert_type(running.enqueue(notify, running.attempt), str)
+    return tenant * pages
+
+
+@job
+async def notify(user: int) -> bool:
+    return user > 0
+
+
+async def jobs(node: Node, client: Client, blocking: BlockingClient, context: Context[Adviser]) -> None:
+    assert_type(export("acme"), str)
+    assert_type(await notify(1), bool)
+    assert_type(await node.enqueue(export.using(delay=60), "acme", pages=2), RunHandle[str])
+    assert_type(await client.enqueue(notify, 1), RunHandle[bool])
+    assert_type(blocking.enqueue(export, "acme"), RunHandle[str])
+    assert_type(node.job_handle(notify, await node.send(FakeSession(), notify, 1)), RunHandle[bool])
+    assert_type(await context.step("export", export, "acme"), str)
+    assert_type(await context.step("notify", notify, 1), bool)
+    await context.send(export, "acme")
+    node.runs(export, "failed")

@@ -1,10 +1,16 @@
-"""Compares the queue behind ``concurrency=`` with a model: ``python -m tests.simulation.jobs --count 300``."""
+"""Compares ``concurrency=`` and ``@job`` with their models: ``python -m tests.simulation.jobs --count 300``."""
 
 import sys
 
 from tests.seed_runs import run_seeds
 
-from .story import play
+from . import function_story, story
+
+
+def play(seed: int) -> None:
+    story.play(seed)
+    function_story.play(seed)
+
 
 if __name__ == "__main__":
     sys.exit(run_seeds(play, __doc__))

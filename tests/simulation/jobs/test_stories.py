@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from . import function_story
 from .story import play
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (*range(1, 20), 960051))])
 def test_exactly_the_runs_of_the_model_start(seed: int) -> None:
     play(seed)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 10))])
+def test_functions_keep_their_promises(seed: int) -> None:
+    function_story.play(seed)

@@ -1,4 +1,4 @@
-"""Checks of workflows with a concurrency limit."""
+"""Checks of workflows with a concurrency limit, and of functions with ``@job``."""
 
 from __future__ import annotations
 
@@ -17,4 +17,10 @@ def slots() -> Iterator[Violation]:
             yield Violation("job-stuck", job)
 
 
-CHECKS = (slots,)
+def follow_ups() -> Iterator[Violation]:
+    for job in record.function_jobs.values():
+        if (job.is_ok or job.follow_ups) and list(job.follow_ups.values()) != [job.failures + 1]:
+            yield Violation("job-follow-up", job)
+
+
+CHECKS = (slots, follow_ups)

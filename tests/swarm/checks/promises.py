@@ -46,6 +46,7 @@ PROMISES = {
     "enqueued-count": "What an application's transaction sends takes effect once if it commits, or else never.",
     "enqueued-order": "Messages to one target keep their order in a transaction, and between consecutive ones.",
     "job-limit": "No more runs have started and not ended than concurrency= allows, in all and in each group.",
+    "job-follow-up": "Each @job succeeds, and only the attempt that is saved as its success enqueues a job.",
     "job-stuck": "Each queued run gets a slot, unless it is cancelled.",
     "money": "Transfers neither make nor destroy money.",
     "shared-commit": "Turns that share a commit give the replies and the state of the same calls one at a time.",

@@ -1,0 +1,44 @@
+"""Functions with ``@job``: delays, failed attempts, and jobs that enqueue jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from random import Random
+
+from ringcast import Backoff, Node, current_job, job
+
+from ..record import FunctionJob, record
+from .jobs import REPAIRED_WITHIN
+from .operations import attempt
+
+
+@job(name="swarm.convert", concurrency=4, tries=3, backoff=Backoff(0.2))
+def convert(id: int, failures: int, seconds: float) -> None:
+    running = current_job()
+    assert running is not None
+    running.enqueue(report, id, running.attempt)
+    time.sleep(seconds)
+    if running.attempt <= failures:
+        raise ValueError("planned")
+
+
+@job(name="swarm.report")
+async def report(id: int, by_attempt: int) -> None:
+    running = current_job()
+    assert running is not None
+    record.function_jobs[id].follow_ups[running.id] = by_attempt
+    record.worked()
+
+
+async def enqueue(node: Node, rng: Random) -> None:
+    planned = FunctionJob(failures=rng.choice([0, 0, 1, 2]))
+    record.function_jobs[planned.id] = planned
+    with attempt(planned):
+        await node.enqueue(convert.using(delay=rng.choice([0, 2])), planned.id, planned.failures, rng.choice([0, 0.3]))
+
+
+async def wait_for_jobs() -> None:
+    for _ in range(REPAIRED_WITHIN):
+        if any(planned.is_owed for planned in record.function_jobs.values()):
+            await asyncio.sleep(1)

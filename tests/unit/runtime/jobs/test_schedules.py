@@ -1,0 +1,85 @@
+"""``schedule=``. Simulated nodes share their code, so a deployment changes the job and then replaces the nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from datetime import timedelta
+
+import pytest
+
+from ringcast import Cron, Every, job
+from ringcast.runtime.jobs.definition import defined_jobs
+from ringcast.testing import Cluster, cluster, simulated
+from tests.unit.runtime.check.in_memory import check
+
+from .functions import attempts, begin
+
+seconds = 0
+
+
+@job(name="jobs.nightly", schedule=Cron("0 3 * * *"))
+def nightly() -> None:
+    begin(time.gmtime(time.time()).tm_hour)
+    time.sleep(seconds)
+
+
+async def roll_out(c: Cluster) -> None:
+    for node in c.running:
+        await c.leave(node)
+        await c.start(node)
+    await asyncio.sleep(5)
+
+
+async def hours_in_two_days(c: Cluster) -> list[int]:
+    attempts.clear()
+    await c.skip(timedelta(days=2))
+    return [hour for hour, _ in attempts]
+
+
+@simulated
+async def test_a_schedule_runs_once_in_the_cluster_and_follows_the_code(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(2) as c:
+        assert await hours_in_two_days(c) == [3, 3]
+        assert (await check(c.sim.store)).problems == []
+        monkeypatch.setattr(nightly, "_schedule", Cron("0 5 * * *"))
+        await roll_out(c)
+        assert await hours_in_two_days(c) == [5, 5]
+        monkeypatch.setattr(nightly, "_schedule", None)
+        await roll_out(c)
+        assert all(row.due is None for name, row in c.sim.store._rows.items() if "schedule" in name)
+        assert await hours_in_two_days(c) == []
+
+
+@simulated
+async def test_a_node_without_the_job_changes_nothing_and_missed_times_run_once() -> None:
+    async with cluster(1) as c:
+        await c.add(hosts=[begin.__module__])
+        await asyncio.sleep(1)
+        await c.leave(0)
+        assert await hours_in_two_days(c) == []
+        await c.start(0)
+        await asyncio.sleep(20)
+        assert len(attempts) == 1
+
+
+@simulated
+async def test_a_time_is_skipped_while_the_previous_job_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nightly, "_schedule", Every(4))
+    monkeypatch.setitem(globals(), "seconds", 10)
+    async with cluster(1) as c:
+        await asyncio.sleep(22)
+        assert [found.status async for found in c.runs(nightly)] == ["running", "done"]
+
+
+@simulated(tls=True)
+async def test_a_job_that_is_sent_by_value_can_have_a_schedule() -> None:
+    async with cluster(2):
+
+        @job(schedule=Every(4))
+        async def local() -> None:
+            begin("local")
+
+        await asyncio.sleep(10)
+        del defined_jobs[local.name]  # or the nodes of later tests would schedule it
+        assert attempts == [("local", 1)] * 2
