@@ -14,7 +14,6 @@ RefFactory: TypeAlias = Callable[[Any, str], Any]
 # A job's options travel among its keyword arguments, under names that no parameter can have.
 DELAY_KEYWORD = "ringcast:delay"
 OWNER_KEYWORD = "ringcast:owner"
-OPTION_KEYWORDS = frozenset({DELAY_KEYWORD, OWNER_KEYWORD})
 
 
 class JobMessage(NamedTuple):
@@ -35,6 +34,11 @@ class JobTarget:
     def _as_step(self, workflow: Any, name: str, call: partial[Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:
         """Return the coroutine of a step that enqueues the job with the arguments of `call`, and waits for it."""
         raise NotImplementedError
+
+
+def without_job_options(kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Return those keyword arguments of a message that are meant for its handler."""
+    return {name: value for name, value in kwargs.items() if name not in (DELAY_KEYWORD, OWNER_KEYWORD)}
 
 
 def needs_job_workers(cls: type) -> bool:

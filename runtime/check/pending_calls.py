@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from ...actors.concurrency import group_and_priority
+from ...actors.job_target import without_job_options
 from ...actors.messages import concurrency_of
 from ...actors.signatures import why_not_bound
 from ..durable.outbox.batches import FROM_SQL
@@ -71,7 +72,7 @@ def check_message(
 def _require_bound(handler: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     """Raise `TypeError` unless a handler takes these arguments, also as the group and priority of its queue."""
     assert handler.function is not None, "its class is imported"
-    mismatch = why_not_bound(handler.function, len(args), *kwargs)
+    mismatch = why_not_bound(handler.function, len(args), *without_job_options(kwargs))
     if mismatch:
         raise TypeError(mismatch)
     concurrency = concurrency_of(handler)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import WrongArguments
 
-from ...actors.job_target import DELAY_KEYWORD, OPTION_KEYWORDS, OWNER_KEYWORD, is_job_class
+from ...actors.job_target import DELAY_KEYWORD, OWNER_KEYWORD, is_job_class, without_job_options
 from ...actors.messages import concurrency_of
 from ..activation.messages.delivery import DeliveryAttempt
 from ..activation.messages.envelope import Envelope
@@ -125,5 +125,5 @@ class JobStarter(RunStarter):
 def _without_options(envelope: Envelope) -> Envelope:
     """Return a copy of a message that has only the function's own arguments."""
     call = envelope.copy()
-    call.kwargs = {name: value for name, value in (envelope.kwargs or {}).items() if name not in OPTION_KEYWORDS}
+    call.kwargs = without_job_options(envelope.kwargs or {})
     return call

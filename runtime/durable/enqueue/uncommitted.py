@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol, overload
 
 from ....actors.actor import Actor, imported_type
-from ....actors.job_target import OPTION_KEYWORDS, is_job_class
+from ....actors.job_target import is_job_class, without_job_options
 from ....actors.ref import ActorRef, unpickle_ref
 from ...activation.placement.class_names import by_value_class
 from ...codec.codec import Codec
@@ -110,6 +110,5 @@ def _decode_with_arguments(item_key: str, value: bytes, codec: Codec) -> SentMes
     args, kwargs, key = codec.unpack_stored(message.packed)
     actor = imported_type(class_name) or by_value_class(class_name)
     if actor is not None and is_job_class(actor.cls):  # `send` has returned the job's id, which is its actor's key.
-        own_kwargs = {name: value for name, value in kwargs.items() if name not in OPTION_KEYWORDS}
-        return SentMessage(key, class_name, key, message.method, tuple(args), own_kwargs)
+        return SentMessage(key, class_name, key, message.method, tuple(args), without_job_options(kwargs))
     return SentMessage(message.id, class_name, key, message.method, tuple(args), kwargs)

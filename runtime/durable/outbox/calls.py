@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError
 
-from ....actors.job_target import OPTION_KEYWORDS
+from ....actors.job_target import without_job_options
 from ....actors.messages import Message
 from ....actors.ref import POOL, ActorRef
 from ....actors.signatures import why_not_bound
@@ -68,4 +68,4 @@ def _why_undeliverable(ref: ActorRef, handler: Message, args: tuple[Any, ...], k
         return "a sent message needs no idempotency key; its handler has context.message_id"
     if handler.function is None:  # This node lacks the target's class, so there is no signature to check.
         return None
-    return why_not_bound(handler.function, len(args), *(name for name in kwargs if name not in OPTION_KEYWORDS))
+    return why_not_bound(handler.function, len(args), *without_job_options(kwargs))

@@ -120,7 +120,7 @@ class FunctionStory:
         others = [id for its_function, id, _ in self._running if its_function == function]
         if running.id in others or len(others) >= limit:
             self.violations.append(f"at {self.c.now}, {running} starts beside {self._running}")
-        entry = (function, running.id, self.c.here.name)
+        entry = (function, running.id, self.c.here().name)
         self._running.append(entry)
         try:
             yield running

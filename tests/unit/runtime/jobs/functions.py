@@ -6,11 +6,18 @@ import asyncio
 import time
 from typing import Any
 
+import pytest
+
 from ringcast import Backoff, current_job, job
 from ringcast.types import CurrentJob
 
 attempts: list[tuple[Any, int]] = []
 """The label and the number of each attempt that has begun."""
+
+
+@pytest.fixture(autouse=True)
+def forget_attempts() -> None:
+    attempts.clear()
 
 
 def begin(label: object) -> CurrentJob:

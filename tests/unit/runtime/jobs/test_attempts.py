@@ -14,6 +14,7 @@ from ringcast.testing import cluster, simulated, wait_for_sent_work
 from tests.simulation.jobs.operating import counts, retry
 
 from .functions import attempts, begin, on_loop, plain
+from .functions import forget_attempts as forget_attempts
 
 both_forms = pytest.mark.parametrize("work", [plain, on_loop], ids=["plain", "async"])
 

@@ -32,6 +32,7 @@ from tests.unit.runtime.durable.workflows.chats import credential
 from tests.unit.runtime.recorded_spans import Recording
 
 from .functions import attempts, begin, on_loop, plain
+from .functions import forget_attempts as forget_attempts
 
 
 @dataclass

@@ -14,6 +14,7 @@ from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.check.in_memory import check
 
 from .functions import attempts, begin
+from .functions import forget_attempts as forget_attempts
 
 seconds = 0
 

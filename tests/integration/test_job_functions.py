@@ -1,0 +1,156 @@
+"""``@job`` with real processes and stores: a blocking client, the command line, scripts, and release 0.6."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import sys
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+
+import ringcast
+from ringcast import Node, Seeds, current_job, job
+from ringcast.testing import wait_for_sent_work
+from tests.released.check import extract
+from tests.servers import postgresql_server
+from tests.unit.runtime.cli.beside_nodes import invoke
+from tests.unit.runtime.places import new_cluster
+
+pytestmark = pytest.mark.slow
+
+BEFORE_JOBS = "d7a2022f"
+TIMEOUT = 90
+
+EARLIER = """
+import asyncio, sys
+from ringcast import DurableActor, Node
+
+class Other(DurableActor[None], name="functions.Other"):
+    pass
+
+async def main():
+    async with Node(cluster=sys.argv[2], discovery=[], store=sys.argv[1]) as node:
+        print(node.address, flush=True)
+        await asyncio.to_thread(sys.stdin.read)
+
+asyncio.run(main())
+"""
+
+SCRIPT = """
+from ringcast import Node, current_job, job, run
+from ringcast.testing import wait_for_sent_work
+
+@job
+def count_down(number):
+    if number:
+        current_job().enqueue(count_down.using(delay=0), number - 1)
+
+async def main():
+    async with Node(discovery=[], store="memory:") as node:
+        await node.enqueue(count_down, 2)
+        await wait_for_sent_work(node, within=90)
+        print([found.status async for found in node.runs(count_down)])
+
+run(main())
+"""
+
+
+@job(name="functions.read", concurrency=1, tries=2, expose=True)
+def read(path: str) -> str:
+    running = current_job()
+    assert running is not None
+    running.emit(os.getpid())
+    return Path(path).read_text()
+
+
+def new_node(store: str, **options: Any) -> Node:
+    usual: dict[str, Any] = {"cluster": new_cluster(), "discovery": [], "hosts": [__name__]}
+    return Node(store=store, **(usual | options))
+
+
+@pytest.fixture
+def path(tmp_path: Path) -> str:
+    (tmp_path / "text").write_text("hello")
+    return str(tmp_path / "text")
+
+
+async def test_a_blocking_client_sends_and_enqueues_under_one_key(path: str) -> None:
+    def view(node: Node, database: str) -> None:
+        keyed = read.using(idempotency_key="once", delay=0.1)
+        with ringcast.connect([node.address], cluster=node.cluster) as jobs:
+            with psycopg.connect(database) as connection:
+                id = jobs.send(connection, keyed, path)
+            run = jobs.enqueue(keyed, path)
+            assert run.id == id
+            assert jobs.call(jobs.job_handle(read, id).result) == "hello"
+            assert [event.item != os.getpid() for event in jobs.stream(run.follow)] == [True]
+
+    with postgresql_server() as server:
+        async with new_node(server.address) as node:
+            await asyncio.to_thread(view, node, server.address)
+            await wait_for_sent_work(node, within=TIMEOUT)
+            assert [found.status async for found in node.runs(read)] == ["done"]
+
+
+@pytest.mark.parametrize("key", [None, "once"])
+async def test_an_operator_finds_and_retries_a_job_by_its_id(key: str | None, tmp_path: Path) -> None:
+    async with new_node("memory:") as node:
+        where = f"--node={node.address}", f"--cluster={node.cluster}", "--timeout=30"
+        run = await node.enqueue(read.using(idempotency_key=key), str(tmp_path / "late"))
+        with pytest.raises(FileNotFoundError):
+            await run.result(TIMEOUT)
+        assert run.id in (await invoke("runs", "list", read.name, "--status", "failed", *where)).stdout
+        assert "FileNotFoundError" in (await invoke("runs", "show", run.id, *where)).stdout
+        (tmp_path / "late").write_text("hello")
+        assert (await invoke("runs", "retry", run.id, *where)).exit_code == 0
+        assert await run.result(TIMEOUT) == "hello"
+
+
+@pytest.mark.parametrize("arguments", [["script.py"], ["-c", SCRIPT]], ids=["script", "by value"])
+async def test_the_job_of_a_script_enqueues_itself(arguments: list[str], tmp_path: Path) -> None:
+    (tmp_path / "script.py").write_text(SCRIPT)
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, *arguments, cwd=tmp_path, stdout=asyncio.subprocess.PIPE
+    )
+    printed, _ = await process.communicate()
+    assert printed.decode().strip() == "['done', 'done', 'done']"
+
+
+@contextlib.asynccontextmanager
+async def earlier_node(folder: Path, store: str) -> AsyncGenerator[dict[str, Any]]:
+    """Start a node of release 0.6, and give the options with which others join it."""
+    source = await asyncio.to_thread(extract, BEFORE_JOBS, folder / BEFORE_JOBS)
+    (source / "earlier.py").write_text(EARLIER)
+    cluster = new_cluster()
+    command = sys.executable, "earlier.py", store, cluster
+    pipe = asyncio.subprocess.PIPE
+    environment = os.environ | {"PYTHONPATH": str(source)}
+    process = await asyncio.create_subprocess_exec(*command, cwd=source, env=environment, stdin=pipe, stdout=pipe)
+    assert process.stdout is not None
+    try:
+        address = (await process.stdout.readline()).decode().strip()
+        yield {"cluster": cluster, "discovery": [Seeds([address])], "bootstrap": "join"}
+    finally:
+        await process.communicate(b"")
+    assert process.returncode == 0
+
+
+async def test_jobs_run_beside_0_6_and_outlast_a_rollback(path: str, tmp_path: Path) -> None:
+    with postgresql_server() as server:
+        async with earlier_node(tmp_path, server.address) as joining:
+            ids: list[str] = []
+            # Between these nodes only 0.6 runs. Each has a new id, so the queue is on either release in turn.
+            for _ in range(4):
+                async with new_node(server.address, **joining) as node:
+                    assert [await node.job_handle(read, id).result(TIMEOUT) for id in ids] == ["hello"] * len(ids)
+                    async with await psycopg.AsyncConnection.connect(server.address) as connection:
+                        sent = await node.send(connection, read.using(delay=1), path)
+                    async with asyncio.timeout(TIMEOUT):
+                        while await node.job_handle(read, sent).status() is None:  # noqa: ASYNC110
+                            await asyncio.sleep(0.1)
+                    ids = [sent, *[(await node.enqueue(read.using(delay=delay), path)).id for delay in (0, 0, 0, 1)]]
