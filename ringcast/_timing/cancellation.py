@@ -67,7 +67,7 @@ async def shielded(future: asyncio.Future[T]) -> T:
     return future.result()
 
 
-async def finish_despite_cancellation(task: asyncio.Task[None]) -> None:
+async def finish_despite_cancellation(task: asyncio.Future[None]) -> None:
     """Wait for a clean-up that ends by itself. A cancellation of the waiting task is raised only afterwards."""
     cancelled: asyncio.CancelledError | None = None
     while not task.done():

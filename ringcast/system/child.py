@@ -15,15 +15,22 @@ import socket
 import sys
 import tempfile
 import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol, cast
 
-from .pipes import new_pipe
+from .pipes import POLL_SECONDS, new_pipe
+
+if sys.platform != "win32":
+    from . import process_groups
 
 PIPES = 3
 NUDGE, INTERRUPT = b"n", b"i"
 """The bytes on the control socket. Only Windows sends the second."""
+
+DYING_SECONDS = 5.0
+"""How long a strict starter waits for the killed descendants of a worker. One may be stuck in the kernel."""
 
 if sys.platform == "win32":
     INTERRUPTING = signal.SIGINT  # no other signal ends a `time.sleep` there
@@ -37,11 +44,14 @@ class WorkerEntry(NamedTuple):
     Attributes:
         work: The program of a worker, which takes its `Parent`.
         remove: Takes each of `folders` after the starter's process has ended. On Windows nobody is left to call it.
+        is_strict: Whether detached descendants also end with a worker, as far as they can be found, and its exit is
+            reported only when its descendants have ended.
     """
 
     work: str
     remove: str
     folders: list[str]
+    is_strict: bool = False
 
 
 class Exit(NamedTuple):
@@ -145,6 +155,14 @@ class Child(ABC):
     def kill(self) -> None:
         """Kill the worker and its descendants. On Unix, a detached one is spared unless it was tracked."""
 
+    @abstractmethod
+    def suspend(self, is_suspended: bool) -> None:
+        """Suspend the worker and its descendants, or let them continue. This does nothing on Windows."""
+
+    @abstractmethod
+    def resident_bytes(self) -> int | None:
+        """Return the worker's resident memory, or None if that is unknown."""
+
     def close(self) -> None:
         """Stop watching the worker, and unmap `memory`, of which no view may be left."""
         self.handed_over()
@@ -172,6 +190,16 @@ class Parent:
 
         signal.signal(INTERRUPTING, on_interrupt)
         in_background(serve)
+
+    def kill_detached(self) -> None:
+        """Kill the descendants that have left this worker's process group. Nobody can find them after its exit."""
+        if sys.platform != "win32":
+            groups = process_groups.groups_below(os.getpid()) - {os.getpid()}
+            for group in groups:
+                process_groups.kill_group(group)
+            deadline = time.monotonic() + DYING_SECONDS
+            while process_groups.has_living_members(groups) and time.monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
 
     def redirect(self, is_redirected: bool) -> None:
         """Write standard output and error to the pipes, or to where the parent writes its own.

@@ -15,7 +15,7 @@ __all__ = ["PipeReader", "new_pipe"]
 
 PIPE_BYTES = 1 << 16
 POLL_SECONDS = 0.02
-"""How often Windows is asked about an empty pipe or a running process."""
+"""How often to ask about an empty pipe or a running process, where the event loop cannot watch it."""
 
 
 def new_pipe() -> tuple[int, int]:

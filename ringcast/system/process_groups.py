@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 assert sys.platform != "win32"
 
@@ -19,6 +19,42 @@ def kill_group(pid: int) -> None:
     """Kill the process group of which `pid` is or was the leader."""
     with contextlib.suppress(OSError):
         os.killpg(pid, signal.SIGKILL)
+
+
+def suspend_group(pid: int, is_suspended: bool) -> None:
+    """Suspend a process group, or let it continue."""
+    with contextlib.suppress(OSError):
+        os.killpg(pid, signal.SIGSTOP if is_suspended else signal.SIGCONT)
+
+
+def has_living_members(groups: Collection[int]) -> bool:
+    """Return whether a process still runs in one of these groups. A zombie does not, and may never be reaped."""
+    if not any(map(_exists, groups)):  # the usual case, which needs no list of all processes
+        return False
+    try:
+        return any(int(group) in groups and not state.startswith(b"Z") for _, state, _, group in _processes())
+    except (OSError, ValueError, subprocess.SubprocessError):
+        return False
+
+
+def _exists(group: int) -> bool:
+    try:
+        os.killpg(group, 0)
+    except OSError:
+        return False
+    return True
+
+
+def resident_bytes(pid: int) -> int | None:
+    """Return the resident memory of a process, or None if that is unknown."""
+    try:
+        if os.path.exists("/proc/self/statm"):
+            with open(f"/proc/{pid}/statm", "rb") as file:
+                return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        command = ["/bin/ps", "-o", "rss=", "-p", str(pid)]
+        return 1024 * int(subprocess.check_output(command, stdin=subprocess.DEVNULL, timeout=_PS_SECONDS))
+    except (OSError, ValueError, IndexError, subprocess.SubprocessError):
+        return None
 
 
 def groups_below(worker: int) -> set[int]:

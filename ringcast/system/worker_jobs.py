@@ -23,7 +23,7 @@ if sys.platform == "win32":
     from ctypes.wintypes import DWORD, HANDLE, UINT
     from typing import Any, cast
 
-    from .child import INTERRUPT, Child, Ends, Exit, Parent, WorkerEntry, calling
+    from .child import DYING_SECONDS, INTERRUPT, Child, Ends, Exit, Parent, WorkerEntry, calling
     from .pipes import POLL_SECONDS
     from .win32 import check, close_handle, function, msvcrt, winapi
 
@@ -43,6 +43,7 @@ if sys.platform == "win32":
     _query_job = function("kernel32", "QueryInformationJobObject", HANDLE, DWORD, c_void_p, DWORD, c_void_p)
     _join_job = function("kernel32", "AssignProcessToJobObject", HANDLE, HANDLE)
     _kill_job = function("kernel32", "TerminateJobObject", HANDLE, UINT)
+    _query_memory = function("kernel32", "K32GetProcessMemoryInfo", HANDLE, c_void_p, DWORD)
 
     class _BasicLimits(ctypes.Structure):
         _fields_ = (
@@ -60,6 +61,15 @@ if sys.platform == "win32":
     class _Accounting(ctypes.Structure):
         _fields_ = (("times", c_uint64 * 4), ("faults", DWORD), ("all", DWORD), ("active", DWORD), ("ended", DWORD))
 
+    class _MemoryCounters(ctypes.Structure):
+        _fields_ = (
+            ("size", DWORD),
+            ("faults", DWORD),
+            ("peak", c_size_t),
+            ("working_set", c_size_t),
+            ("others", c_size_t * 6),
+        )
+
     def interpreter(environment: Mapping[str, str]) -> tuple[str, dict[str, str]]:
         """Return the program and the environment with which a child process is this Python itself.
 
@@ -75,6 +85,7 @@ if sys.platform == "win32":
 
         def __init__(self, entry: WorkerEntry, environment: Mapping[str, str]) -> None:
             python, self._environment = interpreter(environment)
+            self.is_strict = entry.is_strict
             self._command = [python, *calling(work, entry.work)]
             self._processes: list[subprocess.Popen[bytes]] = []
 
@@ -150,6 +161,15 @@ if sys.platform == "win32":
             if self._job:
                 _kill_job(self._job, _KILLED)
 
+        def suspend(self, is_suspended: bool) -> None:
+            """Do nothing: Windows has no documented way to suspend a job."""
+
+        def resident_bytes(self) -> int | None:
+            found = _MemoryCounters()
+            handle = int(cast("Any", self._process)._handle)
+            is_known = _query_memory(handle, ctypes.byref(found), ctypes.sizeof(found))
+            return int(found.working_set) if is_known else None
+
         def close(self) -> None:
             self._timer.cancel()
             self.kill()
@@ -167,6 +187,14 @@ if sys.platform == "win32":
             code = self._process.poll()
             if code is None:
                 self._timer = self._loop.call_later(POLL_SECONDS, self._look)
+            else:
+                self._report_exit(code, self._loop.time() + DYING_SECONDS)
+
+        def _report_exit(self, code: int, deadline: float) -> None:
+            """Report the exit. A strict starter first waits for the descendants, which may still hold a device."""
+            if self._jobs.is_strict and self._loop.time() < deadline and self._count():
+                self.kill()
+                self._timer = self._loop.call_later(POLL_SECONDS, self._report_exit, code, deadline)
             elif code == _KILLED:
                 self._on_exit(Exit("was killed"))
             else:

@@ -25,7 +25,8 @@ from collections.abc import Callable, Mapping
 
 from ..interpreter.memory import exempt_existing_objects
 from . import process_groups
-from .child import INTERRUPTING, PIPES, Child, Ends, Exit, Parent, WorkerEntry, calling, in_background
+from .child import DYING_SECONDS, INTERRUPTING, PIPES, Child, Ends, Exit, Parent, WorkerEntry, calling, in_background
+from .pipes import POLL_SECONDS
 from .shared_files import allow_descriptors
 
 assert sys.platform != "win32"
@@ -50,6 +51,7 @@ class WorkerServer:
         """Start a server that forks its workers, or else starts a new interpreter for each."""
         self._connection, theirs = socket.socketpair()
         self._forks = forks
+        self.is_strict = entry.is_strict
         self._in_flight: deque[Child] = deque()
         self._answers: socket.socket | None = None
         """The loop's own copy of the connection, which `kill` on another thread leaves open."""
@@ -118,6 +120,7 @@ class _Served(Child):
         self._server = server
         self._pid = 0
         self._detached: set[int] = set()
+        self._timer: asyncio.TimerHandle | None = None
         super().__init__(folder, shared_bytes, on_exit)
 
     def _start(self, ends: Ends) -> None:
@@ -141,10 +144,28 @@ class _Served(Child):
         return bool(self._pid and (self._detached or process_groups.groups_below(self._pid)))
 
     def kill(self) -> None:
-        for group in (self._pid, *self._detached) if self._pid else ():
+        if self._pid and self._server.is_strict:
+            self._detached |= process_groups.groups_below(self._pid) - {self._pid}
+        for group in self._groups():
             process_groups.kill_group(group)
 
+    def suspend(self, is_suspended: bool) -> None:
+        if is_suspended:
+            self.track_descendants()
+        for group in self._groups():
+            process_groups.suspend_group(group, is_suspended)
+        if not is_suspended:
+            self._detached.clear()  # by the time of a kill, these ids may belong to other processes
+
+    def resident_bytes(self) -> int | None:
+        return process_groups.resident_bytes(self._pid) if self._pid else None
+
+    def _groups(self) -> list[int]:
+        return [self._pid, *self._detached] if self._pid else []
+
     def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
         self._pid = 0
         self._loop.remove_reader(self._control.fileno())
         super().close()
@@ -154,14 +175,25 @@ class _Served(Child):
             code = int(self._control.recv(64))
         except (OSError, ValueError):
             self.kill()
-            self._on_exit(Exit("ended together with the server that had started it"))
+            exit = Exit("ended together with the server that had started it")
         else:
             name = {-number: number.name for number in signal.Signals}.get(code, "unnamed")
             how = f"was killed by signal {-code} ({name})" if code < 0 else f"ended with exit code {code}"
-            self._on_exit(Exit(how, is_crash=code < 0))
+            exit = Exit(how, is_crash=code < 0)
+        self._loop.remove_reader(self._control.fileno())
+        self._report_exit(exit, self._loop.time() + DYING_SECONDS)
+
+    def _report_exit(self, exit: Exit, deadline: float) -> None:
+        """Report the exit. A strict starter first waits for the descendants, which may still hold a device."""
+        may_wait = self._server.is_strict and self._loop.time() < deadline
+        if may_wait and process_groups.has_living_members(self._groups()):
+            self.kill()
+            self._timer = self._loop.call_later(POLL_SECONDS, self._report_exit, exit, deadline)
+        else:
+            self._on_exit(exit)
 
 
-def serve(descriptor: int, parent: int, fields: tuple[str, str, list[str]], forks: bool) -> None:
+def serve(descriptor: int, parent: int, fields: tuple[str, str, list[str], bool], forks: bool) -> None:
     """Run as the server of the process `parent`, and go on as a worker in each forked child."""
     entry = WorkerEntry(*fields)
     remove = pkgutil.resolve_name(entry.remove)
@@ -186,7 +218,9 @@ def serve(descriptor: int, parent: int, fields: tuple[str, str, list[str]], fork
         work(entry.work, descriptors, os.getppid())
         return
     for pid in workers:
-        process_groups.kill_group(pid)
+        detached = process_groups.groups_below(pid) if entry.is_strict else ()
+        for group in (pid, *detached):
+            process_groups.kill_group(group)
     for pid in workers:
         os.waitpid(pid, 0)
     for folder in entry.folders:

@@ -7,9 +7,11 @@ A function is called in the node's process, at the moment when its task begins. 
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import sys
+from collections import deque
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ..tasks.packing import Packer
 from ..tasks.scheduling.jobs import ERROR_BYTES, Payload
@@ -17,6 +19,7 @@ from ..tasks.storage.files import Files
 from ..tasks.workers.execution import (
     BEGUN,
     Death,
+    Dedication,
     Event,
     Order,
     Refused,
@@ -59,6 +62,10 @@ class VirtualFiles(Files):
     def view(self, handle: str) -> memoryview:
         """Return a read-only copy."""
         return memoryview(self.read(handle)).toreadonly()
+
+    def private_view(self, handle: str) -> memoryview:
+        """Return a writable copy."""
+        return memoryview(self.read(handle))
 
     def has(self, handle: str) -> bool:
         """Return whether the file exists."""
@@ -170,15 +177,75 @@ class VirtualWorker:
         self._since = now
 
 
+class VirtualDedicatedWorker:
+    """A `DedicatedWorker`. A request runs at once, and its messages arrive when it would have sent them."""
+
+    pid = 0
+
+    def __init__(self, world: World, packer: Packer, dedication: Dedication) -> None:
+        """Belong to the running loop."""
+        assert world.current is not None
+        self._loop = world.current
+        self.ended: asyncio.Future[str] = self._loop.create_future()
+        self._context = contextvars.Context()  # a process does not see the turn of the actor that calls it
+        self._handle = dedication.make_handler(packer, self._post)
+        self._messages: deque[tuple[float, object]] = deque()
+        """The messages that the node has not received, each with the time of its arrival."""
+
+    def send(self, message: object) -> None:
+        """Run a request, without blocking the loop for the time that it sleeps."""
+        if not self.ended.done():
+            lead = self._loop.lead
+            self._post(self._context.run(self._handle, message))
+            self._loop.lead = lead
+
+    def _post(self, message: object) -> None:
+        self._messages.append((self._loop.time() + CALL_SECONDS, message))
+
+    async def receive(self) -> Any:
+        """Wait for the next message of a request, or the worker's death."""
+        if not self.ended.done():
+            arrival, _ = self._messages[0]
+            await asyncio.wait([self.ended], timeout=max(arrival - self._loop.time(), 0))
+        if self.ended.done():
+            return Death(self.ended.result())
+        _, message = self._messages.popleft()
+        return message
+
+    def suspend(self, is_suspended: bool) -> None:
+        """Do nothing: the request has run already."""
+
+    def resident_bytes(self) -> None:
+        """Return that the memory is unknown."""
+
+    def has_subprocesses(self) -> bool:
+        """Return False."""
+        return False
+
+    def close(self) -> None:
+        """Exit."""
+        self.forget("ended with exit code 0")
+
+    def kill(self) -> None:
+        """Die, losing the messages that have not arrived."""
+        self.forget("was killed by signal 9 (SIGKILL)")
+
+    def forget(self, how: str) -> None:
+        """End in this way, unless the worker has ended already."""
+        if not self.ended.done():
+            self.ended.set_result(how)
+
+
 class VirtualPool:
-    """The substitute for `WorkerPool`. A story can kill the workers in `busy`."""
+    """The substitute for `WorkerPool`. A story can kill the workers in `busy` and `dedicated`."""
 
     has_processes = False
     """Functions are called in the node's own process, so no modules are sent."""
 
-    def __init__(self, world: World, node: str, data_dir: str | None) -> None:
+    def __init__(self, world: World, node: str, data_dir: str | None, *, is_strict: bool = False) -> None:
         self.files = VirtualFiles()
         self.busy: list[VirtualWorker] = []
+        self.dedicated: list[VirtualDedicatedWorker] = []
         self._packer = Packer(node, self.files, detached_ref)
         self._world = world
 
@@ -186,6 +253,13 @@ class VirtualPool:
         """Return a new worker."""
         self.busy.append(VirtualWorker(self._world, self._packer))
         return self.busy[-1]
+
+    async def dedicate(self, dedication: Dedication, scope: object, **options: object) -> VirtualDedicatedWorker:
+        """Return a new dedicated worker. It shares the environment of the node's process."""
+        worker = VirtualDedicatedWorker(self._world, self._packer, dedication)
+        self.dedicated.append(worker)
+        worker.ended.add_done_callback(lambda _: self.dedicated.remove(worker))
+        return worker
 
     def release(self, worker: VirtualWorker, *, is_usable: bool) -> None:
         """End a worker."""

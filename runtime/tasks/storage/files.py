@@ -64,11 +64,18 @@ class Files:
 
     def view(self, handle: str) -> memoryview:
         """Return a file's content, read-only. The view stays valid after `remove`."""
+        return self._mapped(handle, mmap.ACCESS_READ).toreadonly()
+
+    def private_view(self, handle: str) -> memoryview:
+        """Like `view`, but writable. A page is copied when it is first changed, and the file stays as it is."""
+        return self._mapped(handle, mmap.ACCESS_COPY)
+
+    def _mapped(self, handle: str, access: int) -> memoryview:
         # Mappings may take half of the process's descriptors.
         if size_of(handle) < MAPPED_BYTES or not allow_descriptors(2 * len(_mappings)):
-            return memoryview(self.read(handle)).toreadonly()
+            return memoryview(self.read(handle))
         with open(self._existing_path(handle), "rb") as file:
-            mapping = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+            mapping = mmap.mmap(file.fileno(), 0, access=access)
             _mappings.add(mapping)
         return memoryview(mapping)
 

@@ -141,6 +141,53 @@ class Worker(Protocol):
         """End the worker at once."""
 
 
+class Dedication(NamedTuple):
+    """Makes a worker serve requests instead of orders, for the rest of its life.
+
+    Attributes:
+        make_handler: Is called in the worker with its packer and a function that sends a tuple to the node. It returns
+            the function that takes each request, and returns the reply.
+    """
+
+    make_handler: Callable[[Packer, Callable[[Any], None]], Callable[[Any], Any]]
+
+
+class DedicatedWorker(Protocol):
+    """A process that has had a `Dedication`, or a simulation of one.
+
+    Attributes:
+        ended: Completes with a description of how the process ended, once its subprocesses have ended too.
+    """
+
+    pid: int
+    ended: asyncio.Future[str]
+
+    def send(self, message: object) -> None:
+        """Send a request, which is a plain tuple."""
+
+    async def receive(self) -> Any:
+        """Wait for the worker's next tuple, or its `Death`. A cancellation loses nothing."""
+
+    def suspend(self, is_suspended: bool) -> None:
+        """Suspend the process and its subprocesses, or let them continue."""
+
+    def resident_bytes(self) -> int | None:
+        """Return the memory of the process, if it is known."""
+
+    def has_subprocesses(self) -> bool:
+        """Return whether a process that it has started still runs."""
+        ...
+
+    def close(self) -> None:
+        """Make an idle process exit."""
+
+    def kill(self) -> None:
+        """Kill the process and its subprocesses."""
+
+    def forget(self, how: str) -> None:
+        """Stop watching the process, and complete `ended`."""
+
+
 class Refused(Exception):
     """Ends an order with the `Refusal` that is its argument."""
 

@@ -13,14 +13,14 @@ import os
 import sys
 import threading
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from ringcast.system.processes import WorkerEntry, WorkerStarter, new_starter
 from ringcast.system.shared_files import MEMORY_FOLDER
 
 from ..storage.files import Files
 from ..storage.folders import make_folder, remove_abandoned, remove_folder
-from .execution import Scope, Worker
+from .execution import DedicatedWorker, Dedication, Scope, Worker
 from .process_worker import ProcessWorker
 from .worker_main import Setup, work
 
@@ -49,8 +49,12 @@ class WorkerPool:
 
     has_processes = True
 
-    def __init__(self, node: str, data_dir: str | None) -> None:
-        """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
+    def __init__(self, node: str, data_dir: str | None, *, is_strict: bool = False) -> None:
+        """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full.
+
+        See `WorkerEntry` for `is_strict`.
+        """
+        self._is_strict = is_strict
         self._node = node
         self._data_dir = data_dir
         self.generation = ""
@@ -61,6 +65,8 @@ class WorkerPool:
         self.files = Files(self._folders, lambda: self._starter_for(_hash_seed(self.generation)))
         self._lock = threading.Lock()
         self._starters: dict[int, WorkerStarter] = {}
+        self._private_starters: dict[ProcessWorker, WorkerStarter] = {}
+        """The starters that each serve one worker, because that needs an environment of its own from the start."""
         self._workers: set[ProcessWorker] = set()
         self._idle: dict[ProcessWorker, asyncio.TimerHandle] = {}
         """The idle workers, the most recently used last, each with the timer that retires it."""
@@ -90,6 +96,46 @@ class WorkerPool:
         worker.enter(scope)
         return worker
 
+    async def dedicate(
+        self, dedication: Dedication, scope: Scope, *, env: Mapping[str, str], limits_threads: bool
+    ) -> DedicatedWorker:
+        """Start a worker that belongs to the caller until it ends.
+
+        Args:
+            dedication: What it runs.
+            scope: Its modules, and where its output goes.
+            env: Further environment variables.
+            limits_threads: Whether numerical libraries get one thread, unless the node's environment says otherwise.
+
+        Raises:
+            OSError: If no process can be started.
+        """
+        seed = _hash_seed(self.generation)
+        starter = self._starter_for(seed)
+        if env:
+            worker = self._worker_with_environment({**os.environ, "PYTHONHASHSEED": str(seed), **env}, seed)
+        else:
+            worker = ProcessWorker(starter, self.disk_folder, 0, seed)
+        limits = dict.fromkeys(THREAD_VARIABLES if limits_threads else (), "1")
+        await self._connect(worker, {**limits, **os.environ, **env})
+        worker.enter(scope)
+        worker.send(dedication)
+        return worker
+
+    def _worker_with_environment(self, environment: Mapping[str, str], seed: int) -> ProcessWorker:
+        """Start a worker from a new interpreter. Variables such as LD_LIBRARY_PATH have no effect after a fork."""
+        starter = new_starter(self._entry(folders=[]), environment)
+        try:
+            worker = ProcessWorker(starter, self.disk_folder, 0, seed)
+        except OSError:
+            starter.kill()
+            raise
+        self._private_starters[worker] = starter
+        return worker
+
+    def _entry(self, folders: list[str]) -> WorkerEntry:
+        return WorkerEntry(_name_of(work), _name_of(remove_folder), folders, self._is_strict)
+
     def release(self, worker: Worker, *, is_usable: bool) -> None:
         """Take back a worker, and kill it unless it can run another order."""
         assert isinstance(worker, ProcessWorker)
@@ -116,9 +162,11 @@ class WorkerPool:
             self._retire(worker)
         if exits:
             await asyncio.wait(exits, timeout=EXIT_SECONDS)
+        starters = [*self._private_starters.values(), *self._starters.values()]
+        self._private_starters.clear()
         for worker in list(self._workers):
             worker.forget("was stopped")
-        for starter in self._starters.values():
+        for starter in starters:
             await starter.stop()
         for folder in self._folders:
             remove_folder(folder)
@@ -145,18 +193,21 @@ class WorkerPool:
 
     async def _start_worker(self, slots: int, seed: int) -> ProcessWorker:
         worker = ProcessWorker(self._starter_for(seed), self.disk_folder, slots, seed)
+        await self._connect(worker, {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))})
+        return worker
+
+    async def _connect(self, worker: ProcessWorker, environment: dict[str, str]) -> None:
+        """Watch a new worker, and wait until it is ready."""
         self._workers.add(worker)
         self._end_unused_starters()
         worker.ended.add_done_callback(lambda _: self._on_ended(worker))
 
-        environment = {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))}
         try:
             authkey = bytes(multiprocessing.current_process().authkey)
             await worker.connect(Setup(self._node, self._folders, environment, sys.argv, authkey))
         except BaseException:
             worker.close()
             raise
-        return worker
 
     def _retire(self, worker: ProcessWorker) -> None:
         """Ask an idle worker to exit, and kill it if it does not."""
@@ -166,6 +217,8 @@ class WorkerPool:
 
     def _on_ended(self, worker: ProcessWorker) -> None:
         self._workers.discard(worker)
+        if worker in self._private_starters:
+            self._private_starters.pop(worker).kill()
         if worker in self._idle:
             self._retire(worker)
         else:  # a process that escaped the worker's group may keep the socket open
@@ -188,7 +241,7 @@ class WorkerPool:
             if seed in self._starters and not self._starters[seed].is_alive():
                 self._starters.pop(seed).kill()
             if seed not in self._starters:
-                entry = WorkerEntry(_name_of(work), _name_of(remove_folder), self._folders)
+                entry = self._entry(self._folders)
                 self._starters[seed] = new_starter(entry, {**os.environ, "PYTHONHASHSEED": str(seed)})
             return self._starters[seed]
 

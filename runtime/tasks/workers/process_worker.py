@@ -34,7 +34,7 @@ _BELOW_THE_TASK = re.compile(r"\n(?:.*tasks[/\\]workers[/\\]worker_main\.py|Exte
 
 
 class ProcessWorker:
-    """A `Worker` in a process of its own.
+    """A `Worker` or a `DedicatedWorker` in a process of its own.
 
     Attributes:
         seed: The hash seed of the process.
@@ -46,6 +46,7 @@ class ProcessWorker:
 
     def __init__(self, starter: WorkerStarter, folder: str, slots: int, seed: int) -> None:
         """Start the process. `connect` must be awaited next."""
+        self.pid = 0
         self.slots = slots
         self.seed = seed
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -59,6 +60,8 @@ class ProcessWorker:
         self._paths: list[str] = []
         """The working directory, followed by the import path, as they were last sent."""
         self._writer: asyncio.StreamWriter | None = None
+        self._length: int | None = None
+        """The length of the message that is being received. It is kept here in case the reader is cancelled."""
         self._child = starter.start(folder, SHARED_BYTES, self._on_exit)
         self._positions = memoryview(self._child.memory)[:POSITIONS_BYTES].cast("q")
         self._pipes = Pipes(self._child.pipes)
@@ -70,6 +73,7 @@ class ProcessWorker:
         ready = await self._receive()
         if isinstance(ready, Death):
             raise ChildProcessError(f"the worker process {ready.how}")
+        self.pid = ready
         self._child.is_ready_as(ready)
 
     @property
@@ -111,7 +115,7 @@ class ProcessWorker:
         changed = self._changed_modules(program)
         self._modules.update(changed)
         self._paths = paths
-        self._write([program._replace(modules=changed), scope.is_redirected, paths])
+        self.send([program._replace(modules=changed), scope.is_redirected, paths])
 
     def _changed_modules(self, program: Program) -> dict[str, Sent]:
         """Return the modules that the process lacks, or has with another digest."""
@@ -125,7 +129,7 @@ class ProcessWorker:
         self._orders_started += 1
         if 0 < order.tasks_per_worker <= self._orders_started:
             self.is_spent = True
-        self._write(tuple(order))
+        self.send(tuple(order))
 
     async def next_event(self) -> Event:
         """Wait for the next event."""
@@ -178,18 +182,44 @@ class ProcessWorker:
             self._pipes.close()
             self.ended.set_result(how)
 
-    def _write(self, message: object) -> None:
+    def suspend(self, is_suspended: bool) -> None:
+        """Suspend the process and its children, or let them continue."""
+        self._child.suspend(is_suspended)
+
+    def resident_bytes(self) -> int | None:
+        """Return the memory of the process, if it is known."""
+        return self._child.resident_bytes()
+
+    def has_subprocesses(self) -> bool:
+        """Return whether a process that it has started still runs."""
+        return self._child.has_descendants()
+
+    def send(self, message: object) -> None:
+        """Send a message, unless the data socket is closed."""
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(framed(message))
 
-    async def _receive(self) -> Any:
+    async def receive(self) -> Any:
+        """Wait for a dedicated worker's next message, or its `Death`. Its output so far is delivered first."""
+        message, _ = await self._read_message()
+        self._pipes.drain()
+        return message
+
+    async def _read_message(self) -> tuple[Any, int]:
+        """Return the next message and its length."""
         try:
-            length = int.from_bytes(await self._reader.readexactly(LENGTH_BYTES))
-            event = pickle.loads(await self._reader.readexactly(length))
+            if self._length is None:
+                self._length = int.from_bytes(await self._reader.readexactly(LENGTH_BYTES))
+            pickled = await self._reader.readexactly(self._length)
+            self._length = None
+            return pickle.loads(pickled), len(pickled)
         except (EOFError, OSError):
             await asyncio.wait([self.ended], timeout=1.0)
             self.kill()  # in case a task has only closed the socket
-            return Death(await shielded(self.ended))
+            return Death(await shielded(self.ended)), 0
+
+    async def _receive(self) -> Any:
+        event, length = await self._read_message()
         if event.__class__ is tuple:
             results, size, seconds, remaining = event
             # Workers count a fixed size for a number, but an int can have any length.

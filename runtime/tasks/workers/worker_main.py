@@ -37,6 +37,7 @@ from .execution import (
     BEGUN,
     DIFFERS,
     REPLACED,
+    Dedication,
     Notice,
     Order,
     Program,
@@ -80,6 +81,12 @@ def framed(message: object) -> bytes:
     """Return a message for the data socket. An `Order` or `Report` goes as a plain tuple, which pickles faster."""
     pickled = pickle.dumps(message, 5)
     return len(pickled).to_bytes(LENGTH_BYTES) + pickled
+
+
+def _flush_output() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(Exception):  # the application may have replaced or closed it
+            stream.flush()
 
 
 def work(parent: Parent) -> None:
@@ -162,8 +169,21 @@ class WorkerMain:
     def _handle(self, message: Any) -> None:
         if type(message) is tuple:
             self._run(Order(*cast("Any", message)))
+        elif type(message) is Dedication:
+            self._serve_requests(message)
         else:
             self._enter(*message)
+
+    def _serve_requests(self, dedication: Dedication) -> None:
+        """Answer requests until the node closes the data socket, which raises."""
+        handle = dedication.make_handler(self._packer, self._send)
+        try:
+            while True:
+                reply = handle(self._receive())
+                _flush_output()
+                self._send(reply)
+        finally:
+            self._parent.kill_detached()
 
     def _enter(self, program: Program, is_redirected: bool, paths: list[str]) -> None:
         """Take the modules that are new, and the node's working directory and import path."""
@@ -356,9 +376,7 @@ class WorkerMain:
         with self._lock:
             if self._reported_count >= self._task_count:
                 return
-            for stream in (sys.stdout, sys.stderr):
-                with contextlib.suppress(Exception):
-                    stream.flush()
+            _flush_output()
             self._give_back()
             results = self._results[self._reported_count :]
             now = monotonic()
