@@ -48,6 +48,7 @@ _MINIMUMS = {
     "dead_letters": 0,
     "async_tasks": 0,
     "task_bytes": 1024,
+    "max_isolated": 0,
     "max_state_bytes": 1024,
 }
 """The minimum value of each integer option."""
@@ -139,6 +140,14 @@ class NodeConfig:
         ping_after: With ``split_brain="store"``, a node that has been silent for this long is pinged before an ask is
             sent to it, so that the ask can go to the next owner if the node has failed. The ping costs one round trip.
             Use 0 to ping before every ask, or ``math.inf`` to disable pings.
+        job_workers: The number of processes that run plain-function jobs on this node. None means twice its cores, and
+            at least 4. A function without a running job gets an extra one, up to twice this number in all. With 0, the
+            node hosts no such jobs.
+        jobs_per_worker: After this many attempts, a job's process is replaced, which frees the memory that it has
+            leaked. None means no limit.
+        inline_jobs: Whether plain-function jobs run in threads of the node, so that a test's mocks apply to them. A
+            thread cannot be stopped, so this is only for tests.
+        max_isolated: Maximum number of processes of `Context.isolate` on this node.
     """
 
     ask_timeout: float = 30.0
@@ -188,6 +197,10 @@ class NodeConfig:
     takeover_after: float | None = None
     ping_after: float = 0.02
     dashboard_values: bool = False
+    job_workers: int | None = None
+    jobs_per_worker: int | None = None
+    inline_jobs: bool = False
+    max_isolated: int = 64
 
     def __post_init__(self) -> None:
         """Validate the options.
@@ -200,7 +213,7 @@ class NodeConfig:
             raise ConfigError(f"NodeConfig(root={self.root!r}): {what}")
         for name in ("pickle", "tracing"):
             self._require(name, getattr(self, name) in (True, False, None), "True, False or None")
-        for name in ("trust_refused", "trace_keys", "dashboard_values"):
+        for name in ("trust_refused", "trace_keys", "dashboard_values", "inline_jobs"):
             self._require(name, getattr(self, name) in (True, False), "True or False")
         self._require("profile", self.profile in {*PROFILES, None}, f"{', '.join(map(repr, PROFILES))} or None")
         for name in _DURATIONS:
@@ -214,10 +227,13 @@ class NodeConfig:
         after = self.takeover_after
         is_valid = after is None or (_is_number(after) and 0 < after <= TIMEOUT_MAX)
         self._require("takeover_after", is_valid, f"seconds greater than 0, at most {TIMEOUT_MAX:g}, or None")
-        for name in ("task_slots", "task_memory"):
+        for name in ("task_slots", "task_memory", "job_workers"):
             value = getattr(self, name)
             is_valid = value is None or (type(value) is int and value >= 0)
             self._require(name, is_valid, "a whole number, at least 0, or None")
+        uses = self.jobs_per_worker
+        is_valid = uses is None or (type(uses) is int and uses >= 1)
+        self._require("jobs_per_worker", is_valid, "a whole number, at least 1, or None")
         for name, least in _MINIMUMS.items():
             value = getattr(self, name)
             self._require(name, _is_number(value, int) and value >= least, f"a whole number, at least {least}")

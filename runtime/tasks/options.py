@@ -8,27 +8,17 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
-from typing import Any, TypedDict, TypeVar, Unpack, cast, overload
+from typing import Any, TypeVar, Unpack, cast, overload
 
 from ringcast.errors import ConfigError
 
 from ...actors.messages import TIMEOUT_MAX, is_timeout
 from ...actors.naming import MAIN_MODULES, main_module_name
 from ...actors.placement import Labels, Local, Ring
+from ...actors.task_access import TaskKeywords as TaskKeywords
 from .scheduling.jobs import TaskOptions
 
 F = TypeVar("F", bound=Callable[..., Any])
-
-
-class TaskKeywords(TypedDict, total=False):
-    """The keywords of `Node.tasks` and `task`, except for ``keep``."""
-
-    slots: int
-    memory: int
-    on: Ring | Labels | Local
-    timeout: float | None
-    retries: int
-    retry_on: type[BaseException] | tuple[type[BaseException], ...]
 
 
 def _are_errors(value: Any) -> bool:

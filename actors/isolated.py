@@ -1,0 +1,67 @@
+"""`Isolated`: the handle to an object in a process of its own. `runtime.isolation` implements it."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from typing import Concatenate, Generic, NoReturn, ParamSpec, TypeVar, cast
+
+from ringcast.errors import CodecError, ConfigError
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Isolated(ABC, Generic[T_co]):
+    """An object in a process that is linked to an actor; see `Context.isolate`.
+
+    Calls run one at a time, in order, in the main thread of the process. Arguments and results are copied. The handle
+    cannot be sent or stored.
+    """
+
+    @abstractmethod
+    async def call(self, function: Callable[Concatenate[T_co, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run ``function(the_object, *args, **kwargs)`` in the process, and return its result or raise its exception.
+
+        If the caller is cancelled, a call that has begun still runs to its end, and the next one waits for it.
+
+        Raises:
+            CallTimeout: If it runs for longer than ``call_timeout``. The process is killed, and the actor fails.
+            WorkerLost: If the process has died, which also fails the actor, or has been closed.
+            CodecError: If the function, an argument or the result cannot be pickled.
+        """
+
+    @abstractmethod
+    def stream(
+        self, function: Callable[Concatenate[T_co, P], Iterable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncGenerator[R, None]:
+        """Iterate over the generator that ``function(the_object, *args, **kwargs)`` returns.
+
+        Each item is computed when it is requested, and counts as a `call`. Leaving the loop closes the generator.
+        """
+
+    @abstractmethod
+    async def aclose(self) -> None:
+        """End the process without failing the actor, and wait until it is gone. It is safe to call this repeatedly."""
+
+    def __reduce__(self) -> NoReturn:
+        """Refuse to be copied."""
+        raise CodecError("an Isolated cannot be sent or stored, as it ends with its actor: use that actor's ref")
+
+
+def check_isolation(factory: object, call_timeout: object, env: object) -> None:
+    """Check the arguments of `Context.isolate`, and raise `TypeError` or `ConfigError` for a wrong one."""
+    if not callable(factory):
+        raise TypeError(f"context.isolate takes a class or a function that creates the object, not {factory!r:.100}")
+    is_duration = isinstance(call_timeout, int | float) and not isinstance(call_timeout, bool) and call_timeout > 0
+    if call_timeout is not None and not is_duration:
+        raise ConfigError(f"isolate(call_timeout={call_timeout!r}): it takes seconds greater than 0, or None")
+    if env is None:
+        return
+    if not isinstance(env, Mapping):
+        raise ConfigError(f"isolate(env=…): it takes a dict of names and values, not a {type(env).__name__}")
+    for name, value in cast("Mapping[object, object]", env).items():
+        # The value may be a secret, so the error leaves it out.
+        if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
+            raise ConfigError(f"isolate(env={{{name!r}: …}}): it takes a variable's name and its value, both as str")

@@ -1,0 +1,14 @@
+"""Runs blocking code in worker processes that belong to actors: isolated objects, and plain-function jobs.
+
+Such code harms only the actor that owns it. It can always be stopped, and is stopped before its replacement starts.
+The processes are those of `tasks.workers`, but are *dedicated*: each answers *requests*, one at a time, instead of
+running tasks. A *link* ties a process to an activation, which does not end before its links have. When other nodes may
+take over this node's actors, all links are *revoked*, which ends their processes without waiting for the actors.
+
+* `service` is what the node talks to. It loads the rest on first use.
+* `isolated_object` and `streams` implement `Context.isolate`.
+* `job_workers` lends processes to jobs, in the order that `job_turns` decides. `job_code` says how a job's function
+  gets there, and `inline_jobs` uses threads instead, for tests.
+* `links` keeps the node's links, and follows its lease.
+* `process` starts a process and exchanges messages with it. `requests` is the other end, which runs in the process.
+"""

@@ -1,0 +1,319 @@
+"""`IsolatedObject`: an object in a process that is linked to an activation.
+
+    starting ──▶ open ──▶ closed, by `aclose` or the end of the activation
+                   └────▶ lost, if the process dies or is killed
+
+Only the end of an *open* object's process fails the actor. While it starts, `isolate` raises instead.
+
+A caller holds the object's lock from its request until the reply, and reads that reply itself, so a call needs no task
+of its own. If the caller is cancelled in between, a background task takes over both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections import deque
+from collections.abc import AsyncGenerator, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal
+
+from ringcast._timing.clock import monotonic
+from ringcast.errors import NOT_SENT, CallError, CallTimeout, WorkerLost
+from ringcast.interpreter.event_loop import running_loop
+
+from ...actors.isolated import Isolated
+from ...actors.turn import refuse_between_steps
+from ..activation.tasks.supervised_tasks import fail_after_turn
+from ..tasks.options import unwrapped
+from .links import ProcessLinks, RunningCall
+from .process import DedicatedProcess, ProcessDied
+from .requests import CALL, CLOSE_STREAM, CREATE, EXIT, NEXT_ITEM, PackedCall, Reply
+from .streams import IsolatedStream
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+
+CLOSE_SECONDS = 5.0
+"""How long a closing object has for its remaining calls and its ``__exit__``, before its process is killed."""
+
+REPLY_SECONDS = 0.01
+"""How long a call that is overdue is still waited for. If the loop was blocked, its reply may only be unread."""
+
+
+def name_of(function: object) -> str:
+    """Return the name of a function or a class, for errors and reports."""
+    inner = unwrapped(function)[0]
+    return getattr(inner, "__qualname__", type(inner).__qualname__)
+
+
+class IsolatedObject(Isolated[Any]):
+    """The handle to an isolated object, and the `ProcessLink` of its process."""
+
+    def __init__(
+        self,
+        name: str,
+        process: DedicatedProcess,
+        cell: Cell,
+        links: ProcessLinks,
+        *,
+        call_timeout: float | None,
+        drain_timeout: float,
+    ) -> None:
+        """Link a new process to an activation. `create` must be awaited next."""
+        self.name = name
+        self.process = process
+        self.running: RunningCall | None = None
+        self._cell = cell
+        self._host = cell.host
+        self._links = links
+        self._call_timeout = call_timeout
+        self._drain_timeout = drain_timeout
+        self._state: Literal["starting", "open", "closed", "lost"] = "starting"
+        self._lock = asyncio.Lock()
+        self._timer: asyncio.TimerHandle | None = None
+        """Enforces the time limit of the running call."""
+        self._cause: Callable[[], CallError] | None = None
+        """If the node has ended the process, makes the error that says why."""
+        self._stream_numbers = itertools.count()
+        self._abandoned: deque[int] = deque()
+        """The streams whose generators must be closed before the next call."""
+        links.add(self, cell)
+        process.gone.add_done_callback(self._on_gone)
+
+    def __repr__(self) -> str:
+        """Return the object's name, its actor and its process id."""
+        return f"<Isolated {self.name} of {self._cell.name}, pid {self.process.worker.pid}>"
+
+    async def create(self, factory: Callable[..., object], args: tuple[object, ...]) -> None:
+        """Call the factory. If that fails or is cancelled, the process is gone when this raises."""
+        process = self.process
+        self.running = RunningCall(self.name, monotonic())
+        try:
+            await process.run_or_kill(CREATE, process.pack(factory, args))
+            if process.is_ending:
+                raise ProcessDied
+        except Exception as error:
+            process.kill()
+            await process.wait_until_gone()
+            if isinstance(error, ProcessDied):
+                raise self._error() from None
+            raise
+        self.running = None
+        self._state = "open"
+
+    # ---- calls and streams -----------------------------------------------------------------------
+
+    async def call(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """See `Isolated.call`."""
+        name = self._check_call(function)
+        return await self._request(name, CALL, self.process.pack(function, args, kwargs))
+
+    def stream(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> AsyncGenerator[Any, None]:
+        """See `Isolated.stream`."""
+        number = next(self._stream_numbers)
+
+        async def fetch(is_first: bool) -> Any:
+            name = self._check_call(function)
+            call = self.process.pack(function, args, kwargs) if is_first else None
+            return await self._request(name, NEXT_ITEM, call, number)
+
+        async def close() -> None:
+            if self._is_usable:  # otherwise the generator ends with the process
+                await self._request(name_of(function), CLOSE_STREAM, None, number)
+
+        return IsolatedStream[Any](fetch, close, partial(self._abandon, number))
+
+    @property
+    def _is_usable(self) -> bool:
+        # After a revocation, only `on_stop` may still use the object.
+        is_allowed = self._cause is None or self._cell.life.is_deactivating
+        return self._state == "open" and not self.process.is_ending and is_allowed
+
+    def _check_call(self, function: object) -> str:
+        """Check that a function can be called now, and return its name."""
+        refuse_between_steps("a call of an isolated object")
+        if not callable(function):
+            raise TypeError(f"an isolated object takes a function, such as {self.name}.method, not {function!r:.100}")
+        if running_loop() is not self._host.loop:
+            raise RuntimeError(f"{self!r} can be called only on its node's event loop")
+        name = name_of(function)
+        if not self._is_usable:
+            raise self._refusal(name)
+        return name
+
+    async def _request(self, name: str, kind: str, call: PackedCall | None, *fields: object) -> Any:
+        """Wait for the earlier requests, and then run one and return its result."""
+        try:
+            await self._take_lock(name)
+        except BaseException:
+            self.process.discard(*call or ())
+            raise
+        reply = await self._exchange(name, kind, call, *fields)
+        self._lock.release()
+        return self.process.unpack(reply)
+
+    async def _take_lock(self, name: str) -> None:
+        """Take the lock, and close the abandoned streams. The caller does not have the lock if this raises."""
+        await self._lock.acquire()
+        while self._abandoned and not self.process.is_ending:
+            reply = await self._exchange("the clean-up of a stream", CLOSE_STREAM, None, self._abandoned.popleft())
+            try:
+                self.process.unpack(reply)
+            except Exception as error:
+                self._log_failed_cleanup(error)
+        if self.process.is_ending:
+            self._lock.release()
+            raise self._refusal(name)
+
+    async def _exchange(self, name: str, kind: str, call: PackedCall | None, *fields: object) -> Reply:
+        """Send a request and return its reply. The caller has the lock, and loses it if this raises."""
+        self.process.send(kind, call, *fields)
+        self.running = RunningCall(name, monotonic())
+        if self._call_timeout is not None and kind != EXIT:
+            self._limit_call("call_timeout", self._call_timeout)
+        try:
+            reply = await self._receive()
+        except asyncio.CancelledError:
+            if self._timer is None:
+                self._limit_call("drain_timeout", self._drain_timeout)
+            self._host.background(self._finish_cancelled_call())
+            raise
+        except ProcessDied:
+            self._lock.release()
+            self._on_gone()  # the actor must have failed before it can take its next message
+            raise self._error() from None
+        return reply
+
+    async def _receive(self) -> Reply:
+        """Wait for the end of the running call."""
+        reply = await self.process.receive()
+        while self.process.is_killed:  # the reply came too late, and `ProcessDied` follows
+            self.process.discard(reply[1])
+            reply = await self.process.receive()
+        self.running = None
+        self._cancel_timer()
+        return reply
+
+    async def _finish_cancelled_call(self) -> None:
+        try:
+            with contextlib.suppress(ProcessDied):
+                _, payload = await self._receive()
+                self.process.discard(payload)
+        except asyncio.CancelledError:
+            self.process.kill()  # the loop shuts down, and the next caller must not get this call's reply
+            raise
+        finally:
+            self._lock.release()
+
+    def _abandon(self, stream: int) -> None:
+        """Have a stream's generator closed. The garbage collector may call this on any thread."""
+        self._abandoned.append(stream)
+        if self._is_usable:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._host.loop.call_soon_threadsafe(lambda: self._host.background(self._close_abandoned()))
+
+    async def _close_abandoned(self) -> None:
+        with contextlib.suppress(CallError):  # the process has ended, which fails the actor
+            await self._take_lock("")
+            self._lock.release()
+
+    # ---- time limits -----------------------------------------------------------------------------
+
+    def _limit_call(self, option: str, seconds: float) -> None:
+        self._timer = self._host.loop.call_later(seconds, self._on_overdue, option, seconds)
+
+    def _on_overdue(self, option: str, seconds: float) -> None:
+        self._timer = self._host.loop.call_later(REPLY_SECONDS, self._time_out, option, seconds)
+
+    def _time_out(self, option: str, seconds: float) -> None:
+        assert self.running is not None
+        name = self.running.name
+        actor = self._cell.name
+        what = f"{name} ran for longer than {option}={seconds:g} s, so {self._description} was killed"
+        self._cause = partial(CallTimeout, what, actor=actor, method=name, node=self._host.node_id)
+        self.process.kill()
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    # ---- the end ---------------------------------------------------------------------------------
+
+    async def aclose(self) -> None:
+        """See `Isolated.aclose`."""
+        await asyncio.wait([self.end()])
+
+    def end(self) -> asyncio.Future[None]:
+        """Close the object, and return the future of its process's end."""
+        if self.process.gone.done():
+            self._on_gone()  # its callback may not have run yet
+        elif self._state == "starting":
+            self.process.kill()
+        elif self._state == "open":
+            self._state = "closed"
+            self.process.kill_after(CLOSE_SECONDS)
+            self._host.background(self._exit())
+        return self.process.gone
+
+    async def _exit(self) -> None:
+        if self.process.is_ending:
+            return
+        try:
+            await self._request(f"{self.name}.__exit__", EXIT, None)
+        except Exception as error:
+            self._log_failed_cleanup(error)
+        self.process.retire()
+
+    def revoke(self, why: str) -> None:
+        """Kill a running call, and fail the actor. An idle object has a few seconds for `on_stop` and its exit."""
+        if self._cause is not None:
+            return
+        what = f"{self._description} was stopped: {why}"
+        self._cause = partial(WorkerLost, what, actor=self._cell.name, node=self._host.node_id)
+        is_exiting = self.running is not None and self.running.name == f"{self.name}.__exit__"
+        if self.running is None or is_exiting:
+            self.process.kill_after(CLOSE_SECONDS)
+        else:
+            self.process.kill()
+        self._fail_actor()
+
+    def _on_gone(self, _: object = None) -> None:
+        self._cancel_timer()
+        self._links.remove(self)
+        self._fail_actor()
+        if self._state == "open":
+            self._state = "lost"
+
+    def _fail_actor(self) -> None:
+        cell = self._cell
+        if self._state == "open" and cell.is_registered and cell.life.is_serving and self._host.ended is None:
+            error = self._error()
+            self._host.log.error("actor failed", actor=cell.name, isolated=self.name, exc_info=error)
+            fail_after_turn(cell, error)
+
+    # ---- errors ----------------------------------------------------------------------------------
+
+    @property
+    def _description(self) -> str:
+        return f"the process of {self.name} in {self._cell.name}"
+
+    def _error(self) -> CallError:
+        """Return the error that says why the process has ended."""
+        if self._cause is not None:
+            return self._cause()
+        method = None if self.running is None else self.running.name
+        return self.process.loss(f"{self.name} in {self._cell.name}", self._cell.name, method)
+
+    def _refusal(self, name: str) -> WorkerLost:
+        """Return the error for a call that has not begun, and never will."""
+        has_failed = self._cause is not None or self._state == "lost"
+        why = self._error().args[0] if has_failed else f"{self._description} was closed"
+        what = f"{name} was not called: {why}"
+        return WorkerLost(what, certainty=NOT_SENT, actor=self._cell.name, method=name, node=self._host.node_id)
+
+    def _log_failed_cleanup(self, error: Exception) -> None:
+        what = "an isolated object could not clean up"
+        self._host.log.warning(what, actor=self._cell.name, isolated=self.name, exc_info=error)

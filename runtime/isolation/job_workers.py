@@ -1,0 +1,273 @@
+"""`JobWorkers`: the processes in which a node runs plain-function jobs.
+
+An attempt first gets a `Reservation`, and then runs in it. Everything that must not count towards the job's timeout
+happens in the first part: waiting for a turn, starting a process, the initializer, and importing the job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, Self
+
+from ringcast._timing.clock import monotonic
+from ringcast.errors import Unreachable
+from ringcast.system.hardware import hardware
+
+from ..tasks.workers.pool import IDLE_SECONDS
+from .inline_jobs import InlineJobs
+from .job_code import JobAddress, address_of, import_function, received_function
+from .job_turns import JobTurns
+from .links import POLL_SECONDS, ProcessLinks, RunningCall
+from .process import DedicatedProcess, Launcher, ProcessDied
+from .requests import INITIALIZE, LOAD_JOB, RUN_JOB
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from ..config import NodeConfig
+
+WORKERS_MIN = 4
+"""The lowest default of `NodeConfig.job_workers`."""
+
+
+class JobInterrupted(Unreachable):
+    """The node has stopped an attempt, because another node may take the job over. It is not the job's fault."""
+
+
+@dataclass(slots=True, eq=False)
+class _JobProcess:
+    """A process, and what it has done so far. `imported` has the addresses of its jobs by name."""
+
+    process: DedicatedProcess
+    attempts: int = 0
+    imported: dict[str, JobAddress | None] = field(default_factory=dict[str, JobAddress | None])
+
+
+class JobWorkers:
+    """Lends processes to jobs. They start on demand, and are kept for a while when they are idle."""
+
+    def __init__(
+        self,
+        host: Host,
+        launcher: Launcher,
+        links: ProcessLinks,
+        config: NodeConfig,
+        initializer: Callable[[], object] | None,
+    ) -> None:
+        self._host = host
+        self._launcher = launcher
+        self._links = links
+        self._initializer = initializer
+        self._attempts_max = config.jobs_per_worker
+        limit = max(2 * hardware().cores, WORKERS_MIN) if config.job_workers is None else config.job_workers
+        self._turns = JobTurns[asyncio.Event](limit)
+        # A simulation has no threads, and calls the function in the node's process anyway.
+        self._inline = InlineJobs(initializer) if config.inline_jobs and launcher.pool.has_processes else None
+        self._addresses: dict[str, tuple[object, JobAddress | None]] = {}
+        """The latest job of each name, with its address."""
+        self._idle: dict[_JobProcess, asyncio.TimerHandle] = {}
+        """The idle processes, the most recently used last, each with the timer that retires it."""
+
+    async def reserve(self, name: str, job: Any, cell: Cell) -> Reservation:
+        """Wait for a process that is ready to run a job. The caller must release the reservation.
+
+        If the process cannot be started or prepared, `Reservation.run` raises the reason, as a failed attempt.
+
+        Args:
+            name: The job's name, by which functions take turns.
+            job: What the decorator has returned. Its ``__wrapped__`` is the function.
+            cell: The activation that owns the process meanwhile.
+
+        Raises:
+            NodeStopped: If the node has left its cluster.
+        """
+        turn = asyncio.Event()
+        self._turns.add(name, turn)
+        self._give_turns()
+        reservation = Reservation(name, job, cell, self._inline, partial(self._release, name, turn))
+        try:
+            await turn.wait()
+            await self._wait_for_lease()
+            if self._inline is None:
+                try:
+                    await self._prepare(reservation, name, job, cell)
+                except Exception as error:
+                    reservation.fail(error)
+        except BaseException:
+            reservation.release()
+            raise
+        return reservation
+
+    def stop(self) -> None:
+        """Retire the idle processes. The others end with their links."""
+        for idle in list(self._idle):
+            self._retire(idle)
+
+    async def _wait_for_lease(self) -> None:
+        # `LeaseWatch.permit` gives up after a few seconds, but a job waits for as long as the node is cut off.
+        self._links.check_open()
+        while not self._host.gate.is_open:
+            await asyncio.sleep(10 * POLL_SECONDS if self._host.lease_watch.is_overdue else POLL_SECONDS)
+            self._links.check_open()
+
+    async def _prepare(self, reservation: Reservation, name: str, job: Any, cell: Cell) -> None:
+        """Give a reservation a process that has loaded its job."""
+        lent = self._take_idle()
+        is_new = lent is None
+        if lent is None:
+            lent = _JobProcess(await self._launcher.start(f"job {name}", env={}, limits_threads=True))
+        process = lent.process
+        reservation.lent = lent
+        reservation.running = RunningCall("its set-up", monotonic())
+        self._links.add(reservation, cell)
+        if self._links.is_closed or not cell.is_registered:
+            reservation.revoke("its actor has ended")  # while the process was starting
+            return
+
+        if is_new and self._initializer is not None:
+            await process.run_or_kill(INITIALIZE, process.pack(self._initializer, ()))
+        address = self._address_of(name, job)
+        if address is None:  # it is sent for each attempt, because the variables that it uses may have changed
+            await process.run_or_kill(LOAD_JOB, process.pack(received_function, (job.__wrapped__,)), name)
+        elif lent.imported.get(name) != address:
+            await process.run_or_kill(LOAD_JOB, process.pack(import_function, tuple(address)), name)
+        lent.imported[name] = address
+
+    def _address_of(self, name: str, job: object) -> JobAddress | None:
+        known, address = self._addresses.get(name, (None, None))
+        if known is not job:
+            address = address_of(job)
+            self._addresses[name] = job, address
+        return address
+
+    def _take_idle(self) -> _JobProcess | None:
+        """Take the most recently used process, so that surplus ones stay idle and are retired."""
+        code_version = self._launcher.code_version()
+        while self._idle:
+            idle, timer = self._idle.popitem()
+            timer.cancel()
+            if not idle.process.is_ending and idle.process.code_version == code_version:
+                return idle
+            idle.process.retire()
+        return None
+
+    def _release(self, name: str, turn: asyncio.Event, reservation: Reservation) -> None:
+        """Take a process back. If it must end, its turn is over only when it is gone."""
+
+        def end_turn(_: object = None) -> None:
+            self._links.remove(reservation)
+            self._turns.remove(name, turn)
+            self._give_turns()
+
+        lent = reservation.lent
+        if lent is None:
+            end_turn()
+        elif lent.process.is_ending or lent.attempts == self._attempts_max:
+            self._links.remove(reservation)  # no job runs in it any more, so the actor need not wait
+            lent.process.retire()
+            lent.process.gone.add_done_callback(end_turn)
+        else:
+            self._idle[lent] = self._host.loop.call_later(IDLE_SECONDS, self._retire, lent)
+            end_turn()
+
+    def _give_turns(self) -> None:
+        while (turn := self._turns.start_next()) is not None:
+            turn.set()
+
+    def _retire(self, idle: _JobProcess) -> None:
+        self._idle.pop(idle).cancel()
+        idle.process.retire()
+
+
+class Reservation:
+    """The right to run one attempt of a job, and the `ProcessLink` of its process. A ``with`` block releases it."""
+
+    def __init__(
+        self, name: str, job: Any, cell: Cell, inline: InlineJobs | None, on_release: Callable[[Reservation], None]
+    ) -> None:
+        self.lent: _JobProcess | None = None
+        self.name = name
+        self.running: RunningCall | None = None
+        self._job = job
+        self._cell = cell
+        self._inline = inline
+        self._on_release: Callable[[Reservation], None] | None = on_release
+        self._failure: Exception | None = None
+        """Why the attempt cannot run, or was interrupted."""
+
+    def __enter__(self) -> Self:
+        """Return the reservation."""
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        """Release the reservation."""
+        self.release()
+
+    async def run(
+        self, attempt: Callable[..., object], /, *args: object, on_item: Callable[[Any], object] | None = None
+    ) -> Any:
+        """Call ``attempt(function, emit, *args)`` in the process, and return its result or raise its exception.
+
+        Each ``emit(item)`` there becomes an ``on_item(item)`` here, whose result is awaited if it is awaitable. A
+        cancellation kills the process and its subprocesses, and is raised only when they are gone.
+
+        Raises:
+            WorkerLost: If the process has died.
+            JobInterrupted: If the node has killed it, because the job may continue on another node.
+        """
+        if self._inline is not None:
+            return await self._inline.run(attempt, self._job.__wrapped__, args, on_item)
+        if self._failure is None:
+            assert self.lent is not None
+            self.lent.attempts += 1
+            self.running = RunningCall(self.name, monotonic())
+            process = self.process
+            try:
+                return await process.run_or_kill(RUN_JOB, process.pack(attempt, args), self.name, on_item=on_item)
+            except Exception as error:
+                # The process survives an exception, unless it has left subprocesses that would overlap with the retry.
+                if not process.is_ending and not process.worker.has_subprocesses():
+                    raise
+                self.fail(error)
+
+        if self.lent is not None:
+            await self.process.wait_until_gone()
+        assert self._failure is not None
+        raise self._failure
+
+    def release(self) -> None:
+        """Give the process back. It is safe to call this repeatedly, but not during `run`."""
+        on_release = self._on_release
+        self._on_release = None
+        if on_release is not None:
+            on_release(self)
+
+    def fail(self, error: Exception) -> None:
+        """Kill the process, and have `run` raise an error. The first one counts."""
+        if isinstance(error, ProcessDied):
+            error = self.process.loss(f"job {self.name}", self._cell.name, self.name)
+        if self._failure is None:
+            self._failure = error
+        if self.lent is not None:
+            self.process.kill()
+
+    @property
+    def process(self) -> DedicatedProcess:
+        """The process, once there is one."""
+        assert self.lent is not None
+        return self.lent.process
+
+    def revoke(self, why: str) -> None:
+        """Interrupt the attempt."""
+        cell = self._cell
+        self.fail(JobInterrupted(f"job {self.name} was stopped: {why}", actor=cell.name, node=cell.host.node_id))
+
+    def end(self) -> asyncio.Future[None]:
+        """Interrupt an attempt that has outlasted its activation's tasks."""
+        self.revoke("its actor has ended")
+        gone = self.process.gone
+        gone.add_done_callback(lambda _: self.release())
+        return gone

@@ -1,0 +1,131 @@
+"""`ProcessLinks`: ties processes to activations, and stops them when other nodes may take those activations over.
+
+A node that is cut off runs no turns, but keeps its activations until it rejoins. Its processes would work on beside
+their replacements, so they follow the node's lease:
+
+1. When the lease expires, they are suspended. No other node can have started a replacement before that. They are not
+   killed yet, because a late renewal on a busy machine must not cost a long job or a loaded model.
+2. If the lease returns, they continue.
+3. If it becomes overdue, their links are revoked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from ringcast.errors import NOT_SENT, NodeStopped
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from .process import DedicatedProcess
+
+POLL_SECONDS = 0.05
+"""How often an expired lease is checked."""
+
+
+class RunningCall(NamedTuple):
+    """The name of the function that a process runs, and the monotonic time at which that began."""
+
+    name: str
+    since: float
+
+
+class ProcessLink(Protocol):
+    """An activation's use of a process: an isolated object, or a job's reservation."""
+
+    name: str
+    running: RunningCall | None
+
+    @property
+    def process(self) -> DedicatedProcess:
+        """The process."""
+        ...
+
+    def end(self) -> asyncio.Future[None]:
+        """End the process because the activation ends; see `ProcessPort`."""
+        ...
+
+    def revoke(self, why: str) -> None:
+        """Kill running work at once, and end the process soon, whatever the activation does."""
+
+
+class ProcessLinks:
+    """The links of one node."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._cells: dict[ProcessLink, Cell] = {}
+        self._suspended: dict[ProcessLink, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._closed_because: str | None = None
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the node has finished its drain, or has stopped."""
+        return self._closed_because is not None
+
+    def check_open(self) -> None:
+        """Raise `NodeStopped` if the node takes no more links."""
+        if self._closed_because is not None:
+            raise NodeStopped(self._closed_because, certainty=NOT_SENT, node=self._host.node_id)
+
+    def add(self, link: ProcessLink, cell: Cell) -> None:
+        """Keep the activation in `cell` from ending until the link is removed."""
+        self._cells[link] = cell
+        if cell.processes is None:
+            cell.processes = []
+        cell.processes.append(link)
+        if self._timer is None:
+            self._timer = self._host.loop.call_later(self._host.lease_watch.lease_left, self._check_lease)
+
+    def remove(self, link: ProcessLink) -> None:
+        """Remove a link, if it still exists."""
+        self._resume(link)
+        cell = self._cells.pop(link, None)
+        if cell is not None and cell.processes is not None:
+            cell.processes.remove(link)
+
+    def revoke_all(self, why: str) -> None:
+        """Revoke every link."""
+        for link in list(self._cells):
+            link.revoke(why)
+            self._resume(link)  # an idle object may still clean up
+
+    async def close(self, why: str) -> None:
+        """Revoke every link, refuse new ones, and wait until the processes are gone."""
+        self._closed_because = why
+        if self._timer is not None:
+            self._timer.cancel()
+        self.revoke_all(why)
+        if self._cells:
+            await asyncio.wait([link.end() for link in list(self._cells)])
+
+    def _check_lease(self) -> None:
+        host = self._host
+        watch = host.lease_watch
+        seconds_left = watch.lease_left
+        # Nobody can replace the only member of a cluster, unless the store decides who serves.
+        is_replaceable = len(host.members) > 1 or watch.waits_out_gaps()
+        if seconds_left or not is_replaceable:
+            for link in list(self._suspended):
+                self._resume(link)
+        elif watch.is_overdue:
+            self.revoke_all(f"node {host.node_id} has lost its lease")
+        else:
+            for link, cell in self._cells.items():
+                # The link of a fenced activation has been revoked, and its object is cleaning up.
+                if link not in self._suspended and not cell.life.is_fenced:
+                    self._suspended[link] = None
+                    link.process.worker.suspend(True)
+
+        self._timer = None
+        if self._cells:
+            self._timer = host.loop.call_later(seconds_left or POLL_SECONDS, self._check_lease)
+
+    def _resume(self, link: ProcessLink) -> None:
+        if link in self._suspended:
+            del self._suspended[link]
+            if not link.process.is_killed:
+                link.process.worker.suspend(False)

@@ -1,0 +1,162 @@
+"""The requests that a dedicated worker answers, and `RequestHandler`, which runs them in its main thread.
+
+A request is a tuple of its kind and the arguments of the handler's method for that kind. A reply is a kind and a
+payload. Plain tuples are used because they pickle several times faster than classes. Both ends are always of the same
+release, and the node removes all files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable, Generator, Iterable
+from typing import Any, cast
+
+from ..tasks.packing import Packer
+from ..tasks.scheduling.jobs import Payload, handles_in
+from ..tasks.workers.execution import completed
+
+Request = tuple[Any, ...]
+Reply = tuple[str, Payload]
+
+PackedCall = tuple[int, Payload, Payload, Payload]
+"""A function's number, the function unless the worker has it under that number, the arguments and the keywords."""
+
+UNNUMBERED = 0
+"""The number of a function that is sent with each call."""
+
+# The kinds of requests.
+CREATE = "create"
+CALL = "call"
+NEXT_ITEM = "next item"
+CLOSE_STREAM = "close stream"
+EXIT = "exit"
+INITIALIZE = "initialize"
+LOAD_JOB = "load job"
+RUN_JOB = "run job"
+
+# The kinds of replies. Any number of `PROGRESS` may precede one of the others.
+RETURNED = "returned"
+RAISED = "raised"
+PROGRESS = "progress"
+
+
+def load(packer: Packer, payload: Payload) -> Any:
+    """Return the value of a payload. Unlike in a task's arguments, large arrays are writable."""
+    if handles := handles_in(payload):
+        payload = [packer.files.private_view(handles[0])]
+    return packer.load(payload)
+
+
+class RequestHandler:
+    """The state of a dedicated worker: one isolated object, or the jobs that it has loaded."""
+
+    def __init__(self, packer: Packer, send: Callable[[Reply], None]) -> None:
+        """Use `send`, which is thread-safe, for progress items."""
+        self._packer = packer
+        self._send = send
+        self._object: object = None
+        self._exits = contextlib.ExitStack()
+        self._functions: dict[int, Callable[..., Any]] = {}
+        self._streams: dict[int, Generator[object]] = {}
+        self._jobs: dict[str, Callable[..., Any]] = {}
+        self._methods: dict[str, Callable[..., object]] = {
+            CREATE: self._create,
+            CALL: self._call,
+            NEXT_ITEM: self._next_item,
+            CLOSE_STREAM: self._close_stream,
+            EXIT: self._exit,
+            INITIALIZE: self._initialize,
+            LOAD_JOB: self._load_job,
+            RUN_JOB: self._run_job,
+        }
+
+    def __call__(self, request: Request) -> Reply:
+        """Run a request. No exception ends the process, not even `SystemExit`."""
+        try:
+            result = self._methods[request[0]](*request[1:])
+            return RETURNED, self._packer.dump(result, is_result=True).payload
+        except BaseException as error:
+            return RAISED, self._packer.dump_error(error)
+
+    def _invoke(self, call: PackedCall, *first: object) -> Any:
+        """Run a call, with `first` in front of its own arguments."""
+        number, packed_function, packed_args, packed_kwargs = call
+        packer = self._packer
+        if packed_function is None:
+            function = self._functions[number]
+        else:
+            function = load(packer, packed_function)
+            if number != UNNUMBERED:
+                self._functions[number] = function
+        args = load(packer, packed_args)
+        kwargs: dict[str, object] = load(packer, packed_kwargs) or {}
+        return completed(function(*first, *args, **kwargs))
+
+    def _set_up(self, call: PackedCall) -> object:
+        """Run a factory or an initializer. What it puts into a script's globals lasts as long as the process."""
+        scripts = self._packer.scripts
+        with contextlib.nullcontext() if scripts is None else scripts.initializing():
+            return self._invoke(call)
+
+    # ---- an isolated object ----------------------------------------------------------------------
+
+    def _create(self, call: PackedCall) -> None:
+        created = self._set_up(call)
+        self._object = created
+        if isinstance(created, contextlib.AbstractContextManager):
+            self._exits.enter_context(cast("contextlib.AbstractContextManager[object]", created))
+
+    def _call(self, call: PackedCall) -> object:
+        return self._invoke(call, self._object)
+
+    def _next_item(self, call: PackedCall | None, stream: int) -> tuple[object, ...]:
+        """Return a tuple with a stream's next item, or an empty one at its end. Only its first request has a call."""
+        if call is not None:
+            self._streams[stream] = _generator_of(self._invoke(call, self._object))
+        try:
+            return (next(self._streams[stream]),)
+        except StopIteration:
+            del self._streams[stream]
+            return ()
+
+    def _close_stream(self, call: None, stream: int) -> None:
+        if stream in self._streams:
+            self._streams.pop(stream).close()
+
+    def _exit(self, call: None) -> None:
+        """Close the generators that are still open, and then exit the object."""
+        for generator in self._streams.values():
+            self._exits.callback(generator.close)
+        self._object = None
+        self._exits.close()
+
+    # ---- jobs ------------------------------------------------------------------------------------
+
+    def _initialize(self, call: PackedCall) -> None:
+        self._set_up(call)
+
+    def _load_job(self, call: PackedCall, name: str) -> None:
+        self._jobs[name] = self._invoke(call)
+
+    def _run_job(self, call: PackedCall, name: str) -> object:
+        is_running = True
+
+        def emit(item: object) -> None:
+            if is_running:  # a thread that outlives its job must not report progress for the next one
+                self._send((PROGRESS, self._packer.dump(item, is_result=True).payload))
+
+        folder = ""
+        with contextlib.suppress(OSError):  # the working directory may have been removed
+            folder = os.getcwd()
+        try:
+            return self._invoke(call, self._jobs[name], emit)
+        finally:
+            is_running = False
+            with contextlib.suppress(OSError):
+                os.chdir(folder)
+
+
+def _generator_of(items: Iterable[object]) -> Generator[object]:
+    """Wrap any iterable in a generator. Closing that also closes a generator inside it."""
+    yield from items

@@ -1,0 +1,146 @@
+"""`IsolationService`: a node's entry to isolated objects and job processes.
+
+Most other modules are imported on first use, because they load cloudpickle and the workers' code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import ConfigError
+
+from ...actors.turn import current_turn
+from ..activation.placement.ownership import check_not_fenced
+from ..tasks.api import Tasks
+from .links import ProcessLinks
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..activation.host import Host
+    from ..config import NodeConfig
+    from ..tasks.dispatch.dispatcher import Dispatcher
+    from ..tasks.service import TaskService
+    from .isolated_object import IsolatedObject
+    from .job_workers import JobWorkers
+    from .process import Launcher
+
+
+class IsolationService:
+    """The processes that belong to a node's actors, from the node's start to its end."""
+
+    def __init__(
+        self,
+        host: Host,
+        tasks: TaskService,
+        config: NodeConfig,
+        data_dir: str | None,
+        job_initializer: Callable[[], object] | None,
+    ) -> None:
+        self._host = host
+        self._tasks = tasks
+        self._config = config
+        self._data_dir = data_dir
+        self._job_initializer = job_initializer
+        self._links = ProcessLinks(host)
+        self._launcher: Launcher | None = None
+        self._job_workers: JobWorkers | None = None
+        self._isolated_count = 0
+        """The processes of isolated objects, including those that are starting or ending."""
+
+    # ---- for actors ------------------------------------------------------------------------------
+
+    @property
+    def job_workers(self) -> JobWorkers:
+        """The processes that run plain-function jobs."""
+        if self._job_workers is None:
+            from .job_workers import JobWorkers
+
+            launcher = self._started_launcher()
+            self._job_workers = JobWorkers(self._host, launcher, self._links, self._config, self._job_initializer)
+        return self._job_workers
+
+    async def isolate(
+        self,
+        cell: Cell,
+        factory: Callable[..., object],
+        args: tuple[object, ...],
+        call_timeout: float | None,
+        env: dict[str, str],
+    ) -> IsolatedObject:
+        """See `Context.isolate`."""
+        from .isolated_object import IsolatedObject, name_of
+
+        name = name_of(factory)
+        turn = current_turn.get()
+        turn_number = turn.number if turn is not None and turn.cell is cell else cell.number
+        self._check_active(cell, turn_number)
+        if self._isolated_count >= self._config.max_isolated:
+            raise ConfigError(
+                f"{cell.name} cannot isolate {name}: node {self._host.node_id} has reached "
+                f"NodeConfig(max_isolated={self._config.max_isolated}). Raise that limit, close the objects that are "
+                f"no longer needed, or share a few of them through a pool"
+            )
+
+        self._isolated_count += 1
+        try:
+            process = await self._started_launcher().start(f"{name} in {cell.name}", env=env, limits_threads=False)
+        except BaseException:
+            self._uncount()
+            raise
+        process.gone.add_done_callback(self._uncount)
+        try:
+            self._check_active(cell, turn_number)  # again, because the start has taken time
+        except Exception:
+            process.kill()
+            raise
+
+        isolated = IsolatedObject(
+            name, process, cell, self._links, call_timeout=call_timeout, drain_timeout=self._config.drain_timeout
+        )
+        await isolated.create(factory, args)
+        return isolated
+
+    def tasks(self, cell: Cell, options: dict[str, Any]) -> Tasks:
+        """See `Context.tasks`."""
+
+        def dispatcher() -> Dispatcher:
+            check_not_fenced(cell)
+            return self._tasks.dispatcher()
+
+        return Tasks(dispatcher, options)
+
+    def _check_active(self, cell: Cell, turn_number: int) -> None:
+        """Raise unless the activation to which a turn belongs can still own a process."""
+        self._links.check_open()
+        if cell.actor is None or not cell.is_registered or turn_number < cell.first_turn:
+            raise RuntimeError(f"context.isolate came too late: this activation of {cell.name} has ended")
+
+    def _uncount(self, _: object = None) -> None:
+        self._isolated_count -= 1
+
+    def _started_launcher(self) -> Launcher:
+        if self._launcher is None:
+            from .process import Launcher
+
+            self._launcher = Launcher(self._host, self._data_dir)
+        return self._launcher
+
+    # ---- for the node ----------------------------------------------------------------------------
+
+    def fenced(self) -> None:
+        """End the processes of a node that has dropped its activations."""
+        self._links.revoke_all(f"node {self._host.node_id} was declared lost")
+
+    async def leave(self, actors: Awaitable[object]) -> None:
+        """Wait for `actors` to drain. Then end the processes of those that are overdue, before others take over."""
+        await actors
+        await self._links.close(f"node {self._host.node_id} is leaving its cluster")
+
+    async def stop(self, why: str) -> None:
+        """End all processes."""
+        await self._links.close(why)
+        if self._job_workers is not None:
+            self._job_workers.stop()
+        if self._launcher is not None:
+            await self._launcher.pool.stop()
