@@ -14,6 +14,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Generic,
+    Literal,
     NoReturn,
     ParamSpec,
     Protocol,
@@ -30,6 +31,7 @@ from .approvals import Decision
 from .awaited import awaited
 from .dicts import DictAccess
 from .indexes import IndexAccess
+from .isolated import Isolated, check_isolation
 from .keys import ActorKey
 from .locks import LockAccess
 from .placement import Placement
@@ -41,6 +43,7 @@ from .resumable import emit
 from .step_policy import RetryIf, StepKeywords, checked_policy
 from .supervision import PERMANENT, Backoff, Restart
 from .supervisor import SupervisorT, supervisor_of
+from .task_access import ActorTasks, TaskKeywords
 from .topics import Topic, TopicAccess, WhenFull
 from .transaction_sources import AsyncpgPool, PsycopgPool, SessionT
 from .turn import BetweenSteps, running_turn
@@ -122,6 +125,10 @@ class Activation(Protocol):
     def cancel(self, method: Callable[..., Any], children: bool) -> int: ...
     def until(self, condition: Callable[[], Any], timeout: float | None) -> Coroutine[Any, Any, Any]: ...
     async def enter(self, manager: Any) -> Any: ...
+    async def isolate(
+        self, factory: Callable[..., object], args: tuple[object, ...], call_timeout: float | None, env: dict[str, str]
+    ) -> Any: ...
+    def tasks(self, options: dict[str, Any]) -> Any: ...
     def create_task(self, coroutine: Coroutine[Any, Any, Any], name: str | None) -> asyncio.Task[Any]: ...
     async def keep_running(self, is_wanted: bool) -> None: ...
     async def checkpoint(self, value: object) -> None: ...
@@ -529,6 +536,50 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         fails, the actor fails. For something that several actors share, see `provided`.
         """
         return cast(A, await self._activation.enter(manager))
+
+    async def isolate(
+        self,
+        factory: Callable[[*Ts], A],
+        /,
+        *args: *Ts,
+        call_timeout: float | None = None,
+        env: Mapping[str, str] | None = None,
+    ) -> Isolated[A]:
+        """Call ``factory(*args)`` in a new process, and return a handle to the object that it returns.
+
+        The process is linked to this actor: if it dies, the actor fails. It ends after `on_stop`, and before the actor
+        starts again. An object that is a context manager is entered first, and exited then.
+
+        Args:
+            factory: A class or a function. Use `functools.partial` to give it keywords.
+            args: Its arguments.
+            call_timeout: Seconds that a call, or an item of a stream, may run before the process is killed. It does
+                not apply to the factory.
+            env: Environment variables that the process has from its start, in addition to the node's.
+
+        Raises:
+            ConfigError: If an option is invalid, or the node has `NodeConfig.max_isolated` such processes already.
+            WorkerLost: If the process dies before the factory returns.
+
+        Example:
+            ```python
+            self.driver = await self.context.isolate(Driver, "/dev/video0", call_timeout=5)
+            image = await self.driver.call(Driver.read, exposure=10)
+            ```
+        """
+        check_isolation(factory, call_timeout, env)
+        return cast("Isolated[A]", await self._activation.isolate(factory, args, call_timeout, dict(env or {})))
+
+    @overload
+    def tasks(self, *, keep: Literal[True], **options: Unpack[TaskKeywords]) -> Any: ...
+    @overload
+    def tasks(self, *, keep: bool = False, **options: Unpack[TaskKeywords]) -> ActorTasks: ...
+    def tasks(self, **options: Any) -> Any:
+        """Return an object that runs functions on the cluster: ``await self.context.tasks().submit(render, scene)``.
+
+        It takes the options of `Node.tasks`.
+        """
+        return self._activation.tasks(options)
 
     def create_task(self, coroutine: Coroutine[Any, Any, A], *, name: str | None = None) -> asyncio.Task[A]:
         """Start a task whose exception fails this actor: ``self.context.create_task(self._pump())``.

@@ -25,6 +25,7 @@ from .actors.context import Context, Timer
 from .actors.dicts import Cache, Dict
 from .actors.durable import DurableActor
 from .actors.indexes import Found, index
+from .actors.isolated import Isolated
 from .actors.messages import handler
 from .actors.named import named
 from .actors.placement import Labels, LeastLoaded, Local, Near, Ring
@@ -208,6 +209,7 @@ __all__ = [
     "HandshakeRefused",
     "Identity",
     "Inbox",
+    "Isolated",
     "Kept",
     "Labels",
     "LeaseLost",

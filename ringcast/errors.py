@@ -175,7 +175,7 @@ class UnknownRun(CallError):
 
 
 class WorkerLost(CallError, BrokenExecutor):
-    """The worker process of a task died, and the task has no retry left. Other tasks and executors keep working."""
+    """The process of a job, an isolated object or a task without a retry left has died. Others keep working."""
 
 
 class NodeStopped(CallError):

@@ -21,6 +21,7 @@ from .actors.run_operations import RunVerb
 from .actors.step_policy import RetryIf, StepKeywords
 from .actors.stored import Migrate, Stored
 from .actors.supervision import Strategy
+from .actors.task_access import ActorTasks, MapResults, TaskKeywords
 from .actors.topics import WhenFull
 from .actors.transaction_sources import AsyncpgPool, PsycopgPool, Session
 from .discovery.profile import Profile
@@ -31,7 +32,6 @@ from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.tasks.api import Items, MapKeywords
 from .runtime.tasks.executor import TaskExecutor, TaskFuture
-from .runtime.tasks.options import TaskKeywords
 from .security.identity import Role
 from .security.secret import Where
 
@@ -43,6 +43,7 @@ else:
 __all__ = [
     "ActorKey",
     "ActorRef",
+    "ActorTasks",
     "Announcement",
     "AsyncClosable",
     "AsyncpgPool",
@@ -56,6 +57,7 @@ __all__ = [
     "Items",
     "KeepingTasks",
     "MapKeywords",
+    "MapResults",
     "Middleware",
     "Migrate",
     "Misfire",

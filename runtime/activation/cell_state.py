@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .context.conditions import WaitingConditions
     from .context.explicit_turn import TurnRequest
     from .host import Host
-    from .interfaces import ChildrenPort, SharedCommitPort, SpawnStatePort, TransactionPort
+    from .interfaces import ChildrenPort, ProcessPort, SharedCommitPort, SpawnStatePort, TransactionPort
     from .lifecycle.lifespan import Lifespan
     from .messages.idempotency import IdempotentCall
     from .overload.backlog import MailboxBacklog
@@ -74,6 +74,7 @@ class CellState(Mailbox):
         "page",
         "partition",
         "pause",
+        "processes",
         "remembered",
         "requests",
         "side",
@@ -131,6 +132,8 @@ class CellState(Mailbox):
         self.conditions: WaitingConditions | None = None
         # The task that runs `on_start` and `on_stop`, and holds the context managers of `Context.enter`.
         self.lifespan: Lifespan | None = None
+        # The processes of its isolated objects, or of its running job.
+        self.processes: list[ProcessPort] | None = None
         self.timers: set[Timer] | None = None
         # The recent calls that had an idempotency key, by handler name and key.
         self.remembered: OrderedDict[tuple[str, str], IdempotentCall] | None = None
@@ -158,9 +161,9 @@ class CellState(Mailbox):
 
     @property
     def can_end_at_once(self) -> bool:
-        """Whether the activation, once it is idle, has nothing to await: no `on_stop`, tasks or context managers."""
+        """Whether the activation, once it is idle, has no `on_stop`, tasks, context managers or processes to await."""
         has_on_stop = self.actor is not None and type(self.actor).on_stop is not Actor.on_stop
-        return not (has_on_stop or self.tasks or self.lifespan)
+        return not (has_on_stop or self.tasks or self.lifespan or self.processes)
 
     @property
     def side_turns(self) -> Iterable[SideTurn]:

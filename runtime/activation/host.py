@@ -55,7 +55,7 @@ from .turns.streams import StreamWindow
 from .wall_clock import WallClock
 
 if TYPE_CHECKING:
-    from .interfaces import CheckpointPort, RouterPort, SharedPort, SupervisionPort
+    from .interfaces import CheckpointPort, IsolationPort, RouterPort, SharedPort, SupervisionPort
     from .placement.lease import LeaseWatch
 
 INLINE_WINDOW = 0.004
@@ -100,6 +100,7 @@ class Host(HostServices):
         self.supervision: SupervisionPort
         self.checkpoints: CheckpointPort
         self.shared: SharedPort
+        self.isolation: IsolationPort
         self.durable_cell: Callable[[Host, HostedClass, Any], Cell]
         """Creates the cell of a durable actor."""
         self.forward: Callable[[HostedClass, Any, Envelope, int], None]

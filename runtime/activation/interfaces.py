@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import Awaitable, Callable, Iterator
 
     from ...actors.messages import Message
@@ -306,4 +307,33 @@ class SharedPort(Protocol):
 
     def open(self, what: str, /, *args: Any, **options: Any) -> Any:
         """Create a handle to a shared object of the sort `what`."""
+        ...
+
+
+class IsolationPort(Protocol):
+    """The node's worker processes, as actors use them."""
+
+    @property
+    def job_workers(self) -> Any:
+        """The node's `JobWorkers`."""
+
+    async def isolate(
+        self,
+        cell: Cell,
+        factory: Callable[..., object],
+        args: tuple[object, ...],
+        call_timeout: float | None,
+        env: dict[str, str],
+    ) -> Any:
+        """Create an object in a process that is linked to the activation in `cell`, and return its handle."""
+
+    def tasks(self, cell: Cell, options: dict[str, Any]) -> Any:
+        """Return the `Tasks` through which an actor submits functions."""
+
+
+class ProcessPort(Protocol):
+    """A worker process that an activation owns. It removes itself from `Cell.processes` when it has ended."""
+
+    def end(self) -> asyncio.Future[None]:
+        """Begin to end the process. The future completes within a bounded time, when it is gone."""
         ...

@@ -15,6 +15,8 @@ from typing import Any, cast
 
 from ringcast.interpreter.event_loop import is_unused
 
+from ...actors.isolated import Isolated
+
 _USE_ACTOR = "keep it in one actor, and pass a ref to that"
 
 _ASYNCIO = (asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Barrier, asyncio.Queue)
@@ -36,6 +38,7 @@ _KINDS: tuple[tuple[type | tuple[type, ...], str, str], ...] = (
     ((subprocess.Popen, asyncio.subprocess.Process), "a subprocess", _USE_ACTOR),
     ((socket.socket, asyncio.AbstractServer), "a socket", "send its address"),
     ((asyncio.BaseTransport, asyncio.StreamReader, asyncio.StreamWriter), "a connection", "send its address"),
+    (Isolated, "an Isolated", "send the ref of its actor"),
     (io.IOBase, "an open file", "send its path or its contents"),
 )
 _CLASSES = tuple(classes for classes, _, _ in _KINDS)

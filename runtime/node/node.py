@@ -109,6 +109,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         provide: Mapping[Any, Callable[[], object]] | None = None,
         carry: Sequence[ContextVar[Any]] = (),
         middleware: Sequence[Middleware] = (),
+        job_initializer: Callable[[], object] | None = None,
         **unknown: Never,
     ) -> None:
         """Configure a node. Start it with ``async with`` or `start`.
@@ -160,6 +161,8 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
                 too.
             middleware: Functions ``async def f(call, proceed)`` that run around each of the application's handlers on
                 this node, the first outermost. ``await proceed()`` returns the result; see `Call`.
+            job_initializer: A function without arguments, such as ``django.setup``. Each process that runs jobs calls
+                it once, before it imports a job's module.
             unknown: Any other keyword raises `ConfigError`.
 
         Raises:
@@ -168,7 +171,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         for option in unknown:
             known = "cluster, listen, advertise, discovery, hosts, labels, config, secret, tls, authorize, store"
             more = "data_dir, expect, bootstrap, split_brain, http, http_token, provide, carry, middleware"
-            raise ConfigError(f"Node has no option {option!r}; it takes {known}, {more}")
+            raise ConfigError(f"Node has no option {option!r}; it takes {known}, {more}, job_initializer")
 
         set_up_logs()
         check_audit_log()
@@ -193,6 +196,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
             provide=provide,
             carry=carry,
             middleware=middleware,
+            job_initializer=job_initializer,
         )
 
         # The application holds on to these three, directly or through refs and handles, so all instances share them.

@@ -108,6 +108,7 @@ class Options:
     provide: Mapping[str, Provider]
     carry: Sequence[ContextVar[Any]]
     middleware: Sequence[Middleware]
+    job_initializer: Callable[[], object] | None
     given: Mapping[str, Given] = field(repr=False)
     """By the name of each argument that a variable can stand for. It may hold a secret or a password."""
 
@@ -187,6 +188,7 @@ def options(
     provide: Mapping[Any, Callable[[], object]] | None = None,
     carry: Sequence[ContextVar[Any]] = (),
     middleware: Sequence[Middleware] = (),
+    job_initializer: Callable[[], object] | None = None,
 ) -> Options:
     """Combine arguments, environment variables and defaults.
 
@@ -201,6 +203,8 @@ def options(
         raise ConfigError(f"config={config!r}: it takes a NodeConfig(…)")
     if authorize is not None:
         check_authorize(authorize)
+    if job_initializer is not None and not callable(job_initializer):
+        raise ConfigError(f"job_initializer={job_initializer!r}: it takes a function without arguments")
     carry = checked_variables("Node", carry)
     middleware = checked_middleware(middleware)
     providers = checked_providers({} if provide is None else provide)
@@ -254,6 +258,7 @@ def options(
         provide=providers,
         carry=carry,
         middleware=middleware,
+        job_initializer=job_initializer,
         given=reader.given,
     )
     if split_brain == "continue":

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from ...discovery.member import View
     from ..clients.listener import ClientListener
+    from ..isolation.service import IsolationService
     from ..shared.shared import Shared
     from ..tasks.service import TaskService
 
@@ -47,9 +48,11 @@ class Service:
         return {}
 
 
-def services(tasks: TaskService, client_listener: ClientListener, shared: Shared) -> Sequence[Service]:
+def services(
+    tasks: TaskService, client_listener: ClientListener, shared: Shared, isolation: IsolationService
+) -> Sequence[Service]:
     """Return an instance's services. Tasks come first, so they end last: actors and clients wait for them."""
-    return _Tasks(tasks), _Clients(client_listener), _SharedObjects(shared)
+    return _Tasks(tasks), _Clients(client_listener), _SharedObjects(shared), _Isolation(isolation)
 
 
 class _Tasks(Service):
@@ -107,3 +110,19 @@ class _SharedObjects(Service):
 
     async def stop(self, why: str) -> None:
         self._shared.stop(why)
+
+
+class _Isolation(Service):
+    """The processes of isolated objects and jobs."""
+
+    def __init__(self, isolation: IsolationService) -> None:
+        self._isolation = isolation
+
+    def fenced(self) -> None:
+        self._isolation.fenced()
+
+    def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
+        return self._isolation.leave(actors)
+
+    async def stop(self, why: str) -> None:
+        await self._isolation.stop(why)

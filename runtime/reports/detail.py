@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
+
+from ringcast._timing.clock import monotonic
 
 from ...actors.placement import Labels, LeastLoaded, Near
 from ...actors.ref import display, is_spawned
@@ -18,12 +20,13 @@ from ..supervision.trees.child_side import supervisor_of
 from . import rows, runs
 from .awaits import LISTED_MAX, activities, awaited, awaited_functions
 from .names import parse_actor
-from .shapes import ActorDetail
+from .shapes import ActorDetail, ProcessRow
 from .wording import clipped, counted
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.placement.hosted_classes import HostedClass, HostedClasses
+    from ..isolation.links import ProcessLink
     from .meter import Meter
     from .reports import Reports
 
@@ -147,6 +150,18 @@ def _carried(placement: Labels, classes: HostedClasses, owner: str) -> str:
     return f"the labels {_labels(placement)}, which {who}"
 
 
+def _process_row(link: ProcessLink) -> ProcessRow:
+    worker = link.process.worker
+    running = link.running
+    return {
+        "name": clipped(link.name),
+        "pid": worker.pid,
+        "memory_bytes": worker.resident_bytes(),
+        "call": None if running is None else clipped(running.name),
+        "call_seconds": 0.0 if running is None else monotonic() - running.since,
+    }
+
+
 def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds: float | None) -> None:
     found["node"] = cell.host.node_id
     found["state"] = rows.state(cell, node.supervision)
@@ -154,6 +169,8 @@ def _add_activation(found: ActorDetail, cell: Cell, node: Reports, turn_seconds:
     found["waits_for"] = awaited(cell)
     if functions := awaited_functions(cell):
         found["waits_for_tasks"] = functions
+    if cell.processes:
+        found["processes"] = [_process_row(cast("ProcessLink", link)) for link in cell.processes[:LISTED_MAX]]
     found["mailbox"] = rows.waiting(cell)
     found["callers"] = _callers(cell)
     found["supervisor"] = supervisor_of(cell)

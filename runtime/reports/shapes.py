@@ -336,6 +336,17 @@ class CheckpointRow(TypedDict):
     age_seconds: float
 
 
+class ProcessRow(TypedDict):
+    """The process of an isolated object or of a running job."""
+
+    name: str
+    pid: int
+    memory_bytes: int | None
+    call: str | None
+    """The function that it runs, if any."""
+    call_seconds: float
+
+
 class ActorDetail(TypedDict):
     """Where one actor is, why, and what it is doing."""
 
@@ -353,6 +364,7 @@ class ActorDetail(TypedDict):
     waits_for: list[Awaited]
     waits_for_tasks: NotRequired[list[str]]
     """The functions whose tasks or maps its turns wait for."""
+    processes: NotRequired[list[ProcessRow]]
     mailbox: int
     wait_seconds: float | None
     """How long a new message would wait, if the handlers' durations are known."""

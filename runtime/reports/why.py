@@ -11,7 +11,7 @@ from .detail import unknown
 from .errors import NoAnswerError, RefusedError
 from .names import parse_actor
 from .runs import run_text, step_text
-from .shapes import ActorDetail, Awaited, MemberRow
+from .shapes import ActorDetail, Awaited, MemberRow, ProcessRow
 from .wording import counted, duration, messages_wait
 
 CHAIN_MAX = 5
@@ -135,6 +135,8 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
     if found["state"] in (*_ABSENT, "nowhere"):
         return
     yield ["doing", _doing(found)]
+    for process in found.get("processes", []):
+        yield ["process", _process(process)]
     for at, waiter in enumerate(path):
         if waiter["waits_for"]:
             text = _wait(waiter["waits_for"], path[at + 1] if at + 1 < len(path) else None)
@@ -168,6 +170,17 @@ def _doing(found: ActorDetail) -> str:
         for turn in found["doing"]
     )
     return "; ".join(turns) or "nothing at the moment"
+
+
+def _process(process: ProcessRow) -> str:
+    parts = [process["name"], f"pid {process['pid']}"]
+    if process["memory_bytes"] is not None:
+        parts.append(f"{process['memory_bytes'] / 1e6:,.0f} MB")
+    if process["call"] is None:
+        parts.append("idle")
+    else:
+        parts.append(f"running {process['call']} for {duration(process['call_seconds'])}")
+    return ", ".join(parts)
 
 
 def _wait(calls: list[Awaited], target: ActorDetail | None) -> str:

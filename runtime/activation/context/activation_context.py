@@ -297,6 +297,18 @@ class ActivationContext:
             raise RuntimeError(f"context.enter came too late: this activation of {cell.name} has ended")
         return await lifespan_of(cell).enter(cast("AnyContextManager", manager))
 
+    async def isolate(
+        self, factory: Callable[..., object], args: tuple[object, ...], call_timeout: float | None, env: dict[str, str]
+    ) -> Any:
+        """Create an object in a process that is linked to this activation, and return its handle."""
+        refuse_between_steps("context.isolate()")
+        await self._wait_for_lease()
+        return await self._cell.host.isolation.isolate(self._cell, factory, args, call_timeout, env)
+
+    def tasks(self, options: dict[str, Any]) -> Any:
+        """Return an object that submits tasks with these options."""
+        return self._cell.host.isolation.tasks(self._cell, options)
+
     # ---- only for durable actors -----------------------------------------------------------------
 
     def send(self, method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:

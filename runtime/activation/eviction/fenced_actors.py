@@ -29,7 +29,7 @@ class FencedActors:
     def add(self, cell: Cell) -> None:
         """Record that a cell with a running actor was fenced."""
         cls = cell.actor_class.actor.cls
-        has_cleanup = cls.on_stop is not Actor.on_stop or cell.lifespan is not None
+        has_cleanup = cls.on_stop is not Actor.on_stop or cell.lifespan is not None or bool(cell.processes)
         # A task or a handler may release what `on_start` has opened. A durable actor's saves are refused anyway.
         may_own_device = not cell.actor_class.is_durable and cls.on_start is not Actor.on_start
         if not has_cleanup and not may_own_device:

@@ -1,7 +1,7 @@
 """Ends an activation that has failed or must stop, in its cell's task. `life` decides, and this carries it out.
 
 The order is always the same: background calls, timers, children, `on_stop`, tasks, the context managers that the
-activation holds, and a durable actor's last save.
+activation holds, its worker processes, and a durable actor's last save.
 
 The cell's task may be cancelled at any point, because the end is overdue. That only cuts the current wait short: the
 remaining steps still run, unless the node has stopped.
@@ -127,6 +127,8 @@ async def _deactivate(cell: Cell, reason: str) -> None:
         await cell.host.supervision.close(cell, reason)
         await _run_on_stop(cell, reason)
         await _end_tasks(cell)
+        if cell.processes:
+            await _end_processes(cell)
         await cell.save_leftovers()
     finally:
         cell.life.deactivating(is_done=True)
@@ -183,6 +185,17 @@ async def _end_tasks(cell: Cell) -> None:
         task.cancel()
     if cell.lifespan is not None:
         await cell.lifespan.close()
+
+
+async def _end_processes(cell: Cell) -> None:
+    """End the activation's worker processes. Even an overdue end waits for them, or the successor would overlap."""
+    while cell.processes:
+        try:
+            await asyncio.wait([process.end() for process in list(cell.processes)])
+        except asyncio.CancelledError:
+            if cell.host.runners.is_closed or (task := asyncio.current_task()) is None:
+                raise
+            task.uncancel()
 
 
 def _cancel_side_turns(cell: Cell, *, only_background: bool) -> Job:

@@ -59,6 +59,12 @@ def _on_task_done(cell: Cell, first_turn: int, task: asyncio.Task[Any]) -> None:
         host.log.error("a task failed while its actor was ending", actor=cell.name, task=name, exc_info=error)
         return
     host.log.error("actor failed", actor=cell.name, task=name, exc_info=error)
+    fail_after_turn(cell, error)
+
+
+def fail_after_turn(cell: Cell, error: BaseException) -> None:
+    """Fail an actor because of a task or a process that it owns. Its running turn has the stop timeout to finish."""
+    host = cell.host
     fail_by_task(cell, error)
     if cell.current is not None or cell.side:  # the running turn may be waiting for the task, and never end
         host.loop.call_later(host.supervision.stop_timeout, _cancel_turns_if_stuck, cell, error)
