@@ -33,9 +33,10 @@ from ...security.channels import ALPN, CLIENTS
 from ...security.identity import NODE, Identity, identity_of
 from ..activation.turns.carry import MARK
 from ..codec.buffers import OUT_OF_BAND
-from ..links.calls import OutboundMessage, OutstandingCall, unencodable_arguments, unencodable_reply
+from ..links.calls import OutboundMessage, OutstandingCall, PeerProcess, unencodable_arguments, unencodable_reply
 from ..links.hello import check_protocol
 from ..links.link import PeerLink
+from ..routing.resending import LOST_NODES_MAX
 from ..routing.timeout_errors import GATEWAY
 from ..transport import frames as wire
 from ..transport.connection import Connection
@@ -263,6 +264,8 @@ class Uplink:
         self._dialling: asyncio.Task[None] | None = None
         self._dismissed: set[GatewayLink] = set()
         """Old links kept open only for pending replies."""
+        self._unreachable: set[str] = set()
+        """The addresses that failed in the round of dialling that led to the present connection."""
         self._stopped = False
         self._has_lost = asyncio.Event()
         self._rng = random.Random()
@@ -271,6 +274,15 @@ class Uplink:
     def link(self, node_id: str) -> PeerLink:
         """Return the gateway link, whatever the node."""
         return self.gateway
+
+    def process_of(self, link: PeerLink) -> PeerProcess:
+        """Return the address to which a link was last connected."""
+        assert isinstance(link, GatewayLink)
+        return PeerProcess(link.address)
+
+    def lost_among(self, processes: tuple[PeerProcess, ...]) -> list[str]:
+        """Return the addresses of some former gateways that could not be dialled again. A client has no view."""
+        return [process.name for process in processes if process.name in self._unreachable]
 
     async def start(self) -> None:
         """Start the address sources and begin connecting. The router's loop must be set."""
@@ -300,11 +312,13 @@ class Uplink:
         while not self._stopped:
             if self._searches:
                 await self._search()
+            self._unreachable.clear()
             for address in self._in_order():
                 try:
                     await self._attempt_with_each_secret(address)
                 except (HandshakeRefused, ConfigError, OSError, TimeoutError, Unreachable) as error:
                     self.errors[address] = error
+                    self._unreachable.add(address)
                     self.gateway.down_reason = self.explain()
                 else:
                     self.errors.clear()
@@ -344,7 +358,11 @@ class Uplink:
         with contextlib.suppress(ConfigError):  # `_attempt` reports the error
             shown = self.credentials.credential().leaf.certificate
             waiting = {link.address for link in self._dismissed if link.renewal_token and link.shown != shown}
-        return sorted(self._rng.sample(self.addresses, len(self.addresses)), key=lambda one: one not in waiting)
+        shuffled = sorted(self._rng.sample(self.addresses, len(self.addresses)), key=lambda one: one not in waiting)
+        # Before a call reaches yet another node, find out whether its former gateways have died; see `lost_among`.
+        suspects = [call.interrupted_on for call in self.router.calls.values()]
+        former = [process.name for processes in suspects if len(processes) >= LOST_NODES_MAX for process in processes]
+        return list(dict.fromkeys([*former, *shuffled]))
 
     def explain(self) -> str:
         """Return a readable explanation of why no node is connected."""

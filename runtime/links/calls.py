@@ -11,7 +11,7 @@ import asyncio
 import copy
 import weakref
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ringcast.errors import EXECUTED, MAYBE_EXECUTED, NOT_SENT, CallError, CodecError, StoreError
 
@@ -38,6 +38,13 @@ PLAIN = frozenset({int, str, float, bool, type(None), dict, tuple})
 # ---- packed messages -------------------------------------------------------------------------------
 
 
+class PeerProcess(NamedTuple):
+    """The process at the other end of a link: a node's id and incarnation, or for a client only the node's address."""
+
+    name: str
+    incarnation: int = 0
+
+
 class OutboundMessage:
     """A packed ask or tell that is being sent, or is queued in a route.
 
@@ -49,6 +56,7 @@ class OutboundMessage:
         taken: What the sender of a tell awaits. It is resolved once the frame is sent.
         is_sent: Whether it has left its route's queue.
         repeats: How often it was sent before. The handler may then have run, or a mailbox may still hold it.
+        interrupted_on: The peers whose connections ended during those attempts, if the call has a limit on lost nodes.
         view: The number of the view under which it was queued, or 0 if that is not known.
         limit: The call's timeout in seconds, or None for the handler's default.
         is_nested: Whether a running turn has sent it. Such messages are exempt from the link's backpressure.
@@ -59,6 +67,7 @@ class OutboundMessage:
         "buffers",
         "frame",
         "held_at",
+        "interrupted_on",
         "is_nested",
         "is_sent",
         "limit",
@@ -85,6 +94,7 @@ class OutboundMessage:
         self.taken = taken
         self.is_sent = False
         self.repeats = 0
+        self.interrupted_on: tuple[PeerProcess, ...] = ()
         self.view = 0
         self.limit: float | None = None
         self.is_nested = False
@@ -204,6 +214,11 @@ class OutstandingCall(asyncio.Future[Any]):
     def repeats(self) -> int:
         """The number of attempts before the present one."""
         return self.outbound.repeats if isinstance(self.outbound, OutboundMessage) else 0
+
+    @property
+    def interrupted_on(self) -> tuple[PeerProcess, ...]:
+        """See `OutboundMessage.interrupted_on`."""
+        return self.outbound.interrupted_on if isinstance(self.outbound, OutboundMessage) else ()
 
     def fail(self, error: BaseException) -> None:
         """Raise `error` in the caller, unless the call has ended, and count it in the metrics of the actor's class."""

@@ -47,6 +47,7 @@ from ..transport.dial import dial
 from ..transport.frames import BYE, framed
 from ..transport.peer_limits import PeerLimits
 from ..transport.pending_handshakes import PendingHandshakes
+from .calls import PeerProcess
 from .certificate_renewal import CertificateRenewal
 from .hello import HelloRules, int_field
 from .link import PeerLink
@@ -195,6 +196,23 @@ class PeerConnections:
     def is_removed(self, link: PeerLink) -> bool:
         """Return whether a link's peer is an incarnation that the cluster has removed. It may not know that yet."""
         return 0 < link.incarnation <= self._removed.get(link.peer, 0)
+
+    def process_of(self, link: PeerLink) -> PeerProcess:
+        """Return the incarnation of a member to which a link was last connected."""
+        member = self._members.get(link.peer)
+        # The link has no incarnation if it has never connected, or did so before its peer had joined.
+        in_view = self._removed.get(link.peer, 0) if member is None else member.incarnation
+        return PeerProcess(link.peer, link.incarnation or in_view)
+
+    def lost_among(self, processes: tuple[PeerProcess, ...]) -> list[str]:
+        """Return the node ids of those incarnations that were removed without leaving, or have been replaced."""
+        lost: list[str] = []
+        for node_id, incarnation in processes:
+            member = self._members.get(node_id)
+            has_restarted = member is not None and member.incarnation > incarnation
+            if has_restarted or node_id in self._removed:
+                lost.append(node_id)
+        return lost
 
     def connected_addresses(self) -> set[tuple[str, int]]:
         """Return the host and port at the other end of each link's connection."""

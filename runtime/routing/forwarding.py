@@ -150,6 +150,7 @@ class ForwardedMessage(BacklogMessage):
         self.message = CLIENT_CALL if is_for_client else envelope.message
         self.number = 0  # this node does not wait for the reply
         self.repeats = 0
+        self.interrupted_on = ()
         self.taken = None
         self.is_sent = False
         self.is_nested = False

@@ -89,7 +89,7 @@ class CallRecovery:
                 self._fail_as_lost(call, link.peer, why)
 
         # At once and at the front of their queues, or later messages would overtake them.
-        self._resend(to_resend, is_ahead=True)
+        self._resend(to_resend, is_ahead=True, lost_link=link)
         if to_fail_later:
             self._host.run_in_slices(self._fail_each(to_fail_later, link, why))
         if self._sender.queued_routes(link):
@@ -115,18 +115,20 @@ class CallRecovery:
         )
         call.fail(error)
 
-    def _resend(self, calls: list[OutstandingCall], *, is_ahead: bool) -> None:
+    def _resend(self, calls: list[OutstandingCall], *, is_ahead: bool, lost_link: PeerLink | None = None) -> None:
         """Queue calls again, for the same owner once it reconnects or for the next owner.
 
         Args:
             calls: The calls, oldest first. Those whose time has run out are left to the sweep of deadlines.
             is_ahead: Whether they go before the messages that are queued already.
+            lost_link: The link on which they were outstanding, if its peer may have died of one of them.
         """
+        peer = self._routes.peers.process_of(lost_link) if calls and lost_link is not None else None
         calls = [call for call in calls if not self._has_expired(call)]
         for call in reversed(calls) if is_ahead else calls:
             # If the actor was local when it was called, its route is not in the table.
             call.route = self._routes.store(call.route)
-            queue_again(call, is_ahead=is_ahead)
+            queue_again(call, is_ahead=is_ahead, interrupted_on=peer)
         for route in dict.fromkeys(call.route for call in calls):
             self._sender.remember(route)
             self._routes.resolve_or_fail(route)
@@ -179,10 +181,11 @@ class CallRecovery:
         Otherwise fail it after `REROUTE_TIMEOUT` seconds. The forwarding node may not have sent it yet, and then
         forwards it elsewhere, which changes the call's link.
         """
-        if may_run_again(call):
-            self._resend([call], is_ahead=False)
-            return
         link = call.link
+        if may_run_again(call):
+            is_link_to_target = link is not None and link.peer == node  # otherwise it leads to the forwarding node
+            self._resend([call], is_ahead=False, lost_link=link if is_link_to_target else None)
+            return
 
         def fail_unless_rerouted() -> None:
             if self._calls.get(call.number) is call and call.link is link:

@@ -2,6 +2,10 @@
 
 A call is resent as the frame that was packed for its first attempt, since its arguments may have been changed by the
 caller meanwhile. Only its time limit and its view number are replaced, in the packed bytes.
+
+A call may itself be what crashes its node, and would then follow its actor through the whole cluster. So a `read_only`
+ask remembers the peers on which it was interrupted. A connection that ends does not show whether its peer has died, so
+they are counted only when the call is about to be sent again.
 """
 
 from __future__ import annotations
@@ -10,16 +14,24 @@ from typing import Any, cast
 
 import msgpack
 
+from ringcast.errors import MAYBE_EXECUTED, Unreachable
+
 from ...actors.messages import TIMEOUT_MAX
-from ..links.calls import OutboundMessage, OutstandingCall
+from ..links.calls import OutboundMessage, OutstandingCall, PeerProcess, is_application_class
 from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X, TELL, TELL_X
 from ..transport.turn_effects import outline
+
+LOST_NODES_MAX = 2
+"""A `read_only` ask fails once this many nodes have died with it in flight."""
 
 _TTL_INDEX = {REQUEST: 4, REQUEST_X: 4, FOR_CLIENT: 5, CALL: 6}
 """The index of the time limit in each type of frame."""
 
 _VIEW_INDEX = {REQUEST: 5, REQUEST_X: 5, FOR_CLIENT: 6, TELL: 3, TELL_X: 3}
 """The index of the view number in each type of frame that has one."""
+
+_CLIENT_KEY_INDEX = 8
+"""The index of the idempotency key in a CALL frame."""
 
 _HEAD_BYTES = 1 << 16
 """The bytes at a frame's start that are searched for a field. Only a long key can push the field beyond them."""
@@ -47,7 +59,31 @@ def may_run_again(call: OutstandingCall) -> bool:
     return idempotency_key is not None
 
 
-def queue_again(call: OutstandingCall, *, is_ahead: bool) -> None:
+def _limits_lost_nodes(outbound: OutboundMessage) -> bool:
+    """Return whether `LOST_NODES_MAX` applies to a resent call: it runs the application's code, and has no key."""
+    if not is_application_class(outbound.message.class_name):
+        return False
+    frame = outline(outbound.frame)
+    if frame[0] == CALL:
+        return frame[_CLIENT_KEY_INDEX] is None
+    if frame[0] in (REQUEST_X, FOR_CLIENT):
+        *_, idempotency_key = frame[-1]
+        return idempotency_key is None
+    return True
+
+
+def lost_nodes_error(call: OutstandingCall, lost: list[str]) -> Unreachable:
+    """Return the error of a call that is not resent, because the nodes `lost` have died with it in flight."""
+    actor = call.route.name
+    method = call.message.name
+    why = (
+        f"{actor}.{method} is not retried again, because the nodes {' and '.join(lost)} were lost while they had this "
+        f"call. It may have crashed them: check their logs, and run code that can crash with context.isolate"
+    )
+    return Unreachable(why, certainty=MAYBE_EXECUTED, actor=actor, method=method, node=lost[-1])
+
+
+def queue_again(call: OutstandingCall, *, is_ahead: bool, interrupted_on: PeerProcess | None) -> None:
     """Put a call that was sent back into its route's queue: at the front if `is_ahead`, and otherwise at the end."""
     sent = call.outbound
     route = call.route
@@ -59,6 +95,9 @@ def queue_again(call: OutstandingCall, *, is_ahead: bool) -> None:
         assert sent is not None, "only a call to a peer is resent"
         outbound = OutboundMessage(call.message, call.number, sent, None, None)
     outbound.repeats = call.repeats + 1
+    outbound.interrupted_on = call.interrupted_on
+    if interrupted_on is not None and interrupted_on not in call.interrupted_on and _limits_lost_nodes(outbound):
+        outbound.interrupted_on += (interrupted_on,)
     call.outbound = outbound
     if outbound.is_nested:  # a running turn has sent it, which exempts it from backpressure
         route.has_nested = True

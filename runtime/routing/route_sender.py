@@ -29,7 +29,7 @@ from ..flow.refusals import early, mailbox_full
 from ..transport import frames as wire
 from .node_calls import SYSTEM
 from .overload import OverloadControl
-from .resending import with_time_left, with_view
+from .resending import LOST_NODES_MAX, lost_nodes_error, with_time_left, with_view
 
 if TYPE_CHECKING:
     from ..activation.placement.lease import LeaseWatch
@@ -239,6 +239,11 @@ class RouteSender:
         link = route.link
         if not self._is_awaited(outbound):
             return False
+        if outbound.interrupted_on:
+            lost = self._routes.peers.lost_among(outbound.interrupted_on)
+            if len(lost) >= LOST_NODES_MAX:
+                self.refuse(outbound, lost_nodes_error(self._calls[outbound.number], lost))
+                return False
         is_held_ask = outbound.held_at is not None and outbound.number != 0
         if outbound.repeats or (is_held_ask and monotonic() < route.late_until):
             # The frame has the call's whole timeout. With that, an overloaded node would start it too late.

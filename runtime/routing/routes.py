@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from ..activation.messages.envelope import Envelope
     from ..activation.placement.hosted_classes import HostedClass
     from ..activation.placement.lease import LeaseWatch
-    from ..links.calls import OutstandingCall
+    from ..links.calls import OutstandingCall, PeerProcess
     from ..links.link import PeerLink
     from .incoming import IncomingMessages
     from .locations import LocationCache
@@ -44,6 +44,14 @@ class LinkProvider(Protocol):
 
     def link(self, node_id: str) -> PeerLink:
         """Return the link to a node, connected or not."""
+        ...
+
+    def process_of(self, link: PeerLink) -> PeerProcess:
+        """Return the process to which a link was last connected."""
+        ...
+
+    def lost_among(self, processes: tuple[PeerProcess, ...]) -> list[str]:
+        """Return the names of those processes that have died, as far as that can be known here."""
         ...
 
 
