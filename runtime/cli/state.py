@@ -252,13 +252,13 @@ def retry(options: QueryOptions, ids: tuple[str, ...], every: bool) -> None:
 def drop(options: QueryOptions, ids: tuple[str, ...], every: bool, yes: bool) -> None:
     """Permanently delete dead-lettered messages or runs.
 
-    You can also delete a message that is still waiting, by giving its id.
+    You can also delete a message that is still waiting, or a blocked run, by giving its id. --all keeps those.
 
     Exits with code 1 if an id is not found, or a node does not answer.
     """
     if not yes and bool(ids) != every:
         for one in (message for answer in _ask_all(options, "unsent")[0] for message in answer["messages"]):
-            if one["id"] in ids or (every and one["is_put_aside"]):
+            if one["id"] in ids or (every and one["is_put_aside"] and not one.get("is_blocked")):
                 click.echo(on_one_line(_described(one)), err=True)
         if every and not sys.stdin.isatty():
             raise click.UsageError("--all deletes messages, and there is no terminal to confirm that on: add --yes")
@@ -276,7 +276,8 @@ def _confirm(question: str) -> None:
 
 def _described(message: Answer) -> str:
     if message.get("is_run"):
-        return f"{message['id']}  a run of {message['actor']}.{message['method']}, put aside: {message['error']}"
+        kind = "a blocked run" if message.get("is_blocked") else "a run"
+        return f"{message['id']}  {kind} of {message['actor']}.{message['method']}, put aside: {message['error']}"
     how = "waits" if message.get("is_stranded") else f"first of {message['waiting']} that wait"
     how = "put aside" if message["is_put_aside"] else how
     return f"{message['id']}  {message['actor']} -> {message['target']}.{message['method']}, {how}: {message['error']}"
@@ -288,14 +289,20 @@ def _resolve(options: QueryOptions, what: str, ids: tuple[str, ...], every: bool
     answers, silent = _ask_all(options, what, ids=list(ids) or None)
     done, errors = ([one for answer in answers for one in answer[name]] for name in ("ids", "errors"))
     missing = sorted(set(ids).difference(done))
+    blocked = sum(answer.get("blocked", 0) for answer in answers) if every else 0
     if options.as_json:
-        print_json({"ids": done, "not_found": missing, "errors": errors, "silent": silent})
+        print_json({"ids": done, "not_found": missing, "blocked": blocked, "errors": errors, "silent": silent})
     else:
         runs = sum(answer.get("runs", 0) for answer in answers)
         if len(done) > runs or not runs:
             print_line(f"{len(done) - runs} messages {result}")
         if runs:
             print_line(f"{counted(runs, 'run is', 'runs are')} {of_runs}")
+        if blocked:
+            print_line(
+                f"{counted(blocked, 'blocked run is', 'blocked runs are')} kept until matching code is deployed; "
+                f"`ringcast state drop ID` deletes one"
+            )
         for line in (*errors, *(f"{id} was not found; see `ringcast state unsent`" for id in missing)):
             print_line(line, bad=True)
         _print_silent(silent)

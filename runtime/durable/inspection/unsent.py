@@ -78,13 +78,22 @@ class Unsent:
         outboxes = [holder for holder in self._holders if holder.has_any(wanted)]
         is_retry = what == "retry sent"
         run_ids = {id for runs in self._runs.failed.values() for id in runs.dead_lettered}
+        # Taken now, because an actor's list is rebuilt when it is activated.
+        blocked = {
+            run["id"] for runs in self._runs.failed.values() for run in runs.describe_stuck() if run["is_blocked"]
+        }
         results = await asyncio.gather(*(outbox.retry_or_drop(wanted, is_retry=is_retry) for outbox in outboxes))
         resolved = {id for found, _ in results for id in found}
         if wanted is None or wanted - resolved:
             results.append(await self._enqueuing.resolve(wanted and wanted - resolved, is_retry=is_retry))
         done = [id for found, _ in results for id in found] + await orphaned.resolve(wanted, is_retry=is_retry)
         errors = [why for _, why in results if why] + orphaned.errors
-        return {"ids": done, "runs": len(run_ids.intersection(done)), "errors": errors}
+        return {
+            "ids": done,
+            "runs": len(run_ids.intersection(done)),
+            "blocked": len(blocked - set(done)),
+            "errors": errors,
+        }
 
     async def senders(self, rows: list[str]) -> list[str]:
         """Return those of some rows whose outboxes are on this node."""

@@ -43,13 +43,18 @@ class ActorWorkflows(WorkflowRunner):
         return [_describe_live(run) for run in islice(self.table, limit)]
 
     def stage_retry_or_drop(self, ids: Collection[str] | None, *, is_retry: bool) -> list[WorkflowRun]:
-        """Retry or drop the failed or blocked runs with these ids, or all, in the open transaction. Return them."""
+        """Retry or drop the failed runs with these ids, or all, in the open transaction. Return them.
+
+        A blocked run continues with the next matching deployment, so it is dropped only by its id.
+        """
         if self.is_closed:
             raise self.cell.failure("its activation has ended; try again")
         chosen = [run for run in self.table if run.stop_reason is not None and (ids is None or run.id in ids)]
         if is_retry:
             # Only a deployment helps a blocked run.
             chosen = [run for run in chosen if run.blocked_reason is None]
+        elif ids is None:
+            chosen = [run for run in chosen if run.header.error is not None]
         for run in chosen:
             if is_retry:
                 self.stage_retry(run)

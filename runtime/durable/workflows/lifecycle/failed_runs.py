@@ -56,6 +56,7 @@ class FailedRuns:
                 "target": actor_name,
                 "is_put_aside": True,
                 "is_run": True,
+                "is_blocked": run.header.error is None,
                 "tries": 1,
                 "waiting": 0,
             }

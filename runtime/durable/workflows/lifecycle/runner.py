@@ -491,7 +491,10 @@ class WorkflowRunner(TurnParticipant):
         if self._failed_runs.dead_lettered and went_idle and self._all_may_leave and not wakeups.has_true_condition():
             # The row is due only because of those runs, and this node need not activate the actor for them again.
             due = min(other_work_due, *wakeups.deadlines(), math.inf)
-            self._failed_runs.close(due)
+            # A view that came while the actor was stopping may have given it, and so its failed runs, to another node.
+            owner = cell.host.classes.owner_or_none(cell.actor_class, cell.key)
+            is_owner = cell.spawn_state is not None or owner == cell.host.node_id
+            self._failed_runs.close(due if is_owner else None)
             return due
         self._failed_runs.close(None)
         return min(other_work_due, wakeups.next_wakeup)

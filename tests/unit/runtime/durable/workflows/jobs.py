@@ -133,8 +133,8 @@ def actors(c: Cluster) -> float:
     return sum(node.stats()["actors"] for node in c.running)
 
 
-async def operate(c: Cluster, what: str) -> dict[str, Any]:
-    return await c.node(0).run(lambda node: node._parts.durable.unsent.answer(what, None))
+async def operate(c: Cluster, what: str, ids: list[str] | None = None) -> dict[str, Any]:
+    return await c.node(0).run(lambda node: node._parts.durable.unsent.answer(what, ids))
 
 
 @story

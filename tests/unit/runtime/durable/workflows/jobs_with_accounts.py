@@ -105,8 +105,8 @@ def total(c: Cluster, count: str) -> float:
     return sum(node.stats()[count] for node in c.running)
 
 
-async def operate(c: Cluster, what: str) -> dict[str, Any]:
-    return await c.node(0).run(lambda node: node._parts.durable.unsent.answer(what, None))
+async def operate(c: Cluster, what: str, ids: list[str] | None = None) -> dict[str, Any]:
+    return await c.node(0).run(lambda node: node._parts.durable.unsent.answer(what, ids))
 
 
 async def notes(c: Cluster, key: Any = "one") -> list[str] | None:

@@ -133,7 +133,7 @@ async def test_what_cannot_be_written_stops_its_own_run_alone(monkeypatch: pytes
         await c.ref(Job, "one").run(deposit)
         [listed] = (await operate(c, "unsent"))["messages"]
         assert "cannot be stored" in listed["error"]
-        assert (await operate(c, "drop sent"))["ids"] == [listed["id"]]
+        assert (await operate(c, "drop sent", [listed["id"]]))["ids"] == [listed["id"]]
 
 
 @simulated(tls=True)

@@ -270,7 +270,8 @@ async def test_a_blocked_run_keeps_its_slot_until_it_is_dropped() -> None:
         [queue] = report["run_queues"]
         assert 45 < queue.pop("oldest_wait_seconds") < c.now
         assert queue == {"name": "concurrency.Export.grouped", "limit": 1, "running": 1, "blocked": 1, "queued": 1}
-        await operate(c, "drop sent")
+        [blocked] = (await operate(c, "unsent"))["messages"]
+        await operate(c, "drop sent", [blocked["id"]])
         await asyncio.sleep(4)
         assert events == [(1, "a")]
 
