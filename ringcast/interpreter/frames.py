@@ -18,6 +18,26 @@ _FRAMES_MAX = 10_000
 _CAPTURE_FRAME = compile("frame = current_frame()", "", "exec")
 
 
+def clear_locals(error: BaseException) -> None:
+    """Free the variables of the finished frames in an exception's traceback, and in those of its causes and members."""
+    pending: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while pending:
+        current = pending.pop()
+        if current is None or id(current) in seen:
+            continue
+        seen.add(id(current))
+        for frame, _ in traceback.walk_tb(current.__traceback__):
+            # The collector tracks a frame only once it has finished. `traceback.clear_frames` would also close a
+            # suspended coroutine that has caught the exception, before Python 3.13.
+            if gc.is_tracked(frame):
+                frame.clear()
+                _ = frame.f_locals  # before 3.13, this refreshes the copy that an error reporter may have caused
+        pending += [current.__cause__, current.__context__]
+        if isinstance(current, BaseExceptionGroup):
+            pending += cast("BaseExceptionGroup[BaseException]", current).exceptions  # type: ignore[redundant-cast, unused-ignore]
+
+
 def module_of(frame: FrameType) -> str:
     """Return the name of the module whose code a frame runs."""
     return str(frame.f_globals.get("__name__"))

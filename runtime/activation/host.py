@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, RingcastError, StoreError, Unreachable
+from ringcast.interpreter.frames import clear_locals
 
 from ...actors.ref import ActorRef, display, is_spawned
 from ...actors.turn import Turn, current_turn
@@ -312,6 +313,7 @@ class Host(HostServices):
             A function that builds the same error for a message that is not in the mailbox.
         """
         self.log.error("actor could not be started", actor=cell.name, exc_info=error)
+        clear_locals(error)  # the error outlives this start, and the next one would load a model beside the first
 
         def refusal(envelope: Envelope) -> RingcastError:
             if isinstance(error, StoreError):

@@ -54,6 +54,7 @@ class TimedTurn:
             is_over = False
             return yielded
         finally:
+            thrown = None  # its traceback refers to this frame
             now = monotonic()
             self._on_loop += max(now - start - clock.nested, 0.0)
             clock.nested = outer + now - start
@@ -65,7 +66,10 @@ class TimedTurn:
 
     def throw(self, error: Any, value: Any = None, _traceback: object = None) -> Any:
         """Raise an exception in the handler."""
-        return self.send(None, error if value is None else value)
+        try:
+            return self.send(None, error if value is None else value)
+        finally:
+            del error  # its traceback refers to this frame
 
     def close(self) -> None:
         """Close the handler's coroutine."""

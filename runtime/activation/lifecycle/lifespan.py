@@ -122,7 +122,10 @@ class Lifespan:
             outcome.cancel()  # work that has not begun is then skipped
             raise
         if error is not None:
-            raise error
+            try:
+                raise error
+            finally:
+                del error, outcome  # the traceback refers to this frame
         return value
 
     def _end(self) -> None:
@@ -185,6 +188,7 @@ class Lifespan:
             self.task.uncancel()
         if not outcome.done():
             outcome.set_result((value, failure))
+        del failure, outcome  # the traceback refers to this frame
 
     def _fail_actor(self) -> None:
         """End the activation, because a task group that it holds has failed. The group's exit then raises the cause."""

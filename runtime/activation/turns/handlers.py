@@ -100,3 +100,5 @@ async def _run_with_timeout(cell: Cell, running: Any, message: Message) -> Any:
         what = f"{cell.name}.{message.name} ran for its limit of {limit} s and was cancelled; {advice}"
         place = f"cancelled after running for {limit} s on node {cell.host.node_id}"
         raise cell.error(CallTimeout, message, what, MAYBE_EXECUTED, place) from None
+    finally:
+        del yielded  # a failed future refers to this frame through its exception

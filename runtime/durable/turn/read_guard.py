@@ -131,6 +131,7 @@ class _WatchedTurn:
                 yield awaited
             except BaseException as error:  # such as a cancellation, which is passed on to the handler
                 thrown = error
+            del awaited  # a failed future would refer to this frame through its exception
 
     def stream(self, function: Any, /, *args: Any, **kwargs: Any) -> AsyncIterator[Any]:
         """Call a streaming handler, so that a change fails the stream before its next item or its end is sent."""

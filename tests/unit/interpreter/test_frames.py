@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import threading
+import weakref
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from ringcast.interpreter.frames import (
+    clear_locals,
     codes_passed_by,
     format_frames,
     frames_of_thread,
@@ -77,3 +80,24 @@ def test_the_lines_that_an_exception_has_passed_leave_out_some_modules() -> None
     [(code, line)] = lines_passed_by(raised.value, skip="json")
     assert (code.co_filename, line) == (__file__, code.co_firstlineno + 2)
     assert len(lines_passed_by(raised.value, skip="nothing")) > 1
+
+
+def test_clearing_locals_frees_finished_frames_and_lets_suspended_ones_continue() -> None:
+    alive = weakref.WeakSet[threading.Event]()
+
+    def fail() -> None:
+        local = threading.Event()
+        alive.add(local)
+        raise ValueError
+
+    def catch() -> Iterator[Any]:
+        try:
+            fail()
+        except ValueError as error:
+            yield ExceptionGroup("", [error])
+        yield "continues"
+
+    suspended = catch()
+    clear_locals(next(suspended))
+    assert not alive
+    assert next(suspended) == "continues"
