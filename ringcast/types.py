@@ -21,6 +21,7 @@ from .actors.run_operations import RunVerb
 from .actors.step_policy import RetryIf, StepKeywords
 from .actors.stored import Migrate, Stored
 from .actors.supervision import Strategy
+from .actors.task_access import ActorTasks, MapResults, TaskKeywords
 from .actors.topics import WhenFull
 from .actors.transaction_sources import AsyncpgPool, PsycopgPool, Session
 from .discovery.profile import Profile
@@ -33,7 +34,6 @@ from .runtime.jobs.current import CurrentJob
 from .runtime.jobs.definition import Job, JobDecorator
 from .runtime.tasks.api import Items, MapKeywords
 from .runtime.tasks.executor import TaskExecutor, TaskFuture
-from .runtime.tasks.options import TaskKeywords
 from .security.identity import Role
 from .security.secret import Where
 
@@ -45,6 +45,7 @@ else:
 __all__ = [
     "ActorKey",
     "ActorRef",
+    "ActorTasks",
     "Announcement",
     "AsyncClosable",
     "AsyncpgPool",
@@ -61,6 +62,7 @@ __all__ = [
     "JobDecorator",
     "KeepingTasks",
     "MapKeywords",
+    "MapResults",
     "Middleware",
     "Migrate",
     "Misfire",

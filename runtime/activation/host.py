@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, ActorStopped, CallError, RingcastError, StoreError, Unreachable
+from ringcast.interpreter.frames import clear_locals
 
 from ...actors.ref import ActorRef, display, is_spawned
 from ...actors.turn import Turn, current_turn
@@ -55,7 +56,7 @@ from .turns.streams import StreamWindow
 from .wall_clock import WallClock
 
 if TYPE_CHECKING:
-    from .interfaces import CheckpointPort, RouterPort, SharedPort, SupervisionPort
+    from .interfaces import CheckpointPort, IsolationPort, RouterPort, SharedPort, SupervisionPort
     from .placement.lease import LeaseWatch
 
 INLINE_WINDOW = 0.004
@@ -100,6 +101,7 @@ class Host(HostServices):
         self.supervision: SupervisionPort
         self.checkpoints: CheckpointPort
         self.shared: SharedPort
+        self.isolation: IsolationPort
         self.durable_cell: Callable[[Host, HostedClass, Any], Cell]
         """Creates the cell of a durable actor."""
         self.forward: Callable[[HostedClass, Any, Envelope, int], None]
@@ -312,6 +314,7 @@ class Host(HostServices):
             A function that builds the same error for a message that is not in the mailbox.
         """
         self.log.error("actor could not be started", actor=cell.name, exc_info=error)
+        clear_locals(error)  # the error outlives this start, and the next one would load a model beside the first
 
         def refusal(envelope: Envelope) -> RingcastError:
             if isinstance(error, StoreError):

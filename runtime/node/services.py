@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from ...discovery.member import View
     from ..clients.listener import ClientListener
+    from ..isolation.service import IsolationService
     from ..jobs.schedules import JobSchedules
     from ..shared.shared import Shared
     from ..tasks.service import TaskService
@@ -49,10 +50,20 @@ class Service:
 
 
 def services(
-    tasks: TaskService, client_listener: ClientListener, shared: Shared, schedules: JobSchedules
+    tasks: TaskService,
+    client_listener: ClientListener,
+    shared: Shared,
+    isolation: IsolationService,
+    schedules: JobSchedules,
 ) -> Sequence[Service]:
     """Return an instance's services. Tasks come first, so they end last: actors and clients wait for them."""
-    return _Tasks(tasks), _Clients(client_listener), _SharedObjects(shared), _Schedules(schedules)
+    return (
+        _Tasks(tasks),
+        _Clients(client_listener),
+        _SharedObjects(shared),
+        _Isolation(isolation),
+        _Schedules(schedules),
+    )
 
 
 class _Tasks(Service):
@@ -120,3 +131,19 @@ class _Schedules(Service):
 
     def view_changed(self, view: View) -> None:
         self._schedules.check_soon()
+
+
+class _Isolation(Service):
+    """The processes of isolated objects and jobs."""
+
+    def __init__(self, isolation: IsolationService) -> None:
+        self._isolation = isolation
+
+    def fenced(self) -> None:
+        self._isolation.fenced()
+
+    def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
+        return self._isolation.leave(actors)
+
+    async def stop(self, why: str) -> None:
+        await self._isolation.stop(why)
