@@ -81,7 +81,7 @@ PARENTS = "parents"
 ENDS = "ends"
 """The feature of members that stay correct when empty rows and receipts are removed from the store."""
 
-JOB_WORKERS = "jobs"
+JOB_WORKERS = "workers"
 """The feature of members that can run the plain function of a job that is sent by value."""
 
 KEY_BYTES = 32

@@ -110,7 +110,16 @@ class Skip:
         )
 
     def _has_background(self) -> bool:
-        return any(cell.has_background() for node in self._nodes() for cell in node._host.walk())
+        return any(
+            cell.has_background() or (isinstance(cell, DurableCell) and _has_running_job(cell))
+            for node in self._nodes()
+            for cell in node._host.walk()
+        )
+
+
+def _has_running_job(cell: DurableCell) -> bool:
+    """Return whether a job has a slot. While it waits for its worker process, no call of the actor shows that."""
+    return cell.runs is not None and any(run.is_job and run.status == "running" for run in cell.runs.table)
 
 
 def _has_mail(cell: DurableCell) -> bool:

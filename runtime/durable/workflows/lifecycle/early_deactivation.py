@@ -62,7 +62,9 @@ class EarlyDeactivation:
         has_queued_run = any(run.stop_reason is None for run in self._table)
         if not has_queued_run and cell.actor_class.actor.options.idle_after != DEFAULT_IDLE_AFTER:
             return  # The class has chosen how long its actors keep their caches and connections between jobs.
-        if cell.is_idle and not cell.tasks and monotonic() - cell.last_used >= self._quiet_seconds:
+        # The only task of a waiting job is that of its own execution.
+        has_tasks = bool(cell.tasks) and not any(run.is_job for run in self._table)
+        if cell.is_idle and not has_tasks and monotonic() - cell.last_used >= self._quiet_seconds:
             cell.host.retire_now(cell, "idle")
             self._queues.count_deactivation()
         else:
