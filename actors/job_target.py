@@ -25,7 +25,7 @@ class JobMessage(NamedTuple):
 
 
 class JobTarget:
-    """The base class of `Job`, which ``send`` and ``step`` accept in place of a ref's method."""
+    """The base class of `JobFunction`, which ``send`` and ``step`` accept in place of a ref's method."""
 
     def _to_send(self, ref: RefFactory, kwargs: dict[str, Any], owner: str = "") -> JobMessage:
         """Return the message that ``send`` stores. `owner` is the prefix of the caller's idempotency keys."""

@@ -48,7 +48,7 @@ from .runtime.durable.enqueue.uncommitted import SentMessage, sent_messages
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.jobs.access import JobAccess
-from .runtime.jobs.definition import Job
+from .runtime.jobs.definition import JobFunction
 from .runtime.node.node import Node
 from .runtime.simulation import Machine, Network, Observer, Process, ProcessGone, Quality, Simulation, Stalled
 from .runtime.simulation.checks.checkers import OneViewPerNumber
@@ -217,7 +217,7 @@ class ClusterNode(IndexAccess, JobAccess):
 
     def runs(
         self,
-        cls: type[DurableActor[Any]] | Job[..., object, object],
+        cls: type[DurableActor[Any]] | JobFunction[..., object, object],
         status: RunStatus | None = None,
         *,
         after: str | None = None,
@@ -374,7 +374,7 @@ class Cluster(IndexAccess, JobAccess):
 
     def runs(
         self,
-        cls: type[DurableActor[Any]] | Job[..., object, object],
+        cls: type[DurableActor[Any]] | JobFunction[..., object, object],
         status: RunStatus | None = None,
         *,
         after: str | None = None,

@@ -31,7 +31,7 @@ from .runtime.durable.enqueue.uncommitted import AsyncClosable
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.jobs.current import CurrentJob
-from .runtime.jobs.definition import Job, JobDecorator
+from .runtime.jobs.definition import JobDecorator, JobFunction
 from .runtime.tasks.api import Items, MapKeywords
 from .runtime.tasks.executor import TaskExecutor, TaskFuture
 from .security.identity import Role
@@ -58,8 +58,8 @@ __all__ = [
     "FoundRun",
     "Index",
     "Items",
-    "Job",
     "JobDecorator",
+    "JobFunction",
     "KeepingTasks",
     "MapKeywords",
     "MapResults",

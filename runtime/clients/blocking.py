@@ -40,7 +40,7 @@ from ...actors.turn import current_turn
 from ...actors.verbs import message_parts, tell
 from ...discovery.sources.dns import Dns
 from ...discovery.threads import LoopThread
-from ..jobs.definition import Job, require_job
+from ..jobs.definition import JobFunction, require_job
 from .client import Client
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -120,7 +120,7 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
         run = self._current().run(lambda client: start(bind(client), *args, **kwargs))
         return run._through(message_parts(method, "start")[0])
 
-    def enqueue(self, job: Job[P, object, R], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
+    def enqueue(self, job: JobFunction[P, object, R], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
         """Enqueue a job, and return once it is saved: ``run = shop.enqueue(export, "acme")``; see `Node.enqueue`.
 
         Give the handle's methods to `call` and `stream`, as in ``shop.call(run.result)``.
@@ -130,7 +130,7 @@ class BlockingClient(TopicAccess, QueueWriterAccess):
         message = job._to_ask(self.ref, kwargs, job._new_id(self._model._job_key_owner))
         return self.start(message.method, *args, **message.kwargs)
 
-    def job_handle(self, job: Job[..., object, R], id: str, /) -> RunHandle[R]:
+    def job_handle(self, job: JobFunction[..., object, R], id: str, /) -> RunHandle[R]:
         """Return the handle of a job by its id, for `call` and `stream`; see `Node.job_handle`."""
         return self._model.job_handle(job, id)
 

@@ -6,7 +6,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 from ...actors.job_target import RefFactory
 from ...actors.run_handle import RunHandle, start
-from .definition import Job, require_job
+from .definition import JobFunction, require_job
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -24,7 +24,7 @@ class JobAccess:
     def _job_ref(self) -> RefFactory:
         return cast("RefFactory", cast("Any", self).ref)
 
-    async def enqueue(self, job: Job[P, object, R], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
+    async def enqueue(self, job: JobFunction[P, object, R], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
         """Enqueue a function with `job`, and return once that is saved: ``run = await node.enqueue(export, "acme")``.
 
         Raises:
@@ -37,7 +37,7 @@ class JobAccess:
         message = job._to_ask(self._job_ref, kwargs, job._new_id(self._job_key_owner))
         return await start(message.method, *args, **message.kwargs)
 
-    def job_handle(self, job: Job[..., object, R], id: str, /) -> RunHandle[R]:
+    def job_handle(self, job: JobFunction[..., object, R], id: str, /) -> RunHandle[R]:
         """Return the handle of a job by its id, without checking that it exists.
 
         The id is that of an earlier handle, or what ``send`` or ``current_job().enqueue`` has returned.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 from contextvars import ContextVar
 from typing import Any, NamedTuple, ParamSpec
 
-from .definition import Job, require_job
+from .definition import JobFunction, require_job
 
 P = ParamSpec("P")
 
@@ -49,7 +49,7 @@ class CurrentJob:
         self._require_running("emit")
         self._emit(item)
 
-    def enqueue(self, job: Job[P, object, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+    def enqueue(self, job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
         """Enqueue another job if this attempt succeeds, and return its id. It is saved with this job's result.
 
         Raises:

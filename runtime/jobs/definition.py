@@ -1,4 +1,4 @@
-"""The decorator `job`, and the `Job` that it returns."""
+"""The decorator `job`, and the `JobFunction` that it returns."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ KEYED_PREFIX = "key-"
 """Begins an id that is derived from an idempotency key. Others can compute such an id, so it must grant no access."""
 
 
-class Job(JobTarget, Generic[P, Returned_co, Result_co]):
+class JobFunction(JobTarget, Generic[P, Returned_co, Result_co]):
     """A function with `job`. Calling it is an ordinary call, and ``enqueue``, ``send`` and ``step`` run it as a job.
 
     The type parameters are the function's parameters, what a call returns, and the job's result. The last two differ
@@ -58,14 +58,12 @@ class Job(JobTarget, Generic[P, Returned_co, Result_co]):
     __name__: str
     __qualname__: str
 
-    def __init__(
-        self, function: Callable[P, Returned_co], name: str, policy: StepPolicy, schedule: Cron | Every | None
-    ) -> None:
-        """Wrap a function. Use `job` instead, which also generates the class."""
+    def __init__(self, function: Callable[P, Returned_co], name: str) -> None:
+        """Wrap a function. Use `job` instead, which also sets the options and generates the class."""
         functools.update_wrapper(self, function)
         self.name = name
-        self._policy = policy
-        self._schedule = schedule
+        self._policy = StepPolicy()
+        self._schedule: Cron | Every | None = None
         self._is_async = inspect.iscoroutinefunction(function)
         self._workflow = workflow_for(function)
         # These differ in the copies that `using` makes.
@@ -155,7 +153,7 @@ class Job(JobTarget, Generic[P, Returned_co, Result_co]):
         return workflow.step(name, call, policy, ChildJobStep)
 
 
-AnyJob: TypeAlias = Job[..., Any, Any]
+AnyJob: TypeAlias = JobFunction[..., Any, Any]
 
 defined_jobs: weakref.WeakValueDictionary[str, AnyJob] = weakref.WeakValueDictionary()
 """The latest definition of each job in this process, by name."""
@@ -168,7 +166,7 @@ def is_delay(seconds: object) -> bool:
 
 def require_job(given: object, function_name: str) -> None:
     """Raise `TypeError` unless `given` is a function with `job`."""
-    if not isinstance(given, Job):
+    if not isinstance(given, JobFunction):
         if inspect.iscoroutine(given):
             given.close()
         raise TypeError(
@@ -181,18 +179,20 @@ class JobDecorator(Protocol):
     """What ``job(…)`` returns."""
 
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Job[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+    def __call__(
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
 
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Job[P, R, R]: ...
+    def __call__(self, function: Callable[P, R], /) -> JobFunction[P, R, R]: ...
 
 
 @overload
-def job(function: Callable[P, Coroutine[Any, Any, R]], /) -> Job[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+def job(function: Callable[P, Coroutine[Any, Any, R]], /) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
 
 
 @overload
-def job(function: Callable[P, R], /) -> Job[P, R, R]: ...
+def job(function: Callable[P, R], /) -> JobFunction[P, R, R]: ...
 
 
 @overload
@@ -262,8 +262,9 @@ def job(
                 f"@functools.wraps in the decorator below it"
             )
         job_name = _default_name(function) if name is None else name
-        policy = checked_policy(job_name, tries, False, timeout, backoff, retry_if)
-        defined: AnyJob = Job(function, job_name, policy, schedule)
+        defined: AnyJob = JobFunction(function, job_name)
+        defined._policy = checked_policy(job_name, tries, False, timeout, backoff, retry_if)
+        defined._schedule = schedule
         if schedule is not None and (mismatch := why_not_bound(defined._workflow, 0)):
             raise TypeError(f"the job {job_name} has a schedule, so it is called without arguments: {mismatch}")
         mark_as_workflow(defined._workflow)

@@ -50,7 +50,7 @@ from ..config import NodeConfig
 from ..durable.workflows.handles.listing import FoundRun
 from ..flow.dead_letters import DeadLetters
 from ..jobs.access import JobAccess
-from ..jobs.definition import Job
+from ..jobs.definition import JobFunction
 from ..links.authorization import Authorize
 from ..logs.setup import set_up_logs
 from ..shared.shared import Shared
@@ -493,7 +493,7 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
 
     def runs(
         self,
-        cls: type[DurableActor[Any]] | Job[..., object, object],
+        cls: type[DurableActor[Any]] | JobFunction[..., object, object],
         status: RunStatus | None = None,
         *,
         after: str | None = None,
@@ -520,7 +520,9 @@ class Node(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, PoolAc
         """
         self._require_running("runs")
         refuse_between_steps("runs()", "list them inside a step")
-        return self._parts.durable.list_runs(cls.actor_class if isinstance(cls, Job) else cls, status, after, limit)
+        return self._parts.durable.list_runs(
+            cls.actor_class if isinstance(cls, JobFunction) else cls, status, after, limit
+        )
 
     def approvals(
         self, cls: type[DurableActor[Any]], *, after: str | None = None, limit: int | None = None

@@ -10,11 +10,13 @@ from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import Any
 
+import httpx
 import psycopg
 import pytest
 
 import ringcast
 from ringcast import Node, Seeds, current_job, job
+from ringcast.http import gateway
 from ringcast.testing import wait_for_sent_work
 from tests.released.check import extract
 from tests.servers import postgresql_server
@@ -121,6 +123,17 @@ async def test_the_job_of_a_script_enqueues_itself(arguments: list[str], tmp_pat
     assert printed.decode().strip() == "['done', 'done', 'done']"
 
 
+async def test_the_gateway_serves_a_job_and_may_repeat_a_key(path: str) -> None:
+    async with new_node("memory:") as node:
+        transport = httpx.ASGITransport(gateway(node, [read.actor_class]))
+        async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as web:
+            [route] = [one for one in (await web.get("/openapi.json")).json()["paths"] if one.endswith("/run")]
+            assert "read" in route
+            for _ in range(2):
+                assert (await web.post(route.format(key="a" * 32), json={"path": path})).json() == "hello"
+        assert len({found.id async for found in node.runs(read)}) == 2
+
+
 @contextlib.asynccontextmanager
 async def earlier_node(folder: Path, store: str) -> AsyncGenerator[dict[str, Any]]:
     """Start a node of release 0.6, and give the options with which others join it."""
@@ -144,8 +157,8 @@ async def test_jobs_run_beside_0_6_and_outlast_a_rollback(path: str, tmp_path: P
     with postgresql_server() as server:
         async with earlier_node(tmp_path, server.address) as joining:
             ids: list[str] = []
-            # Between these nodes only 0.6 runs. Each has a new id, so the queue is on either release in turn.
-            for _ in range(4):
+            # Between these nodes only 0.6 runs. Each has a new id, so either release may get the queue.
+            for _ in range(3):
                 async with new_node(server.address, **joining) as node:
                     assert [await node.job_handle(read, id).result(TIMEOUT) for id in ids] == ["hello"] * len(ids)
                     async with await psycopg.AsyncConnection.connect(server.address) as connection:

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import DurableActor, Node, NodeConfig, NotAllowed, Seeds, handler, start
+from ringcast import DurableActor, Node, NodeConfig, NotAllowed, Seeds, handler, job, start
 from ringcast.runtime.transport import rpc
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private
@@ -66,6 +66,11 @@ class Report(DurableActor[bool], name="jobs.Report"):
 
     async def allow(self) -> None:
         self.state = True
+
+
+@job(name="jobs.nothing")
+async def nothing() -> None:
+    pass
 
 
 def new_node(store: str, **options: Any) -> Node:
@@ -134,6 +139,7 @@ async def test_a_limited_node_refuses_such_a_handler(tmp_path: Path) -> None:
         write_private(tmp_path / "edge", credential.render())
         joining = {"cluster": full.cluster, "discovery": [Seeds([full.address])], "bootstrap": "join"}
         async with new_node(store, secret=tmp_path / "edge", **joining) as limited:
+            assert [member.hosts for member in limited.members if member.id == limited.id] == [{"jobs.Report"}]
             with pytest.raises(NotAllowed, match="limited credential"):
                 await start(limited.ref(Report, 1).build, 1)
             for request in (

@@ -39,7 +39,7 @@ def _first_argument(sent: OutboundMessage | bytes) -> Any:
 def probes() -> Generator[None]:
     queue_again, refuse, read_rows = vars(recovery)["queue_again"], PeerLink.refuse, MemoryStore.read_rows
 
-    def note_repetition(call: OutstandingCall, *, is_ahead: bool, interrupted_on: str | None = None) -> None:
+    def note_repetition(call: OutstandingCall, *, is_ahead: bool, interrupted_on: Any) -> None:
         if call.message.name in _REPEATED and (sent := call.outbound) is not None:
             party = record.cluster.here()
             recorded = record.calls.get(_first_argument(sent))

@@ -19,7 +19,10 @@ def slots() -> Iterator[Violation]:
 
 def follow_ups() -> Iterator[Violation]:
     for job in record.function_jobs.values():
-        if (job.is_ok or job.follow_ups) and list(job.follow_ups.values()) != [job.failures + 1]:
+        is_wrong = list(job.follow_ups.values()) not in ([], [job.failures + 1])
+        # As for a workflow's sleep, a wait that has begun while the date was ahead lasts that much longer.
+        is_misdated = max(record.date_steps(job.sent, record.now), default=0) > 0
+        if is_wrong or (job.is_owed and not is_misdated):
             yield Violation("job-follow-up", job)
 
 

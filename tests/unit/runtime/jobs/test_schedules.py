@@ -19,7 +19,7 @@ from .functions import forget_attempts as forget_attempts
 seconds = 0
 
 
-@job(name="jobs.nightly", schedule=Cron("0 3 * * *"))
+@job(name="jobs.nightly", schedule=Cron("30 3 * * *"))
 def nightly() -> None:
     begin(time.gmtime(time.time()).tm_hour)
     time.sleep(seconds)
@@ -43,7 +43,7 @@ async def test_a_schedule_runs_once_in_the_cluster_and_follows_the_code(monkeypa
     async with cluster(2) as c:
         assert await hours_in_two_days(c) == [3, 3]
         assert (await check(c.sim.store)).problems == []
-        monkeypatch.setattr(nightly, "_schedule", Cron("0 5 * * *"))
+        monkeypatch.setattr(nightly, "_schedule", Cron("30 5 * * *"))
         await roll_out(c)
         assert await hours_in_two_days(c) == [5, 5]
         monkeypatch.setattr(nightly, "_schedule", None)
