@@ -305,11 +305,15 @@ class IsolatedObject(Isolated[Any]):
         if self._cause is not None:
             return self._cause()
         method = None if self.running is None else self.running.name
+        if self._state == "closed" and self.process.is_killed:
+            what = f"{self._description} was killed, because it had not finished {CLOSE_SECONDS:g} s after its closing"
+            return WorkerLost(what, actor=self._cell.name, method=method, node=self._host.node_id)
         return self.process.loss(f"{self.name} in {self._cell.name}", self._cell.name, method)
 
     def _refusal(self, name: str) -> WorkerLost:
         """Return the error for a call that has not begun, and never will."""
-        has_failed = self._cause is not None or self._state == "lost"
+        was_killed = self.process.is_killed and self.process.gone.done()
+        has_failed = self._cause is not None or self._state == "lost" or was_killed
         why = self._error().args[0] if has_failed else f"{self._description} was closed"
         what = f"{name} was not called: {why}"
         return WorkerLost(what, certainty=NOT_SENT, actor=self._cell.name, method=name, node=self._host.node_id)

@@ -41,6 +41,8 @@ from ringcast.runtime.durable.workflows.lifecycle.run_slots import RunSlots
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
 from ringcast.runtime.durable.workflows.run_queue.rules import QueueLimits, QueueUpdate
 from ringcast.runtime.flow.overload import Line
+from ringcast.runtime.isolation.isolated_object import IsolatedObject
+from ringcast.runtime.isolation.links import ProcessLinks
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.runtime.supervision.watches.backups import WatchBackups
@@ -605,6 +607,20 @@ async def submitted_twice(real: Method, *args: Any) -> Any:
 async def result_is_lost(real: Method, *args: Any) -> None:
     await real(*args)
     raise Unreachable("planted")
+
+
+# ---- isolated objects ----------------------------------------------------------------------------------------
+
+
+@bug("isolated-result", "isolate cancel", around(IsolatedObject, "_finish_cancelled_call"))
+async def reply_of_a_cancelled_call_stays_unread(_: Method, isolated: Any) -> None:
+    isolated._cancel_timer()
+    isolated._lock.release()
+
+
+@bug("isolated-overlap", "isolate join leave", around(ProcessLinks, "add"))
+def process_is_not_linked(*_: object) -> None:
+    pass
 
 
 # ---- the application's transactions --------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from ringcast.runtime.transport import frames
 from ringcast.runtime.transport.turn_effects import outline
 from ringcast.testing import ClusterNode
 
-from .record import record
+from .record import IsolatedProcess, record
 from .workload.ballast import is_ballast
 
 _REPEATED = ("work", "work_until_cancelled", "read")
@@ -68,3 +68,12 @@ async def json_of_states(node: Node, cls: type[Actor], keys: Iterable[str]) -> l
     store = node._parts.store
     rows = await store.index_store().read_rows([store.row_of(actor_type(cls), key) for key in keys], JSON_ITEM)
     return [[json.loads(line) for line in row.item.splitlines()] for row in rows if row.item]
+
+
+def watch_isolated(handle: Any, process: IsolatedProcess) -> None:
+    """Record when the process of an isolated object ends. A simulated one has no pid to watch."""
+
+    def on_ended(_: object) -> None:
+        process.ended = record.now
+
+    handle.process.worker.ended.add_done_callback(on_ended)

@@ -228,6 +228,24 @@ class Entry(Operation):
 
 
 @dataclass(eq=False, kw_only=True)
+class Scan(Operation):
+    """A call of an isolated object, whose result is its id."""
+
+    seconds: float
+    result: int | None = None
+
+
+@dataclass(eq=False)
+class IsolatedProcess:
+    """The life of an isolated object's process. `process` is that of its node."""
+
+    key: int
+    process: str
+    began: float
+    ended: float | None = None
+
+
+@dataclass(eq=False, kw_only=True)
 class Computation(Operation):
     """A task, whose result is its id."""
 
@@ -517,6 +535,8 @@ class Record:
         self.listeners: list[Listener] = []
         self.ticks_sent: defaultdict[str, list[float]] = defaultdict(list)
         """By publisher: when each of its messages was published on the topic that keeps nothing."""
+        self.scans: dict[int, Scan] = {}
+        self.isolated: list[IsolatedProcess] = []
         self.computations: dict[int, Computation] = {}
 
         self.transfers: dict[int, Transfer] = {}

@@ -28,6 +28,7 @@ from .workload import (
     echoes,
     ends,
     enqueued,
+    isolated,
     job_functions,
     jobs,
     long_work,
@@ -94,6 +95,7 @@ def _hosts() -> list[str]:
     hosts = [*HOSTS, checkpoints.__name__] if "checkpoints" in record.on else HOSTS
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
+    hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
     hosts = [*hosts, job_functions.__name__] if "functions" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 

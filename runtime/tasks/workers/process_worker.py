@@ -29,7 +29,9 @@ from .worker_main import (
     framed,
 )
 
-_BELOW_THE_TASK = re.compile(r"\n(?:.*tasks[/\\]workers[/\\]worker_main\.py|Extension modules:)")
+_BELOW_THE_TASK = re.compile(
+    r"\n(?:.*runtime[/\\](?:tasks[/\\]workers[/\\]worker_main|isolation[/\\]requests)\.py|Extension modules:)"
+)
 """Where the task's own frames end in the traceback of a crash."""
 
 

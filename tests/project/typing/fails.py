@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Literal
 
 from ringcast import (
@@ -187,3 +188,30 @@ async def jobs(node: Node, blocking: BlockingClient) -> int:
     if (running := current_job()) is not None:
         running.enqueue(export, 1)  # error: and from a job
     return await node.job_handle(export, "id").result()  # error: a job's result
+
+
+class Lens:
+    def __init__(self, port: str) -> None:
+        self.port = port
+
+    def read(self, *, exposure: int) -> bytes:
+        return bytes(exposure)
+
+    def frames(self, count: int) -> Iterator[bytes]:
+        yield bytes(count)
+
+
+def port_of(lens: Lens) -> str:
+    return lens.port
+
+
+class Photographer(Actor):
+    async def work(self) -> int:
+        await self.context.isolate(Lens, 1)  # error: a factory's argument
+        await self.context.isolate(Lens)  # error: a missing one
+        lens = await self.context.isolate(Lens, "usb")
+        await lens.call(Lens.read, exposure="long")  # error: an isolated call's argument
+        await lens.call(bytes.upper)  # error: a method of another class
+        lens.stream(Lens.frames)  # error: a stream's missing argument
+        await self.context.tasks().submit(port_of, 1)  # error: a task's argument
+        return await lens.call(port_of)  # error: an isolated call's result

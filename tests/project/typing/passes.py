@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import enum
 import uuid
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from functools import partial
 from typing import Generic, Literal, TypeVar, assert_type
 
 from psycopg import AsyncConnection
@@ -27,6 +28,7 @@ from ringcast import (
     Every,
     Fatal,
     Identity,
+    Isolated,
     Labels,
     Local,
     Member,
@@ -305,3 +307,31 @@ async def jobs(node: Node, client: Client, blocking: BlockingClient, context: Co
     assert_type(await context.step("notify", notify, 1), bool)
     await context.send(export, "acme")
     node.runs(export, "failed")
+
+
+class Lens:
+    def __init__(self, port: str) -> None:
+        self.port = port
+
+    def read(self, *, exposure: int) -> bytes:
+        return bytes(exposure)
+
+    def frames(self, count: int) -> Iterator[bytes]:
+        yield bytes(count)
+
+
+def port_of(lens: Lens) -> str:
+    return lens.port
+
+
+class Photographer(Actor):
+    async def work(self) -> None:
+        lens = await self.context.isolate(Lens, "usb", call_timeout=5, env={"GPU": "0"})
+        assert_type(lens, Isolated[Lens])
+        assert_type(await self.context.isolate(partial(Lens, port="usb")), Isolated[Lens])
+        assert_type(await lens.call(Lens.read, exposure=10), bytes)
+        assert_type(await lens.call(port_of), str)
+        async for frame in lens.stream(Lens.frames, 3):
+            assert_type(frame, bytes)
+        assert_type(await self.context.tasks(slots=2).submit(port_of, Lens("usb")), str)
+        assert_type(await self.context.tasks().map(port_of, [Lens("usb")]), list[str])

@@ -13,6 +13,7 @@ from . import (
     cluster,
     ends,
     enqueued,
+    isolated,
     jobs,
     runs,
     shared,
@@ -44,6 +45,7 @@ def at_rest() -> Iterator[Violation]:
         surges,
         shared,
         tasks,
+        isolated,
         traces,
     ):
         for check in part.CHECKS:

@@ -17,8 +17,9 @@ LEAVE = 25.0
 
 SEARCHES_PER_ERASURE = 2
 
-PLANNED = re.compile("Planned|too many restarts|GeneratorExit")
+PLANNED = re.compile("Planned|too many restarts|GeneratorExit|hang_as_planned ran for longer")
 OF_THE_STORE = re.compile("StoreError|StaleActivation|VersionConflict")
+CUT_OFF = re.compile(r"process of Sensor .* was stopped: node \w+ (has lost its lease|was declared lost)")
 TIMED_OUT = re.compile("on_stop failed .*/extra.* exc_info='TimeoutError'")
 
 
@@ -70,6 +71,8 @@ def errors() -> Iterator[Violation]:
             continue
         text = str(entry)
         if TIMED_OUT.search(text) and _was_frozen_throughout(entry.machine, entry.now):
+            continue
+        if CUT_OFF.search(text) and record.was_harsh:
             continue
         if not PLANNED.search(text) and not (may_fail_to_save and OF_THE_STORE.search(text)):
             yield Violation(f"error-logged:{entry.event[:40].replace(' ', '-')}", text)

@@ -93,6 +93,9 @@ PROMISES = {
     "fence": "Each holder's fence is higher than every earlier one.",
     "lock-lost": "A holder loses its lock only with its node's lease.",
     "over-the-limit": "A limiter never allows more than its limit in any period.",
+    # isolated objects
+    "isolated-result": "An isolated call gets its own result, even behind a cancelled one, unless its process is lost.",
+    "isolated-overlap": "The process of an isolated object is gone before its actor starts again.",
     # tasks
     "task-result": "A task's result comes from its function, and a map's results are in order.",
     "task-twice": "A task runs again only if a node is lost or leaves, and never with retries=0.",

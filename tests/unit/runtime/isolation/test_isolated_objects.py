@@ -19,11 +19,14 @@ from ringcast import (
     ActorStopped,
     CallError,
     CallTimeout,
+    ChildSpec,
     CodecError,
     ConfigError,
     DurableActor,
+    Labels,
     Node,
     NodeConfig,
+    Supervisor,
     WorkerLost,
     handler,
     props,
@@ -31,6 +34,7 @@ from ringcast import (
 )
 from ringcast.testing import ClusterNode, cluster, simulated
 from tests.unit.runtime.isolation.devices import Device, Driver, device_on, until
+from tests.unit.runtime.reports.office import why
 
 
 def processes_of(member: ClusterNode) -> list[Any]:
@@ -297,3 +301,32 @@ async def test_an_actor_submits_tasks_without_a_node(device: Device) -> None:
         await device.context.tasks(timeout=1).submit(slow_driver)
     with pytest.raises(ConfigError, match="slots"):
         device.context.tasks(slots=0)
+
+
+class Studio(Supervisor):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Camera), name="camera", on=Labels(camera="yes"))]
+
+
+@pytest.mark.parametrize("seconds", [4.2, 20])
+@pytest.mark.parametrize("split_brain", ["majority", "continue"])
+@simulated
+async def test_a_pinned_driver_returns_by_itself_after_a_partition(split_brain: str, seconds: float) -> None:
+    async with cluster(1, split_brain=split_brain) as c:
+        pinned = await c.add(labels={"camera": "yes"})
+        for member in c.nodes:
+            await (await (await member.supervise(Studio)).child("camera")).expose(0)
+        await c.partition([0], [1])
+        await asyncio.sleep(seconds)
+        await c.heal()
+        await asyncio.sleep(15)
+        assert len(processes_of(pinned)) == 1
+
+
+@simulated
+async def test_why_shows_the_running_call() -> None:
+    async with cluster(1) as c:
+        await tell(c.ref(Camera, 1).expose, 3)
+        await asyncio.sleep(2)
+        found = await why(c.node(0), "Camera 1")
+        assert ["process", "Driver, pid 0, running Driver.note for 2.0 s"] in found["lines"]

@@ -35,6 +35,8 @@ async def test_an_object_lives_in_one_process_until_after_on_stop(node: Node, tm
     driver = device.driver = await device.context.isolate(Driver, tmp_path / "log")
     pid = await driver.call(Driver.pid)
     assert pid != os.getpid()
+    (process,) = node._parts.isolation._links._cells
+    assert (process.process.worker.resident_bytes() or 0) > 1_000_000
     assert await driver.call(lambda _: threading.current_thread() is threading.main_thread())
     assert [number async for number in driver.stream(Driver.count, 2)] == [0, 1]
 
