@@ -12,6 +12,7 @@ COMMANDS = {
     "calls": "calls.command",
     "durable": "durable.command",
     "jobs": "jobs.command",
+    "isolation": "isolation",
     "state": "state",
     "peers": "calls.peers",
     "counts": "calls.counts",
