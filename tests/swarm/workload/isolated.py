@@ -36,10 +36,11 @@ class Scanner(Actor, name="swarm.Scanner", idle_after=2.0):
         record.isolated.append(process)
         watch_isolated(self.sensor, process)
 
-    @handler(read_only=True)
+    @handler(read_only=True, cancellable=True)
     async def scan(self, id: int) -> int:
         return await self.sensor.call(Sensor.scan, id)
 
+    @handler(cancellable=True)
     async def first_line(self, id: int) -> int:
         return await anext(self.sensor.stream(Sensor.lines, id))
 
