@@ -80,6 +80,7 @@ class Decoder:
         failure: Why part of the last frame could not be decoded, or None. An unknown class must not break the link, so
             the hooks of `unpacker` substitute None for the value and record the error here. Call `take_failure` after
             reading each frame and before using it. `unpack` raises the error instead.
+        keeps_undecoded: Whether they substitute an `Undecoded` instead of None, so that the frame can be forwarded.
     """
 
     # Slots keep a codec's dict below 30 attributes, above which CPython looks up attributes and methods slowly.
@@ -106,6 +107,7 @@ class Decoder:
         "_unchecked_bytes",
         "_undecoded",
         "failure",
+        "keeps_undecoded",
     )
 
     def __init__(
@@ -113,6 +115,7 @@ class Decoder:
     ) -> None:
         """See `Codec`."""
         self.failure: CodecError | None = None
+        self.keeps_undecoded = False
         self._allow_pickle = allow_pickle
         self._ref_from_wire = ref_from_wire
         self._actor_type = actor_type
@@ -365,7 +368,7 @@ class Decoder:
     def _decode(self, code: int, data: bytes) -> object:
         """Decode an extension. On error, return None and record the error in `failure`."""
         if self.failure is not None:
-            return None
+            return None if self._decode_depth else self._or_undecoded(None, code, data)
         depth = self._decode_depth
         size = len(data)
         remembered = self._decoded.get(code)
@@ -392,7 +395,7 @@ class Decoder:
                 self.admit(data)
                 parts = self._unpack_at(depth, data)
             if self.failure is not None:
-                return None if depth else self._decode_again(code, data)
+                return None if depth else self._or_undecoded(self._decode_again(code, data), code, data)
             if type(parts) not in PARTS[code]:
                 raise CodecError(
                     f"a value of extension {_code_name(code)} has a payload of the wrong type, {type(parts).__name__}"
@@ -403,10 +406,20 @@ class Decoder:
             return value
         except Exception as error:
             value = self._failed(code, parts, error)
-            return self._decode_again(code, data) if code == Code.COLUMNS and parts and not depth else value
+            if depth:
+                return value
+            if code == Code.COLUMNS and parts:
+                value = self._decode_again(code, data)
+            return self._or_undecoded(value, code, data)
         finally:
             self._decode_depth = depth
             self._nested_left = allowed
+
+    def _or_undecoded(self, value: object, code: int, data: bytes) -> object:
+        """Return the value of an outermost extension, or its bytes if the frame has failed and `keeps_undecoded`."""
+        if self.failure is not None and self.keeps_undecoded:
+            return Undecoded(code, data, "")
+        return value
 
     def _remembered(self, code: int, data: bytes) -> object:
         return self._decoded[code][data]()
