@@ -278,8 +278,11 @@ class _ResultWaiter:
 
     Attributes:
         peer: The node of the stream's reader.
+        is_handle: Tells `WaitingCallers` that this caller finds its run again after a move.
         outcome: None at first, and then ``(result, None)`` or ``(None, exception)``.
     """
+
+    is_handle = True
 
     def __init__(self, stream: ReplyTarget, wake: Callable[[], None]) -> None:
         self.peer = stream.peer

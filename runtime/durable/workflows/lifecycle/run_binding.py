@@ -95,18 +95,14 @@ class RunBinding:
             return True
         # A caller without an idempotency key could not find its run again at the next activation. So a graceful end,
         # such as a move, lets that run continue, as it would let any other call finish.
-        return life.is_graceful and self._has_caller_without_key
-
-    @property
-    def _has_caller_without_key(self) -> bool:
-        return self._run.header.key is None and self._runner.callers.has_any(self._run)
+        return life.is_graceful and self._runner.callers.would_lose_run(self._run)
 
     def allow_move(self, turn: int) -> None:
         """Let a move that waits for the step with this turn number happen now, before the run takes its next step."""
         cell = self._runner.cell
         lingering = cell.host.lingering
         # A run with such a caller would continue in the retiring actor, which would meanwhile answer nobody.
-        if lingering and not self._has_caller_without_key:
+        if lingering and not self._runner.callers.would_lose_run(self._run):
             lingering.step_saved(cell, turn)
 
     # ---- the history ----

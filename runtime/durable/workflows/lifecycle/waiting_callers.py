@@ -90,6 +90,15 @@ class WaitingCallers:
         """Return whether any caller may still be waiting for a run, even one that is disconnected just now."""
         return any(map(self._is_waiting, run.callers))
 
+    def would_lose_run(self, run: WorkflowRun) -> bool:
+        """Return whether a caller waits who could not find the run again, if this activation ended."""
+        if run.header.key is not None:
+            return False
+        if not self._cell.host.supervision.has_successors():
+            return self.has_any(run)
+        # A handle has the run's id, and asks the next owner.
+        return any(not getattr(ask.reply_to, "is_handle", False) for ask in self.waiting(run))
+
     def would_hear(self, run: WorkflowRun) -> bool:
         """Return whether an answer would reach somebody now: a caller waits for the run, and its connection is up."""
         for envelope in self.waiting(run):
