@@ -186,6 +186,134 @@ async def test_a_rolling_deployment_fails_no_request_and_books_each_order_once(p
     assert repeated.status_code == 409
 
 
+REPORTS = """
+import asyncio
+from dataclasses import dataclass
+
+from ringcast import RunHandle, start, tell, using
+
+
+async def call_model(name: str, seconds: float) -> None:
+    with open("starts.log", "a") as log:
+        print(name, file=log)
+    await asyncio.sleep(seconds)
+
+
+class Report(DurableActor[int], name="shop.Report"):
+    @handler(resumable=True)
+    async def write(self, seconds: float) -> None:
+        for part in ("draft", "review"):
+            await self.context.step(part, call_model, f"{self.context.key} {part}", seconds)
+
+    async def total(self) -> int:
+        return self.state
+
+    # Further handlers
+
+
+@app.put("/reports/{number}")
+async def write_report(number: int, seconds: float) -> None:
+    await start(using(node.ref(Report, number), idempotency_key="run").write, seconds)
+
+
+@app.get("/reports/{number}")
+async def report_status(number: int) -> str:
+    return await RunHandle(node.ref(Report, number).write, "run").status()
+
+
+"""
+
+RATINGS = """
+    async def rate(self, rating: "Rating", bonus: tuple[int, ...]) -> None:
+        self.state += rating.stars + sum(bonus)
+
+    async def stars(self) -> int:
+        return self.state
+
+    @handler(read_only=True)
+    async def history(self) -> AsyncIterator[int]:
+        yield self.state + 1
+
+
+@dataclass
+class Rating:
+    stars: int
+
+
+@app.put("/ratings")
+async def rate_reports() -> list[object]:
+    async def read_history() -> list[int]:
+        return [stars async for stars in node.ref(Report, 4).history()]
+
+    await tell(node.ref(Report, 0).rate, Rating(4), (1,))
+    async with sessions.begin() as session:
+        await node.send(session, node.ref(Report, 1).rate, Rating(4), (1,))
+    return await asyncio.gather(node.ref(Report, 2).rate(Rating(4), (1,)), node.ref(Report, 3).stars(), read_history())
+
+
+@app.get("/ratings/{number}")
+async def stars(number: int) -> int:
+    return await node.ref(Report, number).total()
+"""
+
+
+async def test_a_rolling_deployment_starts_no_step_twice(platform: Platform, tmp_path: Path) -> None:
+    command = json.loads(block_with("CMD [").rpartition("CMD ")[2])
+    platform.release("if __name__", REPORTS + "if __name__")
+    old = await asyncio.gather(platform.serve(command, "/ready"), platform.serve(command, "/ready"))
+    replicas = list(old)
+    reports: list[int] = []
+    is_deployed = False
+
+    async def request_reports() -> None:
+        while not is_deployed:
+            number = len(reports)
+            response = await platform.http.put(f"{replicas[number % len(replicas)].url}/reports/{number}?seconds=10")
+            assert response.status_code == 200, response.text
+            reports.append(number)
+            await asyncio.sleep(0.25)
+
+    async def wait_for_more_reports() -> None:
+        """Wait for at least four seconds of traffic, which is longer than a join waits for a plain call."""
+        wanted = len(reports) + 16
+        while len(reports) < wanted:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(request_reports())
+        await wait_for_more_reports()
+        for replica in old:
+            replicas.append(await platform.serve(command, "/ready"))
+            replicas.remove(replica)
+            await wait_for_more_reports()
+            replica.process.terminate()
+            assert await replica.process.wait() in (0, -signal.SIGTERM)
+        is_deployed = True
+
+    for number in reports:
+        await platform.until(f"{replicas[0].url}/reports/{number}", '"done"')
+    starts = (tmp_path / "starts.log").read_text().splitlines()
+    assert sorted(starts) == sorted(f"{number} {part}" for number in reports for part in ("draft", "review"))
+
+
+async def test_a_call_that_needs_the_new_release_does_not_wait_for_a_step(platform: Platform, tmp_path: Path) -> None:
+    command = json.loads(block_with("CMD [").rpartition("CMD ")[2])
+    platform.environment["RINGCAST_CONFIG"] = "drain_timeout=3600"
+    platform.release("if __name__", REPORTS + "if __name__")
+    old = await platform.serve(command, "/ready")
+    for number in range(6):
+        assert (await platform.http.put(f"{old.url}/reports/{number}?seconds=3600")).status_code == 200
+    platform.release("    # Further handlers", RATINGS)
+    new = await platform.serve(command, "/ready")
+
+    # A tell, a sent message, two asks and a stream. The old replica does not know the class `Rating` either.
+    assert (await platform.http.put(f"{new.url}/ratings")).json() == [None, 0, [1]]
+    for number in range(3):
+        await platform.until(f"{new.url}/ratings/{number}", "5")
+    # Nobody has needed the last report, so its step continues on the old replica.
+    assert (tmp_path / "starts.log").read_text().count("5 draft") == 1
+
+
 async def test_web_processes_reach_one_worker_through_the_database_also_while_it_is_away(platform: Platform) -> None:
     procfile = dict(line.split(": ", 1) for line in block_with("worker: ").splitlines())
     health = f"127.0.0.1:{servers.free_port()}"

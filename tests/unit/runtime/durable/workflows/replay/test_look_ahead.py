@@ -164,3 +164,21 @@ async def test_a_rollback_is_blocked_some_steps_after_the_patch(how: str) -> Non
             await trip._wait("end")
 
     assert await outcome_of(first, second) == (["blocked"], [])
+
+
+@simulated()
+async def test_a_step_may_be_added_before_steps_with_computed_names() -> None:
+    async def pack(trip: Trip) -> None:
+        for item in ("book", "pen"):
+            await trip._do(f"pack {item}")
+        await trip._wait("end")
+
+    async def first(trip: Trip) -> None:
+        await trip.context.patched("provider")
+        await pack(trip)
+
+    async def second(trip: Trip) -> None:
+        if await is_accepted(trip, "identity"):
+            await pack(trip)
+
+    assert await outcome_of(first, second) == (["waiting"], ["other"])

@@ -136,3 +136,19 @@ async def test_steps_work_again_after_a_second_cancellation_that_no_loop_has_swa
     async with cluster(1, hosts=[MODULE], replay=True) as c:
         run = await cancel(c, 2)
         assert (await run.status(), acts) == ("done", ["work", "clean up"])
+
+
+@simulated()
+async def test_a_loop_that_gives_up_with_its_own_error_is_compensated() -> None:
+    async def script(trip: Trip) -> None:
+        try:
+            await retry(trip, pause=10, form="timer")
+            raise RuntimeError("no attempt has succeeded")
+        except RuntimeError:
+            await trip._do("refund")
+            raise
+
+    use(script)
+    async with cluster(1, hosts=[MODULE], replay=True) as c:
+        await cancel(c, 2)
+        assert acts == ["send 0", "refund"]
