@@ -461,7 +461,12 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         """In a workflow, return whether this run takes a changed piece of code: ``if await patched("receipt"): …``.
 
         It is False if the run had already started a later step under code without this call, and otherwise True. The
-        answer is recorded under `name`. The call may be removed again once no run is left that needs the old code.
+        answer is recorded under `name`.
+
+        Remove the old branch once no run needs it. Keep the bare call until the runs that took the patch have ended:
+        without it, a later change to their steps or waits can look like a rollback, which blocks them.
+
+        Only ``strict=True`` ensures that a rollback does not run both the old and the new step.
 
         Raises:
             RuntimeError: If called outside a workflow, inside a step, or twice with one name.
