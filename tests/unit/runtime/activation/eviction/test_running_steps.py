@@ -50,7 +50,7 @@ class Task(DurableActor[None], name="running_steps.Task"):
 
     @handler(resumable=True)
     async def parent(self) -> None:
-        await self.context.step("child", self.context.ref(Task, "child").plain, [6], timeout=600)
+        await self.context.step("child", self.context.ref(Task, "child").plain, [6.0], None, timeout=600)
 
     async def call(self, seconds: float) -> None:
         await work(self.context.node_id, seconds)

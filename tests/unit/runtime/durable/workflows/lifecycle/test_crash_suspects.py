@@ -11,6 +11,10 @@ from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, use
 
 
+async def endless_step(trip: Trip) -> None:
+    await trip._do(str(trip.context.key), 9999)
+
+
 async def start_suspects(c: Cluster, count: int) -> None:
     """Start a run on each of `count` actors, and crash their node three times."""
     for key in range(count):
@@ -53,7 +57,7 @@ async def test_only_the_run_that_crashes_its_node_fails(actors: int, crashes_aft
 @pytest.mark.parametrize(("count", "limit"), [(2, 45), pytest.param(20, 320, marks=pytest.mark.slow)])
 @simulated
 async def test_suspects_whose_steps_never_end_alone_are_all_resumed(count: int, limit: float) -> None:
-    use(lambda trip: trip._do("wait for the others", 9999))
+    use(endless_step)
     async with cluster(1, hosts=[MODULE]) as c:
         await start_suspects(c, count)
         await asyncio.sleep(20)
@@ -65,7 +69,7 @@ async def test_suspects_whose_steps_never_end_alone_are_all_resumed(count: int, 
 @pytest.mark.parametrize("force", [False, True])
 @simulated
 async def test_a_suspect_can_be_cancelled_while_it_waits(force: bool) -> None:
-    use(lambda trip: trip._do(str(trip.context.key), 9999))
+    use(endless_step)
     async with cluster(1, hosts=[MODULE]) as c:
         await start_suspects(c, 2)
         await asyncio.sleep(10)
