@@ -115,7 +115,7 @@ class _RecordForm:
         fields = self.kind.fields_in(content)
         return {name: it for name, it in fields.items() if name not in names and not self._is_cached(name)}
 
-    def loaded(self, content: Any) -> Any:
+    def loaded(self, content: Any, *, can_migrate: bool = True) -> Any:
         """Rebuild a record of the current schema."""
         if not self.kind.is_content(content):
             raise CodecError(f"the stored state is not a record like {self.name}, but {content!r:.100}")
@@ -125,7 +125,7 @@ class _RecordForm:
         if (unknown := self.unknown_in(content)) and (
             missing := self.kind.missing_in(content) + [one for one in self._defaults if one not in fields]
         ):
-            raise Doubt(None, self.name, min(unknown), missing[0]).error()
+            raise Doubt(None, self.name, min(unknown), missing[0]).error(can_migrate=can_migrate)
         state = self.kind.restore(content)
         if unknown:
             carry(state, unknown)
@@ -173,9 +173,11 @@ class StateForm:
         stores_cached_values: Whether a state's own cached values are stored, as those of the records in it are.
     """
 
-    def __init__(self, kind: Any, schema: int) -> None:
+    def __init__(self, kind: Any, schema: int, *, can_migrate: bool = True) -> None:
         """Inspect the state type `kind`, as in ``DurableActor[kind]``, whose current version is `schema`."""
         self.schema = schema
+        self._can_migrate = can_migrate
+        """Whether the error about a renamed field may advise `migrate`, which a checkpoint does not have."""
         self._name = getattr(kind, "__qualname__", str(kind))
         self._own = _form_of(kind)
         self.is_by_fields = self._own is not None
@@ -266,7 +268,9 @@ class StateForm:
 
     def _loaded(self, content: Any, name: str | None) -> Any:
         if self._own is not None:
-            return content if type(content) is self._own.cls else (self._named(name) or self._own).loaded(content)
+            if type(content) is self._own.cls:
+                return content
+            return (self._named(name) or self._own).loaded(content, can_migrate=self._can_migrate)
         if content.__class__ is not dict or not self._forms:
             return content
         if form := self._named(name):
