@@ -14,6 +14,8 @@ import socket
 import ssl
 from typing import cast
 
+from ringcast.system import host_names
+
 from .tunnel import Tunnel
 
 __all__ = ["accepted", "dialled"]
@@ -94,7 +96,7 @@ async def dialled(
     """
     inside = _StreamProtocol(_Reader())
     protocol = inside if context is None else Tunnel(context, inside, prologue=prologue)
-    raw, _ = await asyncio.get_running_loop().create_connection(lambda: protocol, host, port)
+    raw, _ = await host_names.create_connection(lambda: protocol, host, port)
     reader, writer = await inside.streams(raw)
     if context is None:
         writer.write(prologue)

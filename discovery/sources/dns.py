@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
+from ringcast.system import host_names
 
 from ..address import join_address
 from .source import Announcement
@@ -63,12 +64,11 @@ class Dns:
             self._task = None
 
     async def _look_up(self, found: Callable[[str], None], gone: Callable[[str], None]) -> None:
-        loop = asyncio.get_running_loop()
         shown: set[str] = set()
         is_warned = False
         while True:
             try:
-                answers = await loop.getaddrinfo(self._name, self._port)
+                answers = await host_names.resolve(self._name, self._port)
                 addresses = {join_address(str(answer[4][0]), self._port) for answer in answers}
             except (OSError, UnicodeError) as error:
                 if not is_warned:

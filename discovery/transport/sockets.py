@@ -12,6 +12,7 @@ from ipaddress import ip_address
 from typing import Any
 
 from ringcast.errors import ConfigError
+from ringcast.system import host_names
 from ringcast.system.sockets import believe_refusal, claim_port, set_timeouts
 
 from ..address import ListenOn, is_loopback, is_wildcard, join_address, split_address
@@ -286,7 +287,7 @@ async def _resolved(host: str, port: int) -> Sequence[tuple[int, int, int, str, 
         if "%" not in host:  # only the resolver turns an interface's name into its number
             family = socket.AF_INET6 if ip_address(host).version == 6 else socket.AF_INET
             return [(family, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (host, port))]
-    return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return await host_names.resolve(host, port, type=socket.SOCK_STREAM)
 
 
 def fail_fast(connection: socket.socket) -> None:

@@ -6,11 +6,13 @@ Each node computes its own series, so they do not depend on which worker receive
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar, cast
 
+from ringcast.system.own_threads import run_in_own_thread
 from ringcast.version import __version__
 
 from ..reports.errors import NoAnswerError
@@ -97,7 +99,7 @@ class Scraper:
 async def _application() -> list[Family]:
     if threading.current_thread().name == THREAD:  # no actor runs here
         return application_families()
-    return await asyncio.to_thread(application_families)
+    return await run_in_own_thread(contextvars.copy_context().run, application_families)
 
 
 async def _of_worker(

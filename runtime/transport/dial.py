@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ringcast.errors import HandshakeRefused, Unreachable
+from ringcast.system import host_names
 
 from ...discovery.address import split_address
 from ...discovery.transport.preamble import preamble
@@ -85,7 +86,7 @@ async def dial(
     raw: asyncio.Transport | None = None
     try:
         if sock is None:
-            raw, _ = await loop.create_connection(lambda: protocol, *split_address(address))
+            raw, _ = await host_names.create_connection(lambda: protocol, *split_address(address))
         else:
             raw, _ = await loop.connect_accepted_socket(lambda: protocol, sock)
         if (open_socket := raw.get_extra_info("socket")) is not None:  # None under uvloop if already closed

@@ -35,6 +35,7 @@ from ringcast.errors import ConfigError
 
 from ..untraced import without_root_spans
 from .address import PostgreSQLAddress
+from .driver_loop import loop_for
 
 __all__ = ["FAILURES", "TIMEOUT", "ErrorMeaning", "PostgreSQLServer", "qualified_in", "verdict"]
 
@@ -307,6 +308,7 @@ class PostgreSQLServer:
                 **self.address.driver,
                 host=host,
                 port=port,
+                loop=loop_for(host),
                 timeout=self._connect_timeout,
                 command_timeout=TIMEOUT,
                 statement_cache_size=self._cache or 0,

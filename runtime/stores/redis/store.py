@@ -64,6 +64,7 @@ from ..versions import RowVersions
 from . import scripts
 from .pool import FairPool
 from .register import RedisRegister
+from .resolving import with_own_resolver
 from .room import room_for_claim, room_for_write
 from .server import SETTINGS, advice, describe_risks, is_full, is_read_only, parse_info, unsafe_settings, why_unusable
 from .shared import SharedConnection
@@ -596,6 +597,7 @@ def _pool(address: str, name: str, connections: int) -> Any:
             protocol=2,  # the response format must not depend on the driver's version
             retry=Retry(NoBackoff(), 0),  # only `commit` may retry a write
         )
+        pool.connection_class = with_own_resolver(pool.connection_class)
         pool.connection_class(**pool.connection_kwargs)  # connects to nothing
     except (TypeError, ValueError, RedisError) as error:
         why = str(error)

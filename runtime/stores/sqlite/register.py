@@ -9,6 +9,7 @@ from pathlib import Path
 
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.system import files, locks
+from ringcast.system.own_threads import run_in_own_thread
 
 __all__ = ["FileRegister"]
 
@@ -32,7 +33,7 @@ class FileRegister:
         """See `Register`."""
         while True:
             try:
-                return await asyncio.to_thread(self._swap, expected, new)
+                return await run_in_own_thread(self._swap, expected, new)
             except BlockingIOError:
                 await asyncio.sleep(_PAUSE)
             except OSError as error:
