@@ -11,5 +11,6 @@ activations have left unfinished.
 * `service` reads and writes for the actors of one node, and `values` encodes what they write.
 * `exchange` copies entries when members join or leave. `unnamed` removes those of unnamed actors that have ended.
 * `replica` answers other members, and `holders` calls them. `files` keeps a replica in the ``data_dir``.
-* `table` has the rules, without I/O.
+* `lone_start` keeps a node that starts alone from overwriting the values that it has missed.
+* `table` and `unseen` have the rules, without I/O.
 """

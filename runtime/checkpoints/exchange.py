@@ -69,6 +69,7 @@ class CheckpointExchange:
             await asyncio.wait(unfinished, timeout=HANDOVER_CHECK_INTERVAL)
 
     async def _send_table(self, holder: Identity) -> None:
+        await self._replica.is_shared.wait()
         entries = self._table.entries
         names = list(entries)
         with contextlib.suppress(CallError):  # one of the two nodes has stopped
@@ -100,13 +101,23 @@ class CheckpointExchange:
             yield piece
 
     async def _answer_offer(self, versions: dict[str, list[Any]], time_us: int) -> list[Any]:
-        """Return the names of the offered entries that this node wants, and its time."""
+        """Return the names of the offered entries that this node wants, its time, and its uptime."""
+        if versions:  # an empty offer asks for the uptime, which two nodes that have started alone need of each other
+            self._replica.require_shared()
+        for name, version in versions.items():
+            if (actor := self._replica.own_writes.take_discarded(name, version)) is not None:
+                self._host.log.warning(
+                    "a checkpoint from another part of the cluster is discarded: this node has saved one that "
+                    "outranks it, without having seen it",
+                    actor=actor,
+                )
         self._replica.observe(time_us)
         wanted = [name for name, version in versions.items() if self._table.lacks(name, version)]
-        return [wanted, self._replica.now_us()]
+        return [wanted, self._replica.now_us(), self._replica.uptime_us()]
 
     async def _answer_merge(self, piece: dict[str, list[Any]]) -> None:
         """Keep the greater entries. Those that the disk refuses stay in memory, and are written later."""
+        self._replica.require_shared()
         for name, parts in piece.items():
             self._replica.merge(name, entry_from_wire(parts))
         for name in piece:

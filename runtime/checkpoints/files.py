@@ -9,21 +9,24 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ringcast._timing.cancellation import shielded
+from ringcast.system.own_threads import run_in_own_thread
 
 from ...discovery.messages.fields import array_of
 from ...discovery.storage.checked_files import pack_checked, unpack_checked
 from ...discovery.storage.disk import Disk, replace_file
-from .table import CheckpointEntry, entry_from_wire
+from .table import CheckpointEntry
+from .unseen import ProvisionalWrite
 
 if TYPE_CHECKING:
     from ..activation.host_services import HostServices
 
-_FILE_NAME = re.compile(r"checkpoint-([0-9a-f]{32})")
+RecordT = TypeVar("RecordT", bound=CheckpointEntry | ProvisionalWrite)
+
 _VERSION = 1
 
 BATCH = 32
@@ -33,16 +36,25 @@ RETRY_INTERVAL = 10.0
 """Seconds between attempts to write the files that the disk has refused."""
 
 
-class CheckpointFiles:
+class CheckpointFiles(Generic[RecordT]):
     """Writes the changes of one table to the disk, on a worker thread."""
 
-    def __init__(self, host: HostServices, disk: Disk, entries: Mapping[str, CheckpointEntry]) -> None:
-        """Mirror `entries`, which the table keeps changing."""
+    def __init__(
+        self,
+        host: HostServices,
+        disk: Disk,
+        prefix: str,
+        entries: Mapping[str, RecordT],
+        from_wire: Callable[[list[Any]], RecordT],
+    ) -> None:
+        """Mirror `entries`, which the table keeps changing, in files whose names begin with `prefix`."""
         self.damaged: dict[str, str] = {}
         """The paths of the files that could not be read, by the names of their entries."""
         self._host = host
         self._disk = disk
+        self._prefix = prefix
         self._entries = entries
+        self._from_wire = from_wire
         # Each future is resolved when the write of that name has been attempted.
         self._queued: dict[str, asyncio.Future[None]] = {}
         self._in_progress: dict[str, asyncio.Future[None]] = {}
@@ -51,20 +63,16 @@ class CheckpointFiles:
         self._retry: asyncio.Task[None] | None = None
         self._job: asyncio.Future[dict[str, OSError]] | None = None
 
-    async def load(self) -> dict[str, CheckpointEntry]:
-        """Return the stored entries, and log the files that are damaged."""
+    async def load(self) -> dict[str, RecordT]:
+        """Return the stored entries, and note the files that are `damaged`."""
+        file_name = re.compile(self._prefix + "-([0-9a-f]{32})")
         try:
-            names = [found[1] for found in map(_FILE_NAME.fullmatch, self._disk.names()) if found]
+            names = [found[1] for found in map(file_name.fullmatch, self._disk.names()) if found]
         except FileNotFoundError:
             return {}  # the membership reports a missing data_dir, just after this
         if not names:
             return {}
-        entries = await self._host.loop.run_in_executor(None, self._read_files, names)
-        for path in self.damaged.values():
-            self._host.log.error(
-                "a checkpoint's file is damaged. Its actor cannot read it, unless another node has a copy", file=path
-            )
-        return entries
+        return await run_in_own_thread(self._read_files, names)
 
     def changed(self, name: str) -> None:
         """Begin to write an entry's file, or to remove it if the table has no such entry."""
@@ -91,7 +99,7 @@ class CheckpointFiles:
         while self._queued:
             self._in_progress = {name: self._queued.pop(name) for name in list(islice(self._queued, BATCH))}
             changes = {name: self._entries.get(name) for name in self._in_progress}
-            self._job = self._host.loop.run_in_executor(None, self._write_files, changes)
+            self._job = run_in_own_thread(self._write_files, changes)
             errors = await shielded(self._job)
             for name, attempt in self._in_progress.items():
                 self._errors.pop(name, None)
@@ -113,19 +121,19 @@ class CheckpointFiles:
 
     # ---- on the worker thread --------------------------------------------------------------------
 
-    def _read_files(self, names: Iterable[str]) -> dict[str, CheckpointEntry]:
-        entries: dict[str, CheckpointEntry] = {}
+    def _read_files(self, names: Iterable[str]) -> dict[str, RecordT]:
+        entries: dict[str, RecordT] = {}
         for name in names:
             try:
-                entries[name] = _decode(name, self._disk.read(_file_of(name)))
+                entries[name] = self._decode(name, self._disk.read(self._file_of(name)))
             except (OSError, ValueError):
-                self.damaged[name] = f"{self._disk}/{_file_of(name)}"
+                self.damaged[name] = f"{self._disk}/{self._file_of(name)}"
         return entries
 
-    def _write_files(self, changes: Mapping[str, CheckpointEntry | None]) -> dict[str, OSError]:
+    def _write_files(self, changes: Mapping[str, RecordT | None]) -> dict[str, OSError]:
         errors: dict[str, OSError] = {}
         for name, entry in changes.items():
-            file = _file_of(name)
+            file = self._file_of(name)
             if entry is None:
                 with contextlib.suppress(OSError):  # a deletion that stays on the disk expires again after a restart
                     self._disk.remove(file)
@@ -138,14 +146,12 @@ class CheckpointFiles:
                     self._disk.remove(f"{file}.new")
         return errors
 
+    def _file_of(self, name: str) -> str:
+        return f"{self._prefix}-{name}"
 
-def _file_of(name: str) -> str:
-    return f"checkpoint-{name}"
-
-
-def _decode(name: str, data: bytes) -> CheckpointEntry:
-    """Return the entry in a file, or raise `ValueError`."""
-    version, stored_name, parts = array_of(unpack_checked(data, "the checkpoint"), 3)
-    if (version, stored_name) != (_VERSION, name):
-        raise ValueError("the file has another format, or belongs to another actor")
-    return entry_from_wire(array_of(parts, 7))
+    def _decode(self, name: str, data: bytes) -> RecordT:
+        """Return the entry in a file, or raise `ValueError`."""
+        version, stored_name, parts = array_of(unpack_checked(data, "the checkpoint"), 3)
+        if (version, stored_name) != (_VERSION, name):
+            raise ValueError("the file has another format, or belongs to another actor")
+        return self._from_wire(array_of(parts))

@@ -5,15 +5,18 @@ The links refuse these calls from a peer whose credential is limited; see `Limit
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ringcast._timing.clock import boot_time
-from ringcast.errors import CallError
+from ringcast._timing.clock import boot_time, monotonic
+from ringcast.errors import NOT_SENT, CallError, Unreachable
 
+from ...discovery.messages.fields import array_of
 from ..transport import rpc
 from .files import CheckpointFiles
 from .table import SECOND_US, CheckpointClock, CheckpointEntry, CheckpointTable, CheckpointTerm, entry_from_wire
+from .unseen import OwnWrites
 
 if TYPE_CHECKING:
     from ...discovery.storage.disk import Disk
@@ -27,10 +30,17 @@ class CheckpointReplica:
     def __init__(self, host: Host, calls: NodeCalls, disk: Disk | None, on_merged: Callable[[str], None]) -> None:
         """Create an empty replica. `on_merged` gets the name of each entry that another member's has replaced."""
         self.table = CheckpointTable()
+        self.own_writes = OwnWrites()
+        self.is_shared = asyncio.Event()
+        """Cleared while `LoneStart` withholds the table from other members."""
+        self.is_shared.set()
+        self._started_at = monotonic()
         self._host = host
         self._on_merged = on_merged
         self._clock = CheckpointClock()
-        self._files = None if disk is None else CheckpointFiles(host, disk, self.table.entries)
+        self._files: CheckpointFiles[CheckpointEntry] | None = None
+        if disk is not None:
+            self._files = CheckpointFiles(host, disk, "checkpoint", self.table.entries, _entry_from_file)
         calls.serve(rpc.CLAIM_CHECKPOINT, self._answer_claim)
         calls.serve(rpc.WRITE_CHECKPOINT, self._answer_write)
 
@@ -41,12 +51,27 @@ class CheckpointReplica:
         for name, entry in (await self._files.load()).items():
             self.observe(entry.time_us)
             self.table.merge(name, entry)
+        for path in self._files.damaged.values():
+            self._host.log.error(
+                "a checkpoint's file is damaged. Its actor cannot read it, unless another node has a copy", file=path
+            )
         return bool(self.table.entries or self._files.damaged)
 
     async def close(self) -> None:
         """Wait until nothing writes to the ``data_dir``. The node's background tasks must have ended."""
         if self._files is not None:
             await self._files.close()
+
+    def require_shared(self) -> None:
+        """Refuse another member's call while the table is withheld, with an error after which it calls again."""
+        if not self.is_shared.is_set():
+            node = self._host.node_id
+            what = f"node {node} has started alone, and is still comparing its checkpoints"
+            raise Unreachable(what, certainty=NOT_SENT, node=node)
+
+    def uptime_us(self) -> int:
+        """Return how long this node has been running. Neither a fence nor a change of the date affects that."""
+        return int((monotonic() - self._started_at) * SECOND_US)
 
     def now_us(self) -> int:
         """Return the time of the holders' common clock."""
@@ -70,6 +95,12 @@ class CheckpointReplica:
         if self.store(name, entry):
             self._on_merged(name)
 
+    def replace(self, name: str, entry: CheckpointEntry) -> None:
+        """Like `merge`, even if this node's entry is greater. No other member may have got that one."""
+        self.table.remove(name)
+        self.own_writes.forget(name)
+        self.merge(name, entry)
+
     async def wait_for_disk(self, name: str) -> CallError | None:
         """Wait until an entry is in the ``data_dir``, if there is one. Return the error if it cannot be written."""
         why = None if self._files is None else await self._files.wait_until_written(name)
@@ -80,10 +111,15 @@ class CheckpointReplica:
 
     def _expire(self, now_us: int) -> None:
         for name in self.table.expire(now_us):
+            self.own_writes.forget(name)
             if self._files is not None:
                 self._files.changed(name)
 
     async def _answer_claim(self, name: str, term: list[int], parts: list[Any] | None, time_us: int) -> list[Any]:
+        self.require_shared()
+        return await self.claim(name, term, parts, time_us)
+
+    async def claim(self, name: str, term: list[int], parts: list[Any] | None, time_us: int) -> list[Any]:
         """Record a claim, and keep the entry that the activation is about to read, so that it cannot vanish again.
 
         Returns:
@@ -104,6 +140,7 @@ class CheckpointReplica:
 
     async def _answer_write(self, name: str, parts: list[Any]) -> list[Any] | bool:
         """Return True once an entry is stored, False if it is below the claim, or else the greater entry."""
+        self.require_shared()
         entry = entry_from_wire(parts)
         if self.table.rejects(name, entry):
             return False
@@ -115,3 +152,7 @@ class CheckpointReplica:
     def _entry_other_than(self, name: str, entry: CheckpointEntry | None) -> list[Any] | None:
         known = self.table.entries.get(name)
         return None if known is None or known == entry else known.to_wire()
+
+
+def _entry_from_file(parts: list[Any]) -> CheckpointEntry:
+    return entry_from_wire(array_of(parts, 7))

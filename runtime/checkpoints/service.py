@@ -19,10 +19,12 @@ from ringcast.errors import (
 )
 
 from ...discovery.agreement.continuing import all_continue
+from ...discovery.member import founded_at
 from ..activation.lifecycle.ending import is_final
 from ..transport import rpc
 from .exchange import CheckpointExchange
 from .holders import CheckpointHolders
+from .lone_start import LoneStart
 from .replica import CheckpointReplica
 from .table import (
     SECOND_US,
@@ -34,6 +36,7 @@ from .table import (
     entry_from_wire,
 )
 from .unnamed import UnnamedCheckpoints, unnamed_actor_of
+from .unseen import NO_ENTRY
 from .values import CheckpointValues, checkpoint_name
 
 if TYPE_CHECKING:
@@ -85,6 +88,7 @@ class CheckpointService:
         self._table = self._replica.table
         self._holders = CheckpointHolders(host, calls)
         self._exchange = CheckpointExchange(host, calls, self._replica, self._holders)
+        self._lone_start = LoneStart(host, self._replica, self._holders, disk)
         self._unnamed = UnnamedCheckpoints(host, calls, supervision, self._table, self._holders)
         self._uses_by_cell: dict[Cell, _CheckpointUse] = {}
         self._uses_by_name: dict[str, _CheckpointUse] = {}
@@ -107,7 +111,10 @@ class CheckpointService:
         try:
             return use.values.decode(None if entry is None else entry.value, default)
         except CodecError as error:
-            advice = "Checkpoints are not migrated: give a default whose class fits, or catch this and save a new value"
+            advice = (
+                "Checkpoints are not migrated: give a default whose class fits, or catch this and save a new value. "
+                "A renamed field keeps its value in a pydantic model, with the old name as its `validation_alias`"
+            )
             raise _store_error(cell, f"cannot be read: {error}. {advice}") from error
 
     async def write(self, cell: Cell, value: object) -> None:
@@ -155,6 +162,9 @@ class CheckpointService:
                 # Without the lease, a machine that wakes up could give an old value the latest time.
                 await self._host.lease_watch.permit()
                 _require_current(use, NOT_SENT)
+                if self._lone_start.is_comparing:
+                    await self._lone_start.wait_for_comparison()
+                    continue
                 if use.term is not None:
                     return use.term
                 use.term = await self._try_claim(use)
@@ -169,10 +179,16 @@ class CheckpointService:
         is_exclusive = not all_continue(view)
         holders = self._holders.others.keys()
         entry = table.entries.get(name)
-        term = table.next_term(name, view.number, is_exclusive=is_exclusive)
+        founded_ms = round(founded_at(view.lineage) * 1000)
+        term = table.next_term(name, view.number, is_exclusive=is_exclusive, founded_ms=founded_ms)
+        if unnamed_actor_of(use.cell) is None:  # an unnamed actor is new, so it cannot have missed a value
+            self._lone_start.note_read(name)
 
         claim = rpc.CLAIM_CHECKPOINT(name, list(term), None if entry is None else entry.to_wire(), replica.now_us())
-        answers = [await self._calls.call(self._host.node_id, claim), *await self._holders.call_all(claim)]
+        own_answer = await replica.claim(*claim.args)
+        if holders != self._holders.others.keys():
+            return None  # the claim may contain a provisional write, which must not reach a new holder
+        answers = [own_answer, *await self._holders.call_all(claim)]
         is_granted = True
         for claimed_before, greater_entry, time_us, damaged_file, *_ in answers:
             rival = CheckpointTerm(*claimed_before)
@@ -201,13 +217,16 @@ class CheckpointService:
                 f"the limits are {VALUES_MAX:,} and {TOTAL_BYTES_MAX >> 20} MiB. Call context.clear_checkpoint() in "
                 f"actors that are done, or keep this state in a DurableActor",
             )
-        previous = table.entries.get(name)
-        time_us = max(replica.now_us(), 0 if previous is None else previous.time_us + 1)
+        previous = table.entries.get(name, NO_ENTRY)
+        time_us = max(replica.now_us(), previous.time_us + 1)
         entry = CheckpointEntry(term, time_us, self._host.node_id, value, unnamed_actor_of(cell))
         if table.rejects(name, entry):
             self._restart_overtaken(name)
             _require_current(use, NOT_SENT)
 
+        if entry.unnamed_actor is None:
+            self._lone_start.note_write(name, cell.name, time_us)
+            replica.own_writes.record(name, cell.name, previous, entry)
         replica.store(name, entry)
         try:
             answers = await self._holders.call_all(rpc.WRITE_CHECKPOINT(name, entry.to_wire()))
@@ -216,6 +235,7 @@ class CheckpointService:
         except CallError as error:
             what = f"the checkpoint of {cell.name} was not saved on every node: {error.args[0]}"
             raise CallError(what, actor=cell.name, node=error.node) from error
+        await self._lone_start.wait_for_disk(name)
         for answer in answers:
             if isinstance(answer, list):
                 replica.merge(name, entry_from_wire(answer))
@@ -259,13 +279,16 @@ class CheckpointService:
 
     async def load(self) -> bool:
         """Read the checkpoints in the ``data_dir``, before the node joins. Return whether there are any."""
-        return await self._replica.load()
+        has_any = await self._replica.load()
+        await self._lone_start.load()
+        return has_any
 
     def cell_removed(self, cell: Cell, reason: str) -> None:
         """Forget an activation. If it was the last of an unnamed actor, remove the checkpoint too."""
         use = self._uses_by_cell.pop(cell, None)
         if use is not None and self._uses_by_name.get(use.name) is use:
             del self._uses_by_name[use.name]
+            self._lone_start.activation_ended(use.name)
         if self._table.entries and is_final(cell, reason) and unnamed_actor_of(cell) is not None:
             self._unnamed.actor_ended(checkpoint_name(cell.actor_class, cell.key))
 
@@ -275,6 +298,7 @@ class CheckpointService:
         before = self._known_holders
         self._known_holders = set(self._holders.others)
         if self._known_holders != before:
+            self._lone_start.holders_changed()
             self._exchange.welcome(holder for holder in self._holders.others if holder not in (before or ()))
             self._unnamed.members_changed()
 
@@ -282,6 +306,7 @@ class CheckpointService:
         """Keep the entries, but drop the claims and the writes that are still being sent."""
         self._known_holders = None
         self._holders.fenced()
+        self._lone_start.contact_lost()
         self._table.forget_claims()
 
     async def hand_over(self, seconds: float) -> None:
@@ -291,6 +316,7 @@ class CheckpointService:
     async def close(self) -> None:
         """See `CheckpointReplica.close`."""
         await self._replica.close()
+        await self._lone_start.close()
 
     # ---- for operators ---------------------------------------------------------------------------
 

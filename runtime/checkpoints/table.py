@@ -31,7 +31,8 @@ class CheckpointTerm(NamedTuple):
     """Ranks the activations of one actor.
 
     Attributes:
-        writer: One more than in the entry that the activation has read.
+        writer: One more than in the entry that the activation has read, and at least the Unix time in milliseconds at
+            which its cluster was founded. Counts of activations and views say nothing about two separate clusters.
         view: The number of the view in which it has read. This ranks activations that have read the same entry, even
             if the holders have restarted in between and forgotten the claims.
         attempt: Ranks such activations within one view.
@@ -109,7 +110,7 @@ class CheckpointTable:
         term, _ = self._claims.get(name, (NO_TERM, 0))
         return term
 
-    def next_term(self, name: str, view_number: int, *, is_exclusive: bool) -> CheckpointTerm:
+    def next_term(self, name: str, view_number: int, *, is_exclusive: bool, founded_ms: int = 0) -> CheckpointTerm:
         """Return the term for a new activation.
 
         Under ``split_brain="continue"`` an activation is not exclusive. The term then stays, so that the later write
@@ -120,7 +121,8 @@ class CheckpointTable:
         claimed = self.claimed_term(name)
         if not is_exclusive:
             return max(written, claimed)
-        return max(CheckpointTerm(written.writer + 1, view_number), claimed._replace(attempt=claimed.attempt + 1))
+        writer = max(written.writer + 1, founded_ms)
+        return max(CheckpointTerm(writer, view_number), claimed._replace(attempt=claimed.attempt + 1))
 
     def claim(self, name: str, term: CheckpointTerm, now_us: int) -> None:
         """Reject writes below `term` from now on."""

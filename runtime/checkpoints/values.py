@@ -44,7 +44,7 @@ def checkpoint_name(actor_class: HostedClass, key: Any) -> str:
 
 @functools.lru_cache(maxsize=256)
 def _form_of(cls: Any) -> StateForm:
-    return StateForm(cls, _SCHEMA)
+    return StateForm(cls, _SCHEMA, can_migrate=False)
 
 
 class CheckpointValues:
