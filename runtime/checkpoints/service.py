@@ -113,7 +113,7 @@ class CheckpointService:
         except CodecError as error:
             advice = (
                 "Checkpoints are not migrated: give a default whose class fits, or catch this and save a new value. "
-                "A renamed field keeps its value in a pydantic model, with the old name as its `validation_alias`"
+                "A renamed field keeps its value if it has the old name as pydantic's `validation_alias`"
             )
             raise _store_error(cell, f"cannot be read: {error}. {advice}") from error
 

@@ -5,13 +5,15 @@ import sys
 from tests.seed_runs import run_seeds
 
 from .device_story import check_devices
+from .lone_story import check_lone_start
 from .story import check
 
 
-def check_both(seed: int) -> None:
+def check_all(seed: int) -> None:
     check(seed)
     check_devices(seed)
+    check_lone_start(seed)
 
 
 if __name__ == "__main__":
-    sys.exit(run_seeds(check_both, __doc__))
+    sys.exit(run_seeds(check_all, __doc__))

@@ -6,7 +6,7 @@
 * Two activations of an actor never overlap on one node.
 * A pool with ``per_node`` has its actors on every machine.
 
-The story leaves out one stated limit: no machine starts alone with an old disk and writes.
+Machines that start alone with an old disk are in `lone_story`.
 """
 
 from __future__ import annotations

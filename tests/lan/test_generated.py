@@ -9,7 +9,10 @@ import pytest
 from ringcast.runtime.activation.context import timers
 from ringcast.runtime.activation.eviction.fenced_actors import FencedActors
 from ringcast.runtime.activation.messages.envelope import Envelope
+from ringcast.runtime.checkpoints import service
 from ringcast.runtime.checkpoints.files import CheckpointFiles
+from ringcast.runtime.checkpoints.lone_start import LoneStart
+from ringcast.runtime.checkpoints.replica import CheckpointReplica
 from ringcast.runtime.checkpoints.service import CheckpointService
 from ringcast.runtime.checkpoints.table import CheckpointClock
 from ringcast.runtime.supervision.rejoining.stop_log import StopLog
@@ -17,6 +20,7 @@ from ringcast.runtime.supervision.rejoining.tree_changes import TreeChanges
 from ringcast.runtime.supervision.watches.always_on import AlwaysOnActors
 
 from .device_story import check_devices
+from .lone_story import check_lone_start
 from .story import check
 
 pytestmark = pytest.mark.slow
@@ -86,3 +90,25 @@ def test_a_bug_that_is_planted_among_the_devices_is_found(
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises(AssertionError, match=f"^[^\n]*{finding}"):
         list(map(check_devices, range(150)))
+
+
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.smoke), *range(1, 12)])
+def test_a_machine_that_starts_alone_overwrites_nothing_that_it_has_missed(seed: int) -> None:
+    check_lone_start(seed)
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "bug"),
+    [
+        (LoneStart, "note_read", _do_nothing),
+        (LoneStart, "load", _restore_nothing),
+        (CheckpointReplica, "require_shared", _do_nothing),
+        (service, "founded_at", lambda generation: 0),
+    ],
+)
+def test_a_bug_that_is_planted_in_a_lone_start_is_found(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, bug: object
+) -> None:
+    monkeypatch.setattr(owner, name, bug)
+    with pytest.raises(AssertionError, match=r"^(wrong values|the counter has fallen|the log names)"):
+        list(map(check_lone_start, range(100)))

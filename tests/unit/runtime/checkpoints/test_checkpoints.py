@@ -8,10 +8,10 @@ import re
 from dataclasses import dataclass
 from datetime import date, timedelta
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from ringcast import (
     TEMPORARY,
@@ -88,6 +88,11 @@ class RenamedSound:
     loudness: int = 0
 
 
+@dataclass
+class AliasedSound:
+    loudness: Annotated[int, Field(validation_alias="volume")] = 0
+
+
 class Preset(BaseModel):
     since: date
     sound: Sound
@@ -135,8 +140,10 @@ async def test_a_changed_class_follows_the_rules_of_durable_state() -> None:
         assert await knob.load(SoundWithBass()) == SoundWithBass(4, 9)
         with pytest.raises(TypeError, match="is read with a SoundWithBass"):
             await knob.save(1)
-        with pytest.raises(StoreError, match=r"cannot be read.*loudness"):
+        assert (await knob.load(AliasedSound())).loudness == 4
+        with pytest.raises(StoreError, match=r"cannot be read.*loudness.*validation_alias") as refusal:
             await knob.load(RenamedSound())
+        assert "`schema`" not in str(refusal.value)
         await knob.save(RenamedSound(2))
 
 

@@ -127,3 +127,13 @@ async def test_a_failed_login_is_reported_without_the_password(
     while error is not None:
         assert not any(word in repr(error) for word in ("hidden", PASSWORD, ENCODED, "p@s"))
         error = error.__cause__ or error.__context__
+
+
+async def test_the_certificate_is_checked_against_the_name_and_not_its_address(guarded: tuple[str, Path]) -> None:
+    place, root = guarded
+    address = f"postgresql://guarded:{ENCODED}@{place.replace('127.0.0.1', 'localhost')}?sslrootcert={root}"
+    store = store_at(f"{address}&sslmode=verify-ca")
+    await store.open()
+    await store.close()
+    with pytest.raises((ConfigError, StoreError), match="not valid for 'localhost'"):
+        await store_at(f"{address}&sslmode=verify-full").open()
