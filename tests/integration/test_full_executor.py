@@ -128,3 +128,19 @@ def test_each_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> Non
         connect(closed)
     with pytest.raises(OSError, match="no address of localhost accepts"):
         connect(closed, port)
+
+
+@pytest.mark.slow
+def test_a_statement_is_cancelled_on_postgresql(run_starved: Run) -> None:
+    """The driver sends the cancellation over a second connection, for which it resolves the name again."""
+
+    async def scenario(server: Server) -> None:
+        store: Any = store_at(server.address.replace("127.0.0.1", "localhost"))
+        connection = await store._server.connect()
+        with pytest.raises(TimeoutError):
+            await connection.execute("SELECT pg_sleep(100)", timeout=0.5)
+        assert await connection.fetchval("SELECT 1") == 1
+        await connection.close()
+
+    with postgresql_server() as server:
+        run_starved(scenario(server))

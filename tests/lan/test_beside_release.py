@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.servers import free_port
+
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
@@ -33,6 +35,8 @@ class Meter(Actor, name="lan.Meter"):
         return sys.argv[1], self.context.key
 
 class LateLink:
+    is_explicit = False
+
     async def start(self, announcement, found, gone):
         loop = asyncio.get_running_loop()
         self.show = lambda address: loop.call_soon_threadsafe(found, address)
@@ -43,7 +47,7 @@ class LateLink:
 
 async def main(folder, *seeds):
     link = LateLink()
-    async with Node(data_dir=folder, listen="127.0.0.1:0", discovery=[Seeds(seeds) if seeds else link]) as node:
+    async with Node(data_dir=folder, discovery=[Seeds(seeds) if seeds else link]) as node:
         print(node.address, flush=True)
         while command := (await asyncio.to_thread(sys.stdin.readline)).strip():
             if command == "count":
@@ -80,11 +84,11 @@ def unpack(release: str, folder: Path) -> Path:
 
 @contextlib.contextmanager
 def running_in(
-    folder: Path, variables: dict[str, str], package: Path, *arguments: str
+    folder: Path, variables: dict[str, str], package: Path, *arguments: str, **overrides: str
 ) -> Iterator[tuple[subprocess.Popen[str], str]]:
     (folder / "meters.py").write_text(PROGRAM)
     command, pipe = [sys.executable, "meters.py", *arguments], subprocess.PIPE
-    environment = variables | {"PYTHONPATH": str(package)}
+    environment = variables | overrides | {"PYTHONPATH": str(package)}
     with subprocess.Popen(command, cwd=folder, env=environment, stdin=pipe, stdout=pipe, text=True) as node:
         yield node, ask(node)
     assert node.returncode == 0
@@ -98,9 +102,10 @@ def test_a_lone_start_beside_release_0_6_and_a_rollback(tmp_path: Path, mode: st
 
     with running(released, "first") as (_, seed), running(released, "second", seed) as (old, _):
         assert ask(old, "count keyed") == "1"
-    with running(released, "first") as (old, seed):  # on a new port, which the second does not remember
+    # A data_dir remembers the last members. With new ports for both, they do not find each other by themselves.
+    with running(released, "first", RINGCAST_LISTEN=f"127.0.0.1:{free_port()}") as (old, seed):
         assert [ask(old, "count keyed") for _ in range(3)] == ["2", "3", "4"]
-        with running(ROOT, "second") as (new, _):
+        with running(ROOT, "second", RINGCAST_LISTEN=f"127.0.0.1:{free_port()}") as (new, _):
             assert ask(new, "count keyed") == "2"
             assert ask(new, f"meet {seed}") == "met"
             assert ask(new, "count keyed") == "5"
