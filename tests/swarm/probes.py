@@ -39,13 +39,13 @@ def _first_argument(sent: OutboundMessage | bytes) -> Any:
 def probes() -> Generator[None]:
     queue_again, refuse, read_rows = vars(recovery)["queue_again"], PeerLink.refuse, MemoryStore.read_rows
 
-    def note_repetition(call: OutstandingCall, *, is_ahead: bool) -> None:
+    def note_repetition(call: OutstandingCall, **options: Any) -> None:
         if call.message.name in _REPEATED and (sent := call.outbound) is not None:
             party = record.cluster.here()
             recorded = record.calls.get(_first_argument(sent))
             if recorded is not None:
                 recorded.repetitions.append((party.node.id if isinstance(party, ClusterNode) else "", call.number))
-        queue_again(call, is_ahead=is_ahead)
+        queue_again(call, **options)
 
     def note_refusal(link: PeerLink, number: int, error: list[Any]) -> None:
         record.refusals.setdefault((link.peer, number), record.now)
