@@ -112,7 +112,7 @@ class JobFunction(JobTarget, Generic[P, Returned_co, Result_co]):
             return with_options, (self._original,)
         module = None if self.__module__ in MAIN_MODULES else sys.modules.get(self.__module__)
         if getattr(module, self.__qualname__, None) is self:
-            return self.__qualname__
+            return str(self.__qualname__)
         return object.__new__, (type(self),), vars(self)
 
     # ---- from a call to a message ----
@@ -175,20 +175,21 @@ def require_job(given: object, function_name: str) -> None:
         )
 
 
+# The coroutine in these return types has no `Any`, with which mypy could not choose an overload of `Context.step`.
 class JobDecorator(Protocol):
     """What ``job(…)`` returns."""
 
     @overload
     def __call__(
         self, function: Callable[P, Coroutine[Any, Any, R]], /
-    ) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+    ) -> JobFunction[P, Coroutine[object, None, R], R]: ...
 
     @overload
     def __call__(self, function: Callable[P, R], /) -> JobFunction[P, R, R]: ...
 
 
 @overload
-def job(function: Callable[P, Coroutine[Any, Any, R]], /) -> JobFunction[P, Coroutine[Any, Any, R], R]: ...  # type: ignore[overload-overlap]
+def job(function: Callable[P, Coroutine[Any, Any, R]], /) -> JobFunction[P, Coroutine[object, None, R], R]: ...
 
 
 @overload
