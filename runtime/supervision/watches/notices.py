@@ -6,6 +6,7 @@ with the watch, and is delivered again if it leaves the mailbox without a turn.
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -39,8 +40,14 @@ class NoticeDelivery:
     async def _on_ended(self, number: int, reason: str) -> None:
         """Fire the watch with this number, because the target's node says that the target has ended."""
         watch = self._table.by_number.get(number)
-        if watch is not None:
-            self.fire(watch, reason)
+        if watch is None:
+            return
+        self.fire(watch, reason)
+        if watch.has_keyed_watcher and watch.has_keyed_target:
+            # Once this call returns, the target's node counts the notice as delivered. If it still waits in a mailbox
+            # then, only the backups can save it from the loss of this node.
+            await asyncio.sleep(0)  # an idle watcher takes it now, which leaves nothing to back up
+            await self._supervision.watchers.registration.back_up(watch)
 
     def fire(self, watch: Watch, reason: str) -> None:
         """Tell a watcher that its target has ended, unless the watch has ended or fired already."""

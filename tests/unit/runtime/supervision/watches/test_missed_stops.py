@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, DurableActor, Node, Unreachable, watching
+from ringcast import Actor, DurableActor, Node, Unreachable, tell, watching
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 NOTICES: list[str] = []
@@ -176,6 +176,27 @@ async def test_a_notice_that_waits_for_the_store_survives_the_loss_of_the_watche
         await c.cut_store(2)
         await c.node(0).stop(target)
         await asyncio.sleep(2)
+        await c.kill(2)
+        await c.until(lambda: NOTICES == ["stopped"], 10, "the notice")
+
+
+class BusyWatcher(Watcher):
+    async def work(self) -> None:
+        await asyncio.sleep(60)
+
+
+@pytest.mark.parametrize("seconds", [0.05, 2])
+@simulated
+async def test_a_notice_that_waits_behind_a_turn_survives_the_loss_of_the_watcher_s_node(seconds: float) -> None:
+    async with cluster(3) as c:
+        target = c.ref(Plain, key_on(c, Plain, c.node(0)))
+        watcher = c.ref(BusyWatcher, key_on(c, BusyWatcher, c.node(2)))
+        await target.ping()
+        await watcher.watch(target)
+        await tell(watcher.work)
+        await asyncio.sleep(0.1)
+        await c.node(0).stop(target)
+        await asyncio.sleep(seconds)
         await c.kill(2)
         await c.until(lambda: NOTICES == ["stopped"], 10, "the notice")
 
