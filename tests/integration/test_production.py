@@ -238,6 +238,7 @@ RATINGS = """
 @dataclass
 class Rating:
     stars: int
+    photo: bytes = b""
 
 
 @app.put("/ratings")
@@ -248,7 +249,8 @@ async def rate_reports() -> list[object]:
     await tell(node.ref(Report, 0).rate, Rating(4), (1,))
     async with sessions.begin() as session:
         await node.send(session, node.ref(Report, 1).rate, Rating(4), (1,))
-    return await asyncio.gather(node.ref(Report, 2).rate(Rating(4), (1,)), node.ref(Report, 3).stars(), read_history())
+    large = Rating(4, photo=bytes(2_000_000))
+    return await asyncio.gather(node.ref(Report, 2).rate(large, (1,)), node.ref(Report, 3).stars(), read_history())
 
 
 @app.get("/ratings/{number}")
