@@ -67,7 +67,8 @@ FLUSH_TIMEOUT = 1.0
 class GatewayLink(PeerLink):
     """A client's side of its connection."""
 
-    __slots__ = ("_uplink", "address", "expiry", "renewal_token", "shown", "takes_carried")  # see those of `LinkWriter`
+    # See the slots of `LinkWriter`.
+    __slots__ = ("_uplink", "address", "expiry", "renewal_token", "shown", "takes_carried", "was_dismissed")
 
     def __init__(self, router: Router, uplink: Uplink) -> None:
         classes = router.host.classes
@@ -92,6 +93,8 @@ class GatewayLink(PeerLink):
         """The client certificate presented on this connection."""
         self.expiry: asyncio.TimerHandle | None = None
         """The timer that replaces the connection when the node's certificate must be verified again."""
+        self.was_dismissed = False
+        """Whether the node has announced the end of this link, as it does before it leaves."""
 
     def down(self, connection: Connection, why: str) -> None:
         """See `PeerLink.down`. The timer ends too, or the event loop would keep a closed client for a day."""
@@ -208,6 +211,7 @@ class GatewayLink(PeerLink):
             case [wire.BULK, _, _] | [wire.ACK, _] if self.connection is not None:
                 self._receive_other(frame[0], frame)
             case [wire.BYE, *reason]:
+                self.was_dismissed = True
                 self._uplink.dismissed(self, str(reason[0]) if reason else "the node has left the cluster")
             case _:
                 raise CodecError(f"unexpected frame from the node: {frame!r:.100}")
@@ -275,10 +279,10 @@ class Uplink:
         """Return the gateway link, whatever the node."""
         return self.gateway
 
-    def process_of(self, link: PeerLink) -> PeerProcess:
-        """Return the address to which a link was last connected."""
+    def process_of(self, link: PeerLink) -> PeerProcess | None:
+        """Return the address to which a link was last connected, or None if that node has ended it on purpose."""
         assert isinstance(link, GatewayLink)
-        return PeerProcess(link.address)
+        return None if link.was_dismissed else PeerProcess(link.address)
 
     def lost_among(self, processes: tuple[PeerProcess, ...]) -> list[str]:
         """Return the addresses of some former gateways that could not be dialled again. A client has no view."""

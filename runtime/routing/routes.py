@@ -46,8 +46,8 @@ class LinkProvider(Protocol):
         """Return the link to a node, connected or not."""
         ...
 
-    def process_of(self, link: PeerLink) -> PeerProcess:
-        """Return the process to which a link was last connected."""
+    def process_of(self, link: PeerLink) -> PeerProcess | None:
+        """Return the process to which a link was last connected, or None if it cannot count as lost."""
         ...
 
     def lost_among(self, processes: tuple[PeerProcess, ...]) -> list[str]:

@@ -6,18 +6,18 @@ import asyncio
 
 import pytest
 
-from ringcast import Actor, Unreachable, handler, using
+from ringcast import Actor, NodeConfig, Unreachable, handler, using
 from ringcast.errors import MAYBE_EXECUTED
-from ringcast.testing import Cluster, ClusterNode, cluster, simulated
+from ringcast.testing import Cluster, ClusterNode, cluster, run, simulated
 
 attempts: list[None] = []
 
 
 class Decoder(Actor, name="resending.Decoder", expose=True):
     @handler(read_only=True)
-    async def decode(self) -> str:
+    async def decode(self, seconds: float = 1) -> str:
         attempts.append(None)
-        await asyncio.sleep(1)
+        await asyncio.sleep(seconds)
         return "cat"
 
 
@@ -78,3 +78,21 @@ async def test_a_client_gives_up_after_two_of_its_own_nodes() -> None:
             await c.kill(gateway)
         with pytest.raises(Unreachable, match="may have crashed them"):
             await call
+
+
+async def ask_while_two_gateways_leave() -> None:
+    async with cluster(3, hosts=[], config=NodeConfig(drain_timeout=1)) as c:
+        client = await c.client()
+        await c.add(hosts=[__name__])  # later, so that the client does not know its address
+        await c.settled()
+        call = asyncio.ensure_future(client.ref(Decoder, 1).decode(8))
+        for _ in range(2):
+            await asyncio.sleep(0.5)
+            [gateway] = [node for node in c.running if node.stats()["clients"]]
+            await c.leave(gateway)
+        assert await call == "cat"
+
+
+@pytest.mark.parametrize("seed", [1, 3])  # with these, the client dials both former gateways before the third
+def test_a_client_does_not_count_nodes_that_leave_for_a_deployment(seed: int) -> None:
+    run(ask_while_two_gateways_leave, seed=seed, tls=True)
