@@ -269,8 +269,8 @@ class Archive(DurableActor[Album], name="tests.isolation.Archive"):
 
     @handler(resumable=True)
     async def in_steps(self) -> object:
-        number = await self.context.step("task", self.context.tasks(retries=0).submit, abs, -4)
-        return await self.context.step("call", self.driver.call, Driver.note, number)
+        number = await self.context.step("task", lambda: self.context.tasks(retries=0).submit(len, "four"))
+        return await self.context.step("call", lambda: self.driver.call(Driver.note, number))
 
     @handler(resumable=True)
     async def outside_steps(self) -> None:
