@@ -95,7 +95,7 @@ class JobAttempts(StepCall):
 
     async def _call(self, call: Callable[[], Any]) -> Any:
         """Call the function in the reserved process, or on this loop if it is async."""
-        assert isinstance(call, partial)
+        call = cast("partial[Any]", call)
         id = str(self._cell.key)
         if self._reservation is None:
             with running(CurrentJob(id, self._attempt, self._emit_from_any_thread)) as self._follow_ups:
