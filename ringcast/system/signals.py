@@ -6,9 +6,10 @@ import asyncio
 import os
 import signal
 import sys
+import threading
 from collections.abc import Callable
 
-__all__ = ["STOPPING", "ask_self_to_stop", "handle", "reset", "resume_calls_after"]
+__all__ = ["STOPPING", "ask_self_to_stop", "handle", "reset", "reset_sigterm_in_forks", "resume_calls_after"]
 
 STOPPING = tuple(signal.Signals[name] for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name))
 
@@ -33,6 +34,29 @@ def reset(number: int) -> None:
     if sys.platform != "win32":
         asyncio.get_running_loop().remove_signal_handler(number)
     signal.signal(number, signal.SIG_DFL)  # without it SIGINT would be a KeyboardInterrupt
+
+
+def reset_sigterm_in_forks() -> None:
+    """Let SIGTERM end a forked child, which would inherit the present handler without the loop that acts on it.
+
+    The signal is blocked during the fork. Otherwise one that is sent at once would get lost, or stop the parent.
+    """
+    if sys.platform != "win32":
+        handler = signal.getsignal(signal.SIGTERM)
+        forking = threading.local()
+
+        def block() -> None:
+            forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+
+        def unblock() -> None:
+            signal.pthread_sigmask(signal.SIG_SETMASK, forking.mask)
+
+        def reset_in_child() -> None:
+            if signal.getsignal(signal.SIGTERM) is handler:  # otherwise the application has set its own
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            unblock()
+
+        os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset_in_child)
 
 
 def resume_calls_after(number: int) -> None:

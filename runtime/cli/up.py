@@ -384,6 +384,7 @@ def on_stop(stop: Callable[[], None]) -> None:
 
     for number in signals.STOPPING:
         signals.handle(number, first)
+    signals.reset_sigterm_in_forks()
 
 
 async def _stop_when_closed(lifeline: socket.socket, stop: Callable[[], None]) -> None:
