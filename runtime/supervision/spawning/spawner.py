@@ -20,7 +20,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped, RingcastError
 
 from ....actors.actor import actor_type
-from ....actors.placement import Local, Placement, check_on
+from ....actors.placement import LeastLoaded, Local, Placement, check_on
 from ....actors.props import Props, props
 from ....actors.ref import POOL, SPAWNED, ActorRef, child_name, display, ref_class, spawned_path, unknown_messages
 from ....actors.supervision import PERMANENT, TEMPORARY, Restart
@@ -36,6 +36,7 @@ from ..notes_format import encode_texts, notes_with_options
 from ..spawn_state import require_spawn_state, spawn_state_of
 from ..trees.moved_children import orders_children
 from .arguments import pack_arguments
+from .spawn_turns import SpawnTurns
 
 if TYPE_CHECKING:
     from ....discovery.member import Identity
@@ -100,6 +101,7 @@ class Spawner:
         self._supervision = supervision
         self._registry = supervision.registry
         self._claim_numbers = itertools.count()
+        self._least_loaded = SpawnTurns()
         self.unfinished: Counter[ActorRef] = Counter()
         """The children that their parents already know, but the registry may not, because their spawns still run."""
 
@@ -208,9 +210,11 @@ class Spawner:
         is_held = pending.wait and pending.new_parent is not None
         try:
             declaration = self.encode(pending.declaration, pending.props, pending.placement)
-            node, is_new = await self.create(
-                ref, pending.props, declaration, parent, is_named=pending.is_named, is_held=is_held
-            )
+            placement = pending.placement or actor_type(pending.props.cls).options.placement
+            async with self._least_loaded.turn() if isinstance(placement, LeastLoaded) else contextlib.nullcontext():
+                node, is_new = await self.create(
+                    ref, pending.props, declaration, parent, is_named=pending.is_named, is_held=is_held
+                )
         except BaseException:
             self._abort(ref, pending.new_parent)
             raise

@@ -1,0 +1,44 @@
+"""Lets one node's `LeastLoaded` spawns take turns, so that each counts the actors of those before it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import AsyncGenerator
+
+TURN_MAX = 1.0
+"""Seconds after which a turn no longer holds up the others. Its spawn probably waits for a silent node."""
+
+
+class SpawnTurns:
+    """A lock that admits all its waiters once it has been held for too long. They would each take just as long."""
+
+    def __init__(self) -> None:
+        self._line: deque[asyncio.Event] = deque()
+        """An event for each spawn, which is set when it may begin. The first has its turn."""
+
+    @contextlib.asynccontextmanager
+    async def turn(self) -> AsyncGenerator[None]:
+        """Run the block after those that were entered earlier."""
+        line = self._line
+        may_begin = asyncio.Event()
+        line.append(may_begin)
+        overdue: asyncio.TimerHandle | None = None
+        try:
+            if len(line) > 1:
+                await may_begin.wait()
+            if line is self._line:
+                overdue = asyncio.get_running_loop().call_later(TURN_MAX, self._admit_all)
+            yield
+        finally:
+            if overdue is not None:
+                overdue.cancel()
+            line.remove(may_begin)
+            if line:
+                line[0].set()
+
+    def _admit_all(self) -> None:
+        for may_begin in self._line:
+            may_begin.set()
+        self._line = deque()
