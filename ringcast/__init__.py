@@ -20,6 +20,7 @@ if os.getpid() == 1:  # before the other imports, during which a container would
 
 from .actors.actor import Actor
 from .actors.approvals import Decision
+from .actors.batching import batched
 from .actors.concurrency import Concurrency
 from .actors.context import Context, Timer
 from .actors.dicts import Cache, Dict
@@ -264,6 +265,7 @@ __all__ = [
     "WorkerLost",
     "WrongArguments",
     "Zeroconf",
+    "batched",
     "broadcast",
     "connect",
     "current_run",
