@@ -34,6 +34,12 @@ OUT_OF_BAND = 65536
 EMPTY_ITEMS_MAX = 65536
 """Maximum length of an array of zero-size items, which the message size does not limit."""
 
+OUT_OF_BAND_MAX = 9_999
+"""The most buffers that a peer accepts beside one frame. Further ones are copied into it."""
+
+COPY_SLICE = 1 << 20
+"""Bytes that are copied without a chance for another thread to run."""
+
 _SAMPLE = 16
 """Items of a container that `has_large_buffer` looks at."""
 
@@ -110,8 +116,28 @@ def snapshot(data: memoryview) -> memoryview:
         elif owner.__class__.__module__ == "numpy" and not owner.flags.writeable:
             owner = owner.base
         else:
-            return memoryview(bytearray(data))
+            return writable_copy(data)
     return data
+
+
+def writable_copy(data: bytes | memoryview) -> memoryview:
+    """Copy flat bytes without holding the GIL for long. The membership thread needs it to renew the node's lease."""
+    if len(data) <= COPY_SLICE:
+        return memoryview(bytearray(data))
+    numpy = sys.modules.get("numpy")
+    is_bytearray = type(_whole(data)) is bytearray  # a local receiver takes the copy itself, if that is one too
+    if hasattr(numpy, "frombuffer") and not is_bytearray:
+        # numpy releases the GIL. It also asks for huge pages, which halves the time: most of it goes to page faults.
+        return memoryview(_numpy().frombuffer(data, "u1").copy())
+    return memoryview(_copy_in_slices(data))
+
+
+def _copy_in_slices(data: bytes | memoryview) -> bytearray:
+    view = memoryview(data)
+    copy = bytearray()  # it grows, because `bytearray(size)` would touch all pages in one step
+    for start in range(0, len(view), COPY_SLICE):
+        copy += view[start : start + COPY_SLICE]
+    return copy
 
 
 def take_apart_buffer(cls: type, bulk: BlockEncoder) -> TakeApart | None:
@@ -134,7 +160,7 @@ def put_together_buffer(code: int, parts: Any) -> object:
     """Rebuild a value whose code is in `BUFFER_CODES`."""
     if code == Code.BYTEARRAY:
         whole = _whole(parts)
-        return whole if isinstance(whole, bytearray) else bytearray(parts)
+        return whole if isinstance(whole, bytearray) else _copy_in_slices(parts)
     if code == Code.MEMORYVIEW:
         if type(parts[2]) is type(parts[3]) is bytes:  # see `digest_parts`
             return either(parts[3], parts[2])
@@ -165,7 +191,7 @@ def _memoryview_parts(view: memoryview, bulk: BlockEncoder) -> list[object]:
 def _memoryview(format: Any, shape: list[int], readonly: bool, data: bytes | memoryview) -> memoryview:
     flat: Any
     if isinstance(data, bytes):
-        flat = memoryview(data if readonly else bytearray(data))
+        flat = memoryview(data) if readonly else writable_copy(data)
     else:
         flat = data.toreadonly() if readonly else data
     if shape != [flat.nbytes] or format != "B":
@@ -195,7 +221,7 @@ def _array(dtype: object, shape: list[int], by_columns: bool, data: bytes | memo
     if made.itemsize == 0 and math.prod(shape) > EMPTY_ITEMS_MAX:
         raise CodecError(f"an array of {shape} items of no bytes was received; the limit is {EMPTY_ITEMS_MAX}")
     # Copy inline data so that the array is writable, like the original.
-    memory = bytearray(data) if isinstance(data, bytes) else data
+    memory = writable_copy(data) if isinstance(data, bytes) else data
     return _numpy().ndarray(shape, dtype=made, buffer=memory, order="F" if by_columns else "C")
 
 

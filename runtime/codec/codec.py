@@ -40,11 +40,13 @@ from .adapters import DumpedField, adapter_of, declares_fields, with_dumped_fiel
 from .bounds import Bounds
 from .buffers import (
     OUT_OF_BAND,
+    OUT_OF_BAND_MAX,
     has_large_buffer,
     has_large_bytes,
     has_view,
     snapshot,
     take_apart_buffer,
+    writable_copy,
 )
 from .columns import Columns, CompactFrame, Flattener, replaced
 from .containers import CONTAINERS
@@ -158,6 +160,7 @@ class Codec(Decoder):
         self._defined: set[tuple[type, int]] = set()  # script classes whose definition is in this frame, by depth
         self._out_of_band: list[memoryview] | None = None  # collects out-of-band buffers during `pack_parts`
         self._stops_at_large = False  # true during the first attempt of `pack_parts`
+        self._is_nested = False  # true during `pack_nested`
         self._is_slow = False  # true in the pass that checks each str for lone surrogates, and each declared field
 
     def with_scripts(self, *, own: bool = True) -> Codec:
@@ -300,6 +303,24 @@ class Codec(Decoder):
         finally:
             self._out_of_band = None
 
+    def pack_nested(self, frame: Any, has_columns: bool) -> tuple[bytes, list[memoryview]]:
+        """Pack a frame of containers. Set large arrays in them aside, so that they arrive writable, as from `pack`.
+
+        Unlike `pack_parts`, this does not search for buffers first, so most frames cost no more than with `pack`.
+
+        Args:
+            frame: A list.
+            has_columns: Whether to pack lists of records as `pack_lists` does.
+        """
+        self._is_nested = True
+        try:
+            return (self.pack_lists(frame) if has_columns else self.pack(frame)), []
+        except _LargeBuffer:
+            self._defined.clear()  # the discarded bytes may have held a definition
+            return self.pack_compact(frame) if has_columns else self.pack_parts(frame)
+        finally:
+            self._is_nested = False
+
     def pack_compact(self, frame: Any, values: Any = None) -> tuple[bytes, list[memoryview]]:
         """Like `pack_parts`, but pack each value with many records among `values` as one extension; see `columns`."""
         compact = frame
@@ -410,8 +431,9 @@ class Codec(Decoder):
         head, apart = (self.pack_compact if value.__class__ is list else self.pack_parts)(value, (value,))
         if not apart:
             return self.unpack(head)
-        # A bytes object may be shared, and a bytearray is a snapshot. A read-only array must become writable.
-        return self.unpack_parts(head, [it if type(it.obj) in (bytes, bytearray) else bytearray(it) for it in apart])
+        # A bytes object may be shared, and writable memory is a snapshot. A read-only array must become writable.
+        buffers = [writable_copy(part) if part.readonly and type(part.obj) is not bytes else part for part in apart]
+        return self.unpack_parts(head, buffers)
 
     def refuses(self, value: object) -> bool:
         """Return whether `pack` would raise for a value."""
@@ -448,6 +470,7 @@ class Codec(Decoder):
         except CodecError:
             self._out_of_band = None
             self._stops_at_large = False
+            self._is_nested = False
             raise explain(frame, "frame", self._refusal, self._written_fields) from None
 
     def _written_fields(self, value: object) -> list[str]:
@@ -734,10 +757,17 @@ class Codec(Decoder):
         return size >= OUT_OF_BAND and self._out_of_band is not None
 
     def _bulk(self, data: memoryview) -> object:
+        if self._is_nested and data.nbytes >= OUT_OF_BAND:
+            if self._out_of_band is None:
+                raise _LargeBuffer
+            # As bytes, the block is treated like an inline one by every release, which makes its value writable.
+            return self._add_out_of_band(writable_copy(data), Code.BYTES_APART)
         return self._add_out_of_band(snapshot(data), Code.APART) if self._goes_out_of_band(data.nbytes) else bytes(data)
 
     def _add_out_of_band(self, data: memoryview, code: Code) -> object:
         apart = cast("list[memoryview]", self._out_of_band)
+        if len(apart) == OUT_OF_BAND_MAX:
+            return bytes(data)
         apart.append(data)
         return _ExtType(int(code), _packb(len(apart) - 1))
 

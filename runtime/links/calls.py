@@ -31,8 +31,11 @@ if TYPE_CHECKING:
 SCALARS = frozenset({int, str, float, bool, bytes, type(None)})
 """Immutable types, which are passed between actors of one node without copying."""
 
-PLAIN = frozenset({int, str, float, bool, type(None), dict, tuple})
-"""Types that are packed inline, as are lists (`Codec.pack_lists`). Others may be, or contain, a large buffer."""
+PLAIN = frozenset({int, str, float, bool, type(None)})
+"""Types that neither are nor contain a large buffer."""
+
+NESTING = frozenset({dict, tuple, list})
+"""Types that are packed with `Codec.pack_nested`, so that the arrays in them arrive writable."""
 
 
 # ---- packed messages -------------------------------------------------------------------------------
