@@ -127,6 +127,11 @@ class SpawnStatePort(Protocol):
     parent: ActorRef | None
 
     @property
+    def pool(self) -> ActorRef | None:
+        """The pool that the actor belongs to, if any."""
+        ...
+
+    @property
     def outlives_its_node(self) -> bool:
         """Whether the actor is started elsewhere when its node leaves or is lost."""
         ...

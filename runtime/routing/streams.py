@@ -156,6 +156,11 @@ class StreamReader(AsyncIterator[Any]):
 
     # ---- for the router and the links --------------------------------------------------------------
 
+    @property
+    def number(self) -> int:
+        """The call's number, or 0 until the request is sent."""
+        return self._number
+
     def open(self) -> None:
         """Send the request, which also sets `limit`. The first iteration does so unless it was done before."""
         self._number = self._router.open_stream(self, self._ref, self._message, self._args, self._kwargs)

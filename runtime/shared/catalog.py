@@ -32,7 +32,7 @@ SERVICES: dict[str, str] = {
     "kept_names": "topics.kept_names:KeptNames",
     "limiters": "locks.limiters:Limiters",
     "locks": "locks.locks:Locks",
-    "pools": "pools.caller:Pools",
+    "pools": "pools.service:Pools",
     "queues": "queues.ledger_session:Sessions",
     "topics": "topics.topics:Topics",
 }
@@ -47,6 +47,8 @@ HANDLES: dict[str, str] = {
     "own_cursor": "topics.subscriptions:open_own_cursor",
     "pool": "pools.supervisor:start_pool",
     "pool_ref": "pools.caller:pool_ref",
+    "pool_replica": "pools.replicas:replica_of",
+    "pool_start": "pools.service:begin_start",
     "queue": "queues.handles:QueueHandle",
     "semaphore": "locks.locks:Semaphore",
     "subscriptions": "topics.subscriptions:Subscriptions",

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
-from ...actors.ref import ActorRef
+from ...actors.ref import POOL, ActorRef
 from ...actors.supervision import TEMPORARY, Restart
 from ..registry.rows import Notes, RegistryRow
 from . import notes_format
@@ -55,6 +55,7 @@ class SpawnState:
         skipped: The declared children that its next start leaves out.
         watching: The actors that it watches. The value is the last known node of a spawned one, and otherwise None.
         subscriptions: Its subscriptions to topics, encoded.
+        replica: Its number on this node in a ``per_node`` pool, once it has asked for that.
     """
 
     args: tuple[Any, ...]
@@ -82,6 +83,12 @@ class SpawnState:
     skipped: SkippedChildren = NOTHING_SKIPPED
     watching: dict[ActorId, str | None] | None = None
     subscriptions: tuple[str, ...] = ()
+    replica: int | None = None
+
+    @property
+    def pool(self) -> ActorRef | None:
+        """The pool that the actor belongs to, if any."""
+        return self.parent if self.parent is not None and self.parent._type_name == POOL else None
 
     @property
     def outlives_its_node(self) -> bool:

@@ -43,6 +43,10 @@ async def start_actor(cell: Cell) -> bool:
     """
     life = cell.life
     host = cell.host
+    pool_start = None
+    if cell.spawn_state is not None and cell.spawn_state.pool is not None:
+        # Until it has started, the pool's calls go to its other actors.
+        pool_start = host.shared.open("pool_start", cell)
     while not life.is_ending:
         seconds_left = max(life.not_before, host.fenced_actors.earliest_start(cell)) - monotonic()
         if seconds_left <= 0:
@@ -65,6 +69,8 @@ async def start_actor(cell: Cell) -> bool:
             return False
         assert cell.actor is not None
         if cell.is_dormant and cell.stays_dormant():
+            if pool_start is not None:
+                pool_start.end()  # only a message wakes it
             return True
 
         if cell.children is not None:
@@ -92,9 +98,13 @@ async def start_actor(cell: Cell) -> bool:
     except (Exception, SystemExit, BaseExceptionGroup) as error:
         if not has_run_on_start:  # otherwise the actor stays, so that `on_stop` releases what `on_start` has taken
             cell.actor = None
+        if pool_start is not None:
+            pool_start.failed(error)
         host.start_failed(cell, error)
         return False
 
+    if pool_start is not None:
+        pool_start.end()
     cell.check_conditions()
     host.started(cell)
     return True

@@ -2,6 +2,9 @@
 
 Each actor is pinned to its node. When the node goes, the actor is stopped instead of moved, and its callers choose
 another. The actors are named by small numbers, as in any pool, so that a supervisor of release 0.5 can adopt them.
+
+An actor on a leaving node is *draining*: it is out of the roster, and its node ends it after its running calls. Only
+then does the supervisor stop it, because a stop would cut its streams.
 """
 
 from __future__ import annotations
@@ -13,14 +16,14 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import NOT_SENT, Unreachable
+from ringcast.errors import NOT_SENT, CallError, Unreachable
 
 from ....actors.actor import Actor, actor_type
 from ...activation.context.activation_context import cell_of
 from ...transport import rpc
 from ..shared import shared_of
-from .caller import Pools
 from .placing import matching_nodes, only_on
+from .service import Pools
 
 if TYPE_CHECKING:
     from ....actors.placement import Placement
@@ -48,6 +51,8 @@ class PerNodeActors:
         self._is_round_robin = is_round_robin
         self._nodes: dict[str, str | None] = {}
         """Each actor's node, by the actor's name. None marks an actor that runs nowhere."""
+        self._draining: set[str] = set()
+        """The names of the actors that may still run on leaving nodes."""
         self._announced_in: View | None = None
         """The view whose members have the present roster, if any."""
 
@@ -59,7 +64,7 @@ class PerNodeActors:
         await self._reconcile()
         if self._context.children:
             await self._survey()
-        self._announced_in = view
+        self._announced_in = None if self._draining else view
 
     async def roster(self) -> list[Any]:
         """Return the argument of `Balancer.follow`, or raise `Unreachable` if no node matches."""
@@ -72,7 +77,8 @@ class PerNodeActors:
 
     def _current_roster(self) -> list[Any]:
         children = self._context.children
-        actors = [children[name] for name in sorted(children, key=int)]
+        names = children.keys() - self._draining or children.keys()  # a roster cannot be empty
+        actors = [children[name] for name in sorted(names, key=int)]
         return [actors, len(actors), self._is_round_robin]
 
     async def _reconcile(self) -> None:
@@ -95,16 +101,27 @@ class PerNodeActors:
         if surplus or missing.total():
             self._announced_in = None
 
-        await asyncio.gather(*(self._context.stop(children[name]) for name in surplus))
+        await self._find_draining(surplus)
+        await asyncio.gather(*(self._context.stop(children[name]) for name in surplus if name not in self._draining))
         free_names = (name for name in map(str, itertools.count()) if name not in children)
         for node, name in zip(missing.elements(), free_names, strict=False):
             self._nodes[name] = node
             await self._context.spawn(props, name, on=only_on(self._shared, actor_class.name, node) or self._on)
 
-    async def _survey(self) -> dict[ActorRef, str]:
-        """Send the roster to all members, and return the node of each actor that runs."""
+    async def _find_draining(self, surplus: list[str]) -> None:
+        """Find out which of the surplus actors still run on leaving nodes."""
+        children = self._context.children
+        leaving = [member.id for member in self._shared.members if member.leaving]
+        self._draining = {name for name in surplus if self._nodes[name] in leaving}
+        if self._draining:
+            with contextlib.suppress(TimeoutError, CallError):  # they are stopped once their node has gone
+                running = await self._survey(leaving)
+                self._draining = {name for name in self._draining if children.get(name) in running}
+
+    async def _survey(self, nodes: list[str] | None = None) -> dict[ActorRef, str]:
+        """Send the roster to these members, by default to all, and return the node of each actor that runs there."""
         question = rpc.SURVEY(self._cell.key, self._current_roster(), list(self._context.children.values()))
-        nodes = [member.id for member in self._shared.members]
+        nodes = nodes or [member.id for member in self._shared.members]
         async with asyncio.timeout(SURVEY_TIMEOUT):
             answers = await asyncio.gather(*(self._shared.call(node, Pools, question) for node in nodes))
         return {actor: node for node, (_, loads) in zip(nodes, answers, strict=True) for actor, _ in loads}

@@ -22,9 +22,10 @@ from ...durable.rows.value_format import checked_count
 from ...registry.host_choice import placement_from_wire, placement_to_wire
 from ...transport import rpc
 from ..shared import Shared, shared_of
-from .caller import PoolCaller, Pools, pool_ref
+from .caller import PoolCaller, pool_ref
 from .per_node import PerNodeActors
 from .placing import knows_per_node, matching_nodes, on_one_of
+from .service import Pools
 
 SIZE_MAX = 100_000
 """The most actors with which a pool can start. An elastic pool's upper bound costs nothing, and may be any number."""

@@ -1,0 +1,35 @@
+"""Numbers the actors of a ``per_node`` pool on each node, for `Context.replica`.
+
+The actor's own node chooses the number, so it does not depend on the release of the supervisor or on its moves. It is
+kept in the actor's `SpawnState`, which outlasts restarts.
+"""
+
+from __future__ import annotations
+
+import itertools
+from typing import TYPE_CHECKING
+
+from ....actors.placement import Labels
+from ...registry.host_choice import NODE_LABEL, placement_from_wire
+from ...supervision.spawn_state import require_spawn_state, spawn_state_of
+
+if TYPE_CHECKING:
+    from ...activation.cell import Cell
+    from ..shared import Shared
+
+
+def replica_of(shared: Shared, cell: Cell) -> int | None:
+    """Return the number of a pool's actor: at first use, the lowest that is free. None unless it is ``per_node``."""
+    state = require_spawn_state(cell)
+    if state.replica is None and _is_pinned(shared, state.spec):
+        others = map(spawn_state_of, cell.actor_class.cells.values())
+        taken = {other.replica for other in others if other is not None and other.parent == state.parent}
+        state.replica = next(number for number in itertools.count() if number not in taken)
+    return state.replica
+
+
+def _is_pinned(shared: Shared, spec: bytes) -> bool:
+    """Return whether an actor has the placement of `placing.only_on`."""
+    _arguments, encoded_placement = shared.host.codec.unpack(spec)
+    placement = placement_from_wire(encoded_placement)
+    return isinstance(placement, Labels) and NODE_LABEL in dict(placement.wanted)

@@ -1,0 +1,114 @@
+"""One node's state for all pools: the balancers of those that it calls, and their actors that are starting here."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+
+from ...supervision.spawn_state import require_spawn_state
+from ...transport import rpc
+from ..shared import Shared, SharedObjectService
+from .balancer import Balancer
+from .starting import StartingActor
+
+if TYPE_CHECKING:
+    from ....actors.ref import ActorRef
+    from ....discovery.member import View
+    from ...activation.cell import Cell
+
+R = TypeVar("R")
+
+KNOWN_MAX = 1024
+"""Pools whose actors a node remembers."""
+
+
+class NumberedCall(Protocol):
+    """An ask or a stream."""
+
+    @property
+    def number(self) -> int: ...
+
+
+class Pools(SharedObjectService):
+    """A node's part in the pools of its cluster.
+
+    Attributes:
+        balancers: By the key of the pool's supervisor.
+        returnable: This node's outstanding calls that a pool has routed, and would send to another actor.
+        starting: The actors of pools on this node that have not started yet.
+    """
+
+    name = "pools"
+
+    def __init__(self, shared: Shared) -> None:
+        super().__init__(shared)
+        self.balancers: dict[Any, Balancer] = {}
+        self.returnable: set[NumberedCall] = set()
+        self.starting: dict[Cell, StartingActor] = {}
+        self.serve(rpc.SURVEY, self._survey)
+        self.serve(rpc.OFFER_CALLS, self._claim_calls)
+        self.serve(rpc.START_IS_OVER, self._on_start_is_over)
+
+    async def call(self, node: str, request: rpc.RpcRequest[R]) -> R:
+        """Run one of this service's RPC methods on a member."""
+        return await self.shared.call(node, Pools, request)
+
+    def balancer(self, key: Any) -> Balancer:
+        """Return the balancer of a pool."""
+        if key not in self.balancers:
+            if len(self.balancers) >= KNOWN_MAX:
+                del self.balancers[next(iter(self.balancers))]
+            self.balancers[key] = Balancer(self._is_on_leaving_node)
+        return self.balancers[key]
+
+    def view_changed(self, view: View) -> None:
+        """Steer new calls away from leaving nodes, without waiting for a supervisor that may be on one of them."""
+        for balancer in self.balancers.values():
+            balancer.update()
+
+    def fenced(self) -> None:
+        """Have the rosters fetched again: in another generation, a pool has other actors."""
+        self.balancers.clear()
+
+    def _is_on_leaving_node(self, actor: ActorRef) -> bool:
+        node = self.shared.router.routes.locations.node_of(actor._type_name, actor._key, actor._node or "")
+        member = self.host.members.get(node or "")
+        return member is not None and member.leaving
+
+    async def _claim_calls(self, key: Any, actor: ActorRef, failure: list[Any] | None, numbers: list[int]) -> list[int]:
+        """Skip an actor that is starting. Of the calls that wait for it, name those that it should return."""
+        self.balancer(key).mark_starting(actor, failure)
+        if not numbers:
+            return []
+        returnable = {call.number for call in self.returnable}
+        calls = self.shared.router.calls
+        # A call that was resent may have run before. It would come back as MAYBE_EXECUTED, and fail.
+        return [number for number in numbers if number in returnable and number in calls and not calls[number].repeats]
+
+    async def _on_start_is_over(self, key: Any, actor: ActorRef) -> None:
+        self.balancer(key).restore(actor)
+
+    async def _survey(self, key: Any, roster: list[Any], actors: list[ActorRef]) -> list[Any]:
+        """Take a pool's roster. Return whether calls here need more actors, and the load of `actors` that run here."""
+        if (balancer := self.balancers.get(key)) is not None:
+            balancer.follow(roster)
+        loads: list[tuple[ActorRef, int]] = []
+        for actor in actors:
+            if (cell := self.host.classes.named(actor._type_name).cells.get(actor._key)) is not None:
+                loads.append((actor, self._load_of(cell)))
+        return [balancer is not None and balancer.needs_more_actors, loads]
+
+    def _load_of(self, cell: Cell) -> int:
+        start = self.starting.get(cell)
+        if start is not None and start.failure is None:
+            return 1  # neither idle nor crowded, so an elastic pool does not grow for the calls that wait here
+        return (cell.task is not None) + len(cell.side or ()) + len(cell.queue or ())
+
+
+def begin_start(shared: Shared, cell: Cell) -> StartingActor:
+    """Have a pool's actor return its calls until it has started. A further attempt continues the same record."""
+    pools = shared.service(Pools)
+    if cell not in pools.starting:
+        pool = require_spawn_state(cell).pool
+        assert pool is not None
+        pools.starting[cell] = StartingActor(pools, cell, pool._key)
+    return pools.starting[cell]
