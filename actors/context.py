@@ -93,6 +93,8 @@ class Activation(Protocol):
     @property
     def node_id(self) -> str: ...
     @property
+    def replica(self) -> int | None: ...
+    @property
     def me(self) -> Any: ...
     @property
     def parent(self) -> Any: ...
@@ -199,6 +201,14 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
     def node_id(self) -> str:
         """The `Node.id` of the node on which this activation runs."""
         return self._activation.node_id
+
+    @property
+    def replica(self) -> int | None:
+        """The actor's number on its node in a ``per_node`` pool, from 0; None for any other actor.
+
+        It stays the same when the actor restarts, so it can choose a device, such as a GPU.
+        """
+        return self._activation.replica
 
     @property
     def log(self) -> structlog.typing.FilteringBoundLogger:

@@ -72,6 +72,14 @@ class ActivationContext:
         return self._cell.host.node_id
 
     @property
+    def replica(self) -> int | None:
+        """The actor's number on its node, if it is in a ``per_node`` pool."""
+        cell = self._cell
+        if cell.spawn_state is None or cell.spawn_state.pool is None:
+            return None
+        return cast("int | None", cell.host.shared.open("pool_replica", cell))
+
+    @property
     def me(self) -> ActorRef:
         """The actor's own ref."""
         return self._cell.me
