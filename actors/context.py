@@ -14,6 +14,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Generic,
+    Literal,
     NoReturn,
     ParamSpec,
     Protocol,
@@ -30,6 +31,8 @@ from .approvals import Decision
 from .awaited import awaited
 from .dicts import DictAccess
 from .indexes import IndexAccess
+from .isolated import Isolated, check_isolation
+from .job_target import JobTarget
 from .keys import ActorKey
 from .locks import LockAccess
 from .placement import Placement
@@ -41,6 +44,7 @@ from .resumable import emit
 from .step_policy import RetryIf, StepKeywords, checked_policy
 from .supervision import PERMANENT, Backoff, Restart
 from .supervisor import SupervisorT, supervisor_of
+from .task_access import ActorTasks, TaskKeywords
 from .topics import Topic, TopicAccess, WhenFull
 from .transaction_sources import AsyncpgPool, PsycopgPool, SessionT
 from .turn import BetweenSteps, running_turn
@@ -124,6 +128,10 @@ class Activation(Protocol):
     def cancel(self, method: Callable[..., Any], children: bool) -> int: ...
     def until(self, condition: Callable[[], Any], timeout: float | None) -> Coroutine[Any, Any, Any]: ...
     async def enter(self, manager: Any) -> Any: ...
+    async def isolate(
+        self, factory: Callable[..., object], args: tuple[object, ...], call_timeout: float | None, env: dict[str, str]
+    ) -> Any: ...
+    def tasks(self, options: dict[str, Any]) -> Any: ...
     def create_task(self, coroutine: Coroutine[Any, Any, Any], name: str | None) -> asyncio.Task[Any]: ...
     async def keep_running(self, is_wanted: bool) -> None: ...
     async def checkpoint(self, value: object) -> None: ...
@@ -444,7 +452,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
 
         Args:
             name: Identifies the step's record, regardless of its position. A run uses each name once.
-            call: A function, async or not. Use `functools.partial` for keyword arguments.
+            call: A function, async or not. A `job` is enqueued as a child. For keywords, use `functools.partial`.
             args: Its arguments, which are not stored.
             tries: The maximum number of attempts if it raises.
             once: Record the start first, so that an interrupted step raises instead of running again.
@@ -465,7 +473,10 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
                 raise TypeError('step takes a name first, and then the function: step("charge", charge, cents)')
             raise TypeError(f"step takes a function and its arguments, uncalled: step({name!r}, charge, cents)")
         policy = checked_policy(name, tries, once, timeout, backoff, retry_if)
-        return self._steps("step()").step(name, functools.partial(call, *args), policy)
+        bound = functools.partial(call, *args)  # This also flattens a `partial` that the caller has made.
+        if isinstance(bound.func, JobTarget):
+            return bound.func._as_step(self._steps("step()"), name, bound, policy)
+        return self._steps("step()").step(name, bound, policy)
 
     def patched(self: Context[DurableActor[Any]], name: str) -> Coroutine[Any, Any, bool]:
         """In a workflow, return whether this run takes a changed piece of code: ``if await patched("receipt"): …``.
@@ -539,6 +550,50 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
         fails, the actor fails. For something that several actors share, see `provided`.
         """
         return cast(A, await self._activation.enter(manager))
+
+    async def isolate(
+        self,
+        factory: Callable[[*Ts], A],
+        /,
+        *args: *Ts,
+        call_timeout: float | None = None,
+        env: Mapping[str, str] | None = None,
+    ) -> Isolated[A]:
+        """Call ``factory(*args)`` in a new process, and return a handle to the object that it returns.
+
+        The process is linked to this actor: if it dies, the actor fails. It ends after `on_stop`, and before the actor
+        starts again. An object that is a context manager is entered first, and exited then.
+
+        Args:
+            factory: A class or a function. Use `functools.partial` to give it keywords.
+            args: Its arguments.
+            call_timeout: Seconds that a call, or an item of a stream, may run before the process is killed. It does
+                not apply to the factory.
+            env: Environment variables that the process has from its start, in addition to the node's.
+
+        Raises:
+            ConfigError: If an option is invalid, or the node has `NodeConfig.max_isolated` such processes already.
+            WorkerLost: If the process dies before the factory returns.
+
+        Example:
+            ```python
+            self.driver = await self.context.isolate(Driver, "/dev/video0", call_timeout=5)
+            image = await self.driver.call(Driver.read, exposure=10)
+            ```
+        """
+        check_isolation(factory, call_timeout, env)
+        return cast("Isolated[A]", await self._activation.isolate(factory, args, call_timeout, dict(env or {})))
+
+    @overload
+    def tasks(self, *, keep: Literal[True], **options: Unpack[TaskKeywords]) -> Any: ...
+    @overload
+    def tasks(self, *, keep: bool = False, **options: Unpack[TaskKeywords]) -> ActorTasks: ...
+    def tasks(self, **options: Any) -> Any:
+        """Return an object that runs functions on the cluster: ``await self.context.tasks().submit(render, scene)``.
+
+        It takes the options of `Node.tasks`.
+        """
+        return self._activation.tasks(options)
 
     def create_task(self, coroutine: Coroutine[Any, Any, A], *, name: str | None = None) -> asyncio.Task[A]:
         """Start a task whose exception fails this actor: ``self.context.create_task(self._pump())``.
@@ -650,7 +705,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
     def send(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
         """Save a message with a durable actor's turn, and deliver it afterwards: ``await context.send(ref.add, 1)``.
 
-        `method` is a message of a ref, `put` of a queue, or `publish` of a topic. The message survives crashes and
+        `method` is a ref's message, a `job`, a queue's `put` or a topic's `publish`. The message survives crashes and
         restarts. Messages to one target arrive in order. At a durable actor, a queue or a kept topic each takes effect
         exactly once. At other actors and `background` handlers it runs at least once; see `message_id`. If the handler
         keeps raising, the message is dead-lettered until an operator retries or drops it.
@@ -662,7 +717,12 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
             RuntimeError: If called outside a turn or from a `read_only` handler.
             TypeError: If the actor is not durable, or the arguments do not match the handler.
         """
-        self._activation.send(method, args, kwargs)  # at once: a forgotten `await` must not save the turn without it
+        # This happens at once, because a forgotten `await` must not save the turn without the message.
+        if isinstance(method, JobTarget):
+            message = method._to_send(self.ref, kwargs)
+            self._activation.send(message.method, args, message.kwargs)
+        else:
+            self._activation.send(method, args, kwargs)
 
         async def send() -> None:
             pass

@@ -26,6 +26,7 @@ from .actors.context import Context, Timer
 from .actors.dicts import Cache, Dict
 from .actors.durable import DurableActor
 from .actors.indexes import Found, index
+from .actors.isolated import Isolated
 from .actors.messages import handler
 from .actors.named import named
 from .actors.placement import Labels, LeastLoaded, Local, Near, Ring
@@ -109,6 +110,8 @@ if TYPE_CHECKING:
     from .runtime.codec.registered import register
     from .runtime.config import NodeConfig
     from .runtime.flow.dead_letters import DeadLetter
+    from .runtime.jobs.current import current_job
+    from .runtime.jobs.definition import job
     from .runtime.links.authorization import ActorName, Authorize
     from .runtime.node.executor import Executor
     from .runtime.node.node import Node
@@ -136,6 +139,8 @@ _LATER = {
     "register": ".runtime.codec.registered",
     "NodeConfig": ".runtime.config",
     "DeadLetter": ".runtime.flow.dead_letters",
+    "current_job": ".runtime.jobs.current",
+    "job": ".runtime.jobs.definition",
     "ActorName": ".runtime.links.authorization",
     "Authorize": ".runtime.links.authorization",
     "Executor": ".runtime.node.executor",
@@ -209,6 +214,7 @@ __all__ = [
     "HandshakeRefused",
     "Identity",
     "Inbox",
+    "Isolated",
     "Kept",
     "Labels",
     "LeaseLost",
@@ -268,11 +274,13 @@ __all__ = [
     "batched",
     "broadcast",
     "connect",
+    "current_job",
     "current_run",
     "handler",
     "index",
     "init_store",
     "is_ref",
+    "job",
     "named",
     "props",
     "provided",

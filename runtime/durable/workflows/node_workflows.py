@@ -17,7 +17,9 @@ from ..turn.participant import DurableFeature
 from .actor_workflows import ActorWorkflows
 from .handles.approval_listing import ApprovalListing
 from .handles.listing import RunIndex
+from .handles.starter import RunStarter
 from .history.unsaved_steps import UnsavedSteps
+from .lifecycle.crash_suspects import CrashSuspects
 from .lifecycle.parent_wakeups import ParentWakeups
 from .run_queue.node_queues import NodeRunQueues
 from .run_queue.rules import QueuedRun
@@ -33,6 +35,7 @@ if TYPE_CHECKING:
     from ..turn.cell import TransactionalCell
     from .lifecycle.failed_runs import FailedRuns
     from .lifecycle.run import WorkflowRun
+    from .lifecycle.runner import WorkflowRunner
 
 
 class NodeWorkflows(DurableFeature):
@@ -44,10 +47,12 @@ class NodeWorkflows(DurableFeature):
         parents: Wakes the workflows that wait for a child.
         run_queues: Reaches and hosts the queues behind ``concurrency=``.
         index: Lists the runs of a class across its actors.
+        crash_suspects: Resumes the runs that have shared several crashes one at a time.
         unsaved_steps: The results that steps could not save.
         failed: The failed and the blocked runs of each actor that has any, by its class and key.
         warned: The class and the topic of each warning that is logged only once, and has been.
         replays: Whether a test has asked for each run to be evicted and replayed after each step.
+        new_starter: Creates the starter of an activation. The layer for jobs replaces it.
     """
 
     def __init__(self, host: Host, store: NodeStore, alarms: Alarms, relay: OutboxRelay) -> None:
@@ -58,10 +63,12 @@ class NodeWorkflows(DurableFeature):
         self.parents = ParentWakeups(host, store)
         self.run_queues = NodeRunQueues(host, store, alarms)
         self.index = RunIndex(host, store)
+        self.crash_suspects = CrashSuspects(host)
         self.unsaved_steps = UnsavedSteps()
         self.failed: dict[tuple[HostedClass, Any], FailedRuns] = {}
         self.warned: set[tuple[str, str]] = set()
         self.replays = False
+        self.new_starter: Callable[[WorkflowRunner], RunStarter] = RunStarter
 
     def approvals(self, cls: type[Any], ref: Callable[[Any, Any], Any]) -> ApprovalListing:
         """Return the listing of a class's approvals, whose handles get their refs from `ref`."""
@@ -87,7 +94,9 @@ class NodeWorkflows(DurableFeature):
         """
         workflows = self.find(cell)
         if workflows is None:
-            workflows = cell.join(ActorWorkflows(self, cell, self.index.id_of(cell.actor_class.actor)))
+            workflows = cell.join(
+                ActorWorkflows(self, cell, self.index.id_of(cell.actor_class.actor), self.new_starter)
+            )
         return workflows
 
     # ---- failed and blocked runs ----

@@ -44,6 +44,12 @@ from .targets import StepTarget
 from .try_scope import ActivationEnding, TryScope, wait_until_may_call
 from .waits import until_due
 
+_THREAD_ADVICE = (
+    ". Its thread may still be running, because a thread cannot be stopped, or may never have started, because all "
+    "calls of asyncio.to_thread share a few threads. Use @job for blocking work that must stop at its timeout"
+)
+"""Ends the error of a step whose call of `asyncio.to_thread` has timed out."""
+
 
 class _UnstorableResult(Exception):
     """Rolls back the turn of a method whose result cannot be stored. Its argument is the `CodecError`."""
@@ -82,9 +88,8 @@ class StepCall:
             step.record = record._replace(status=StepStatus.WAITING)
         has_ended = False
         while not has_ended:
-            if step.record.due is not None:  # the pause after the last try
-                await until_due(execution, step, None)
             try:
+                await self._wait_before_try(step)
                 has_ended = await self._make_try(step)
             except ActivationEnding:
                 # This waits outside the try's scope, because the activation cannot end while that is open.
@@ -130,15 +135,20 @@ class StepCall:
         # A durable actor that was asked knows for itself whether its handler has begun.
         return self._policy.once and was_abandoned_in_try and not self._target.is_durable_ask
 
-    def _interrupted_error(self, cause: str, name: str) -> Exception:
+    def _interrupted_error(self, cause: str, name: str, advice: str = "") -> Exception:
         """Return the `StepInterrupted` for a step with ``once=True`` that was cut off by `cause`."""
         what = (
             f"{self._execution.name}: its step {name!r} was cut off by {cause}, and may have taken effect. "
-            f"It has once=True, so it does not run again: find out what happened, in a further step"
+            f"It has once=True, so it does not run again: find out what happened, in a further step{advice}"
         )
         return self._actor.error(StepInterrupted, self._execution.message, what, MAYBE_EXECUTED)
 
     # ---- one try ----
+
+    async def _wait_before_try(self, step: ActiveStep) -> None:
+        """Wait out the pause after the last try. This counts towards no timeout, and delays no move."""
+        if step.record.due is not None:
+            await until_due(self._execution, step, None)
 
     async def _make_try(self, step: ActiveStep) -> bool:
         """Make one try. Return True if the step's outcome is saved, and False if the time of another try is."""
@@ -155,7 +165,8 @@ class StepCall:
         uncounted = step.record
         counted = uncounted.tried()
         store_failures = self._actor.store.failures.count
-        scope = TryScope(execution, step, counted.tries, is_durable_ask=target.is_durable_ask)
+        has_timeout = self._policy.timeout is not None
+        scope = TryScope(execution, step, counted.tries, is_durable_ask=target.is_durable_ask, has_timeout=has_timeout)
         with scope:
             if self._policy.once and not target.is_durable_ask:
                 await execution.save_open_step(step, counted._replace(status=StepStatus.BEGUN))
@@ -195,8 +206,12 @@ class StepCall:
                     outcome = self._done(counted, result)
                 except CodecError as error:  # The call has taken effect, so it is not tried again.
                     outcome = execution.failed_record(counted, error)
-            await execution.finish(step, outcome)
+            await self._finish(step, outcome)
             return True
+
+    def _finish(self, step: ActiveStep, outcome: StepRecord) -> Coroutine[Any, Any, None]:
+        """Save the outcome of the last try. A job adds to that write."""
+        return self._execution.finish(step, outcome)
 
     def _done(self, record: StepRecord, result: object) -> StepRecord:
         """Return the record of a try that has returned. Raise `CodecError` if its result cannot be stored."""
@@ -230,12 +245,13 @@ class StepCall:
         except TimeoutError:
             if not timeout.expired():
                 raise  # The call itself has raised it.
+        advice = _THREAD_ADVICE if self._target.function is asyncio.to_thread else ""
         # `StepInterrupted` prevents another try. A durable ask may have one, since that only waits for the same call.
         if self._policy.once and not self._target.is_durable_ask:
-            raise self._interrupted_error(f"its timeout of {seconds} s", record.name)
+            raise self._interrupted_error(f"its timeout of {seconds} s", record.name, advice)
         what = (
             f"{self._execution.name}: try {record.tries} of its step {record.name!r} has not ended "
-            f"within its timeout of {seconds} s"
+            f"within its timeout of {seconds} s{advice}"
         )
         raise self._actor.error(CallTimeout, self._execution.message, what, MAYBE_EXECUTED)
 
