@@ -10,6 +10,7 @@ from tempfile import TemporaryDirectory
 COMMANDS = {
     "page": "report.command",
     "calls": "calls.command",
+    "arrays": "calls.arrays",
     "durable": "durable.command",
     "jobs": "jobs.command",
     "state": "state",

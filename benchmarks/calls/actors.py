@@ -1,6 +1,7 @@
 """The actors that are timed and counted. They use only what the earlier commit of the comparison offers too."""
 
 import asyncio
+import time
 
 from ringcast import Actor, Ref, handler
 
@@ -39,3 +40,8 @@ class Clerk(Actor):
         if self._till is None:
             self._till = self.context.ref(Till, "behind")
         return await self._till.charge(cents)
+
+
+class ArraySink(Actor):
+    async def take(self, arrays: object) -> float:
+        return time.process_time()

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import sys
+import time
 
 import uvloop
 import xoscar
@@ -29,6 +30,11 @@ class Clerk(xoscar.Actor):
 
     async def charge(self, cents):
         return await self._till.charge(cents)
+
+
+class ArraySink(xoscar.Actor):
+    async def take(self, arrays):
+        return time.process_time()
 
 
 async def main(role):
