@@ -229,7 +229,7 @@ class Entry(Operation):
 
 @dataclass(eq=False, kw_only=True)
 class Computation(Operation):
-    """A task, whose result is its id."""
+    """A task or an item for a pool, whose result is its id."""
 
     seconds: float
     retries: int
@@ -517,6 +517,7 @@ class Record:
         self.listeners: list[Listener] = []
         self.ticks_sent: defaultdict[str, list[float]] = defaultdict(list)
         """By publisher: when each of its messages was published on the topic that keeps nothing."""
+        self.predictions: dict[int, Computation] = {}
         self.computations: dict[int, Computation] = {}
 
         self.transfers: dict[int, Transfer] = {}

@@ -31,6 +31,7 @@ from .workload import (
     job_functions,
     jobs,
     long_work,
+    pools,
     runs,
     supervision,
     surges,
@@ -95,6 +96,7 @@ def _hosts() -> list[str]:
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
     hosts = [*hosts, job_functions.__name__] if "functions" in record.on else hosts
+    hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 
 

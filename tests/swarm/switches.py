@@ -45,6 +45,7 @@ FEATURES = {
     "locks": 0.3,
     "limiters": 0.3,
     "tasks": 0.3,
+    "pools": 0.25,  # with batched
     "transfers": 0.35,  # context.send
     "tables": 0.3,  # turns write the application's tables
     "enqueue": 0.3,  # the application's transactions send
