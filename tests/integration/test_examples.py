@@ -161,8 +161,8 @@ def test_two_processes_with_one_secret_share_a_board(tmp_path: Path) -> None:
 
 def test_each_example_has_a_test() -> None:
     here = Path(__file__)
-    files = (here.name, "test_auction.py", "test_census.py", "test_compute_examples.py")
-    tests = "".join(here.with_name(name).read_text() for name in files)
+    files = (here.name, "test_auction.py", "test_census.py", "test_compute_examples.py", "models/test_serving.py")
+    tests = "".join((here.parent / name).read_text() for name in files)
     untested = [file.stem for file in EXAMPLES.glob("*.py") if f'"{file.stem}' not in tests]
     assert untested == []
 

@@ -35,8 +35,8 @@ DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted(DOCS.rglob("*.md"))]
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 LIMIT = 60.0
-SERVED_ELSEWHERE = {"production": ["web.py"]}
-"""The programs that need a web server, by their page. integration/test_production.py runs this one."""
+SERVED_ELSEWHERE = {"production": ["web.py"], "models": ["tensors.py"]}
+"""The programs that need a web server or PyTorch, by their page. Tests in integration/ run them."""
 
 
 @dataclass(frozen=True)
