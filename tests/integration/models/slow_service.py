@@ -27,7 +27,7 @@ class SlowModel(embeddings.Model):
         return super().encode(texts)
 
 
-vars(embeddings)["Model"] = SlowModel
+embeddings.Model = SlowModel  # type: ignore[misc]
 app = embeddings.app
 
 
