@@ -13,6 +13,7 @@ COMMANDS = {
     "arrays": "calls.arrays",
     "durable": "durable.command",
     "jobs": "jobs.command",
+    "isolation": "isolation",
     "state": "state",
     "peers": "calls.peers",
     "counts": "calls.counts",
