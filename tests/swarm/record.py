@@ -247,7 +247,7 @@ class IsolatedProcess:
 
 @dataclass(eq=False, kw_only=True)
 class Computation(Operation):
-    """A task, whose result is its id."""
+    """A task or an item for a pool, whose result is its id."""
 
     seconds: float
     retries: int
@@ -535,6 +535,7 @@ class Record:
         self.listeners: list[Listener] = []
         self.ticks_sent: defaultdict[str, list[float]] = defaultdict(list)
         """By publisher: when each of its messages was published on the topic that keeps nothing."""
+        self.predictions: dict[int, Computation] = {}
         self.scans: dict[int, Scan] = {}
         self.isolated: list[IsolatedProcess] = []
         self.computations: dict[int, Computation] = {}

@@ -32,6 +32,7 @@ from .workload import (
     job_functions,
     jobs,
     long_work,
+    pools,
     runs,
     supervision,
     surges,
@@ -97,6 +98,7 @@ def _hosts() -> list[str]:
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
     hosts = [*hosts, job_functions.__name__] if "functions" in record.on else hosts
+    hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 
 
