@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError, ConfigError, StoreError
 
-from ...actors.actor import Actor, imported_type
+from ...actors.actor import Actor, imported_type, imported_types
 from ...actors.provided import lack, needs_of
 from ...actors.ref import is_spawned
 from ...actors.stored import Stored, declared_in
@@ -33,6 +33,7 @@ from ..durable.workflows.lifecycle.runner import CallMismatch, decode_call
 from ..node.hosting import hosted
 from ..node.sql_arguments import SQLArguments
 from ..stores import enqueued_items
+from .declared_types import argument_problems, value_problems
 from .dry_replay import DryReplay, blocked
 from .exceptions import problem_of
 from .inert_actor import InertCell, InertNode, NeedsRunningNode, SilentLog
@@ -56,7 +57,11 @@ _ROWS_PER_ITERATION = 64
 _SHARED_OBJECTS = {"ringcast:Dict": "shared dicts", "ringcast:Log": "kept topics", "ringcast:Queue": "queues"}
 """The built-in classes that store the application's values. Their types are known only to the code that opens them."""
 
-_MIGRATE = "Give new fields defaults, or raise `schema` and convert the old form in `migrate`."
+_PROVIDE = "Add the provider, or check the class with a node that has it."
+_MIGRATE = (
+    "Give new fields defaults, keep a renamed enum member as an alias, and give a moved class its old name with "
+    "@named. For other changes, raise `schema` and convert the old form in `migrate`."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +88,10 @@ class _CheckedRow:
     key: Any
     extents: dict[str, Extent]
     add: Callable[[CheckProblem], None]
+
+    def add_all(self, problems: list[CheckProblem]) -> None:
+        for problem in problems:
+            self.add(problem)
 
 
 class DeploymentChecker:
@@ -113,6 +122,8 @@ class DeploymentChecker:
         self._row_format = functools.cache(self._new_row_format)
         self._value_format = functools.cache(self._new_value_format)
         self._rows_seen: Counter[str] = Counter()
+        self._unhosted: set[str] = set()
+        """The classes that were reported as not hosted, for the data that they have stored."""
         self._stalled: set[asyncio.Task[None]] = set()
 
     async def run(self, progress: Callable[[int], None] = lambda count: None) -> None:
@@ -145,19 +156,33 @@ class DeploymentChecker:
 
     # ---- classes ----
 
+    def check_providers(self) -> None:
+        """After `run`, report the other classes that only a missing provider keeps the node from hosting."""
+        options = self._instance.options
+        actors = list(imported_types())
+        all_needs = {need for actor in actors for need in needs_of(actor.cls)}
+        wanted = hosted(options.hosts, options.labels, all_needs) - self._unhosted
+        for actor in actors:
+            if actor.name in wanted and (reason := lack(needs_of(actor.cls), options.provide)):
+                cause = f"this node does not host the class: {reason}"
+                problem = CheckProblem(ProblemKind.WARNING, cause, _PROVIDE, strict_kind=ProblemKind.PROVIDER)
+                self._report.add(actor.name, None, problem)
+
     def _find_class(self, name: str) -> HostedClass | CheckProblem:
         """Return the class that has a stored name, or else why the node would not run it."""
         options = self._instance.options
         actor = imported_type(name) or by_value_class(name)
         if actor is None:
             remedy = f"Check it with a node that does. If the class was renamed or moved, give it name={name!r}."
-            return CheckProblem(
-                ProblemKind.UNCHECKED, "this node does not host the class, which is not imported", remedy
-            )
+            cause = "this node does not host the class, which is not imported"
+            return CheckProblem(ProblemKind.UNCHECKED, cause, remedy, strict_kind=ProblemKind.UNHOSTED)
         if not actor.by_value and actor.name not in hosted(options.hosts, options.labels, options.provide):
-            reason = lack(needs_of(actor.cls), options.provide) or "its hosts= or its labels exclude it"
-            cause = f"this node does not host the class: {reason}"
-            return CheckProblem(ProblemKind.UNCHECKED, cause, "Check it with a node that does.")
+            if reason := lack(needs_of(actor.cls), options.provide):
+                cause = f"this node does not host the class: {reason}"
+                return CheckProblem(ProblemKind.UNCHECKED, cause, _PROVIDE, strict_kind=ProblemKind.PROVIDER)
+            cause = "this node does not host the class: its hosts= or its labels exclude it"
+            remedy = "Check it with a node that does."
+            return CheckProblem(ProblemKind.UNCHECKED, cause, remedy, strict_kind=ProblemKind.UNHOSTED)
         return self._node.classes.of(actor)
 
     def _new_row_format(self, cls: Any) -> RowFormat:
@@ -192,7 +217,11 @@ class DeploymentChecker:
             return
         actor_class = self._class_named(class_name)
         if isinstance(actor_class, CheckProblem):
-            add(actor_class)
+            if extents or bare(stored.payload) is not None:
+                self._unhosted.add(class_name)
+                add(actor_class)
+            else:  # The row of a deleted state or a finished job has nothing to lose.
+                add(actor_class._replace(strict_kind=None))
         elif not actor_class.is_durable:
             add(CheckProblem(ProblemKind.STATE, "it has a stored state, but is not durable", "Keep it a DurableActor."))
         else:
@@ -227,6 +256,7 @@ class DeploymentChecker:
                 cell.actor.state = cell.actor.initial_state()
             else:
                 cell.actor.state, _ = self._row_format(cls).unpack(payload, row.stored.schema, cell.actor)
+                row.add_all(value_problems(cell.actor.state, cls.__state_type__, "state"))
             if row.key is None:
                 return "its actor's key is too long to be stored"
             if is_spawned(row.key) and cls.__init__ is not Actor.__init__:
@@ -249,20 +279,25 @@ class DeploymentChecker:
             declared = declared_in(row.actor_class.actor.cls).get(name)
             if declared is None:
                 remedy = f"If its attribute was renamed, declare it with name={name!r}."
-                row.add(CheckProblem(ProblemKind.UNCHECKED, f"the class does not declare the stored {name!r}", remedy))
+                cause = f"the class does not declare the stored {name!r}"
+                strict_kind = ProblemKind.COLLECTION if extent.size else None
+                row.add(CheckProblem(ProblemKind.UNCHECKED, cause, remedy, strict_kind=strict_kind))
                 continue
             if extent.is_list != (declared.key is None):
                 cause = f"{name!r} was stored as another kind of collection"
                 row.add(CheckProblem(ProblemKind.COLLECTION, cause, "Declare it as before, or give it another name."))
                 continue
             form = self._value_format(declared)
-            unpack = form.unpack_item if extent.is_list else form.unpack
             # Items that were trimmed from a list may not be deleted yet.
             after = extent.key(extent.first - 1) if extent.is_list else ""
             items = self._snapshot.items_under(row.stored.name, extent.prefix, after)
             try:
-                for _, value in islice(items, self._options.sample):
-                    unpack(value)
+                for _, packed in islice(items, self._options.sample):
+                    if extent.is_list:
+                        value = form.unpack_item(packed)
+                    else:
+                        _, value = form.unpack(packed)
+                    row.add_all(value_problems(value, declared.of, f"{name}[*]"))
             except StoreError as error:
                 row.add(problem_of(ProblemKind.COLLECTION, "an item would not load:", error, _MIGRATE))
 
@@ -272,9 +307,7 @@ class DeploymentChecker:
         try:
             for reminder in self._reminders_of(row.stored):
                 self._report.checked["reminders"] += 1
-                problem = check_reminder(reminder, row.actor_class, self._node.codec)
-                if problem is not None:
-                    row.add(problem)
+                row.add_all(check_reminder(reminder, row.actor_class, self._node.codec))
         except (TypeError, ValueError, LookupError, CodecError) as error:
             remedy = "Deploy the release that has written them."
             row.add(problem_of(ProblemKind.REMINDER, "its reminders would not load:", error, remedy))
@@ -297,16 +330,15 @@ class DeploymentChecker:
         if not traits_of(class_name).has_own_rows:
             return  # The handlers of queues and topics are ringcast's own.
         actor_class = self._class_named(class_name)
-        problem: CheckProblem | None
         if message.error is not None:
             remedy = "`ringcast state unsent` lists such messages."
-            problem = CheckProblem(ProblemKind.UNCHECKED, "a message has already been put aside", remedy)
+            problems = [CheckProblem(ProblemKind.UNCHECKED, "a message has already been put aside", remedy)]
         elif isinstance(actor_class, CheckProblem):
-            problem = actor_class._replace(cause=f"a message waits, but {actor_class.cause}")
+            problems = [actor_class._replace(cause=f"a message waits, but {actor_class.cause}")]
         else:
             self._report.checked["messages"] += 1
-            problem = check_message(message, actor_class, self._node.codec, self._read_json)
-        if problem is not None:
+            problems = check_message(message, actor_class, self._node.codec, self._read_json)
+        for problem in problems:
             self._report.add(class_name, _key_text(key), problem)
 
     # ---- runs ----
@@ -338,10 +370,12 @@ class DeploymentChecker:
         handler = row.actor_class.actor.messages.get(method)
         decode_its_call = functools.partial(decode_call, run, handler, self._node.codec, self._node.id)
         try:
-            decode_its_call()
+            call = decode_its_call()
         except CallMismatch as mismatch:
             row.add(blocked(run, str(mismatch)))
             return
+        assert call.message.function is not None, "its class is imported"
+        row.add_all(argument_problems(call.message.function, call.args, call.kwargs or {}, f"a run of {method}"))
         # A queued run has a history only if an operator has retried it.
         if run.metadata.is_queued and all(record.is_internal for record in run.records.values()):
             return
@@ -359,7 +393,7 @@ class DeploymentChecker:
     async def _finish(self, replay: DryReplay, add: Callable[[CheckProblem], None]) -> None:
         try:
             await replay.wait(self._options.timeout)
-            for problem in replay.problems():
+            for problem in replay.problems(self._report.allow_step):
                 add(problem)
         finally:
             await replay.close()

@@ -42,6 +42,7 @@ _CLEANUP_TIMEOUT = 1.0
 """Seconds for the ``finally`` blocks of a handler whose replay is over."""
 
 _USE_PATCHED = "Put the change behind context.patched(), unless it is meant for runs that are past this place too."
+_MAY_BE_RENAMED = f"If it was renamed, it runs again. {_USE_PATCHED}"
 _KEEP_FITTING = "Keep the code able to continue these runs, or let them end before you deploy."
 _AVOID_ON_START = "Set what a workflow uses between its steps in __init__, or declare it with provided()."
 
@@ -147,8 +148,11 @@ class DryReplay:
 
     # ---- the verdict ----
 
-    def problems(self) -> list[CheckProblem]:
+    def problems(self, allow_step: Callable[[str], bool]) -> list[CheckProblem]:
         """Return what a deployment would do to the run. Call this after `wait`, and before `close`."""
+        return [*self._replay_problems(allow_step), *self._api.result_problems]
+
+    def _replay_problems(self, allow_step: Callable[[str], bool]) -> list[CheckProblem]:
         run = self._run
         condition_error = self._actor.waits.error
         for error in (self._actor.handler_error, condition_error, *self._api.handled_errors.values()):
@@ -162,7 +166,7 @@ class DryReplay:
         if run.error is not None and (self._unreached_steps() or not self._is_from_history(run.error)):
             return [self._raises("would raise", run.error)]
 
-        problems = self._deviations()
+        problems = self._deviations(allow_step)
         if not self._is_over:
             cause = f"the replay of {self._subject} has not ended, because its code waits for something that is no step"
             problems.append(
@@ -173,7 +177,7 @@ class DryReplay:
             problems.append(CheckProblem(ProblemKind.UNCHECKED, cause))
         return problems
 
-    def _deviations(self) -> list[CheckProblem]:
+    def _deviations(self, allow_step: Callable[[str], bool]) -> list[CheckProblem]:
         """Return the first step that would be inserted, and the first that would be skipped."""
         execution = self._execution
         inserted: list[str] = []
@@ -194,13 +198,16 @@ class DryReplay:
         for step, error in self._api.handled_errors.items():
             if (inserted or skipped) and not self._is_from_history(error):
                 return [self._raises(f"would raise, and then take the step {step!r}:", error)]
+        # A step that is allowed must not hide a later one that is not.
+        inserted.sort(key=allow_step)
+        skipped.sort(key=allow_step)
         problems: list[CheckProblem] = []
         if inserted:
             cause = f"{self._subject} would have the step {inserted[0]!r} inserted into its past"
-            problems.append(CheckProblem(ProblemKind.INSERTED, cause, _USE_PATCHED))
+            problems.append(CheckProblem(ProblemKind.INSERTED, cause, _MAY_BE_RENAMED, step=inserted[0]))
         if skipped:
             cause = f"{self._subject} would have its recorded step {skipped[0]!r} skipped"
-            problems.append(CheckProblem(ProblemKind.SKIPPED, cause, _USE_PATCHED))
+            problems.append(CheckProblem(ProblemKind.SKIPPED, cause, _USE_PATCHED, step=skipped[0]))
         return problems
 
     def _unreached_steps(self) -> list[str]:

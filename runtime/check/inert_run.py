@@ -18,12 +18,13 @@ from ringcast._timing.clock import unix_time
 
 from ..activation.context.conditions import Condition, evaluate_condition
 from ..durable.workflows.actor_host import ErrorT, TurnT
-from ..durable.workflows.history.records import StepRecord, StoredRun, step_id
+from ..durable.workflows.history.records import StepRecord, StepStatus, StoredRun, step_id
 from ..durable.workflows.history.unsaved_steps import UnsavedSteps
 from ..durable.workflows.lifecycle.cell_host import is_turn_method
 from ..durable.workflows.steps.calls import StepCall
 from ..durable.workflows.steps.locks import RunLocks
 from ..durable.workflows.steps.workflow_api import WorkflowApi
+from .declared_types import result_problems
 
 if TYPE_CHECKING:
     from ringcast.errors import Certainty
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from ..durable.workflows.replay.execution import Execution
     from ..durable.workflows.replay.run_host import Change, DeviationKind, ExecutionProgress, LookAheadState
     from .inert_actor import InertCell
+    from .report import CheckProblem
 
 _JITTER = random.Random(0)
 
@@ -266,12 +268,14 @@ class InertWorkflowApi(WorkflowApi):
     Attributes:
         handled_errors: For each step without a record that was reached in an ``except`` or a ``finally``, the
             exception that was being handled. So a saga that would start to compensate shows its reason.
+        result_problems: The recorded results that differ from the annotations of their steps' functions.
     """
 
     def __init__(self, execution: Execution) -> None:
         super().__init__(execution)
         self.locks = _InertLocks(execution)
         self.handled_errors: dict[str, BaseException] = {}
+        self.result_problems: list[CheckProblem] = []
 
     def step(
         self, name: str, call: Callable[[], Any], policy: StepPolicy, kind: type[StepCall] = StepCall
@@ -279,7 +283,12 @@ class InertWorkflowApi(WorkflowApi):
         error = sys.exception()
         if isinstance(error, Exception) and not self.is_recorded(name):
             self.handled_errors[name] = error
-        return super().step(name, call, policy, kind)
+        step = super().step(name, call, policy, kind)
+        execution = self._execution
+        record = execution.run.records.get(name)
+        if record is not None and record.status == StepStatus.DONE:
+            self.result_problems += result_problems(call, lambda: execution.decode_result(record.outcome), name)
+        return step
 
 
 class _InertLocks(RunLocks):

@@ -12,6 +12,7 @@ from ..durable.outbox.batches import FROM_SQL
 from ..durable.outbox.from_sql import JsonReader, RejectedError, checked_call
 from ..durable.reminders.reminders import KEEP_RUNNING, SUBSCRIPTION
 from ..shared.topics.subscriptions import Terms
+from .declared_types import argument_problems
 from .report import CheckProblem, ProblemKind
 
 if TYPE_CHECKING:
@@ -24,53 +25,58 @@ if TYPE_CHECKING:
 _KEEP_PARAMETERS = "Keep the handler's parameters and their classes, and give new parameters defaults."
 
 
-def check_reminder(reminder: Reminder, actor_class: HostedClass, codec: Codec) -> CheckProblem | None:
-    """Return why a reminder of an actor of the class `kind` could not fire, or None if it could."""
+def check_reminder(reminder: Reminder, actor_class: HostedClass, codec: Codec) -> list[CheckProblem]:
+    """Return the problems that an actor of this class would have with a reminder."""
     if reminder.method == KEEP_RUNNING:
-        return None
+        return []
     if reminder.method == SUBSCRIPTION:
         method = Terms.parse(reminder.args[0]).method
-        return None if method in actor_class.actor.messages else _gone(ProblemKind.REMINDER, "a subscription", method)
+        return [] if method in actor_class.actor.messages else [_gone(ProblemKind.REMINDER, "a subscription", method)]
     handler = actor_class.actor.messages.get(reminder.method)
     if handler is None:
-        return _gone(ProblemKind.REMINDER, "a reminder", reminder.method)
+        return [_gone(ProblemKind.REMINDER, "a reminder", reminder.method)]
     if handler.options.read_only:
         cause = f"the handler {handler.name} of a reminder is read_only"
-        return CheckProblem(ProblemKind.REMINDER, cause, "Remove read_only=True, or forget the reminder first.")
+        return [CheckProblem(ProblemKind.REMINDER, cause, "Remove read_only=True, or forget the reminder first.")]
     try:
-        _require_bound(handler, codec.decoded_for(handler.function, reminder.args), {})
+        return _check_arguments("a reminder of", handler, codec.decoded_for(handler.function, reminder.args), {})
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of a reminder do not fit its handler {handler.name}: {error}"
-        return CheckProblem(ProblemKind.REMINDER, cause, _KEEP_PARAMETERS)
-    return None
+        return [CheckProblem(ProblemKind.REMINDER, cause, _KEEP_PARAMETERS)]
 
 
 def check_message(
     message: OutboxMessage, actor_class: HostedClass, codec: Codec, read_json: JsonReader
-) -> CheckProblem | None:
-    """Return why an actor of the class `kind` could not take a message, or None if it could."""
+) -> list[CheckProblem]:
+    """Return the problems that an actor of this class would have with a message."""
     if message.method.startswith(FROM_SQL):
         try:
             checked_call(actor_class, message.method.removeprefix(FROM_SQL), message.packed, read_json)
         except RejectedError as error:
-            return CheckProblem(ProblemKind.MESSAGE, f"a message from SQL would be rejected: {error}", _KEEP_PARAMETERS)
-        return None
+            return [
+                CheckProblem(ProblemKind.MESSAGE, f"a message from SQL would be rejected: {error}", _KEEP_PARAMETERS)
+            ]
+        return []
     handler = actor_class.message(message.method)
     if handler is None or handler.streams:
-        return _gone(ProblemKind.MESSAGE, "an undelivered message", message.method)
+        return [_gone(ProblemKind.MESSAGE, "an undelivered message", message.method)]
     if message.method not in actor_class.actor.messages:
-        return None  # It is one of ringcast's own operations on a run, which does not take the handler's arguments.
+        return []  # It is one of ringcast's own operations on a run, which does not take the handler's arguments.
     try:
         args, kwargs, _ = codec.unpack_stored(message.packed, spare=lambda parts: parts)
-        _require_bound(handler, *codec.decoded_for(handler.function, (args, kwargs), is_strict=True))
+        args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
+        return _check_arguments("an undelivered message to", handler, args, kwargs)
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of an undelivered message do not fit its handler {handler.name}: {error}"
-        return CheckProblem(ProblemKind.MESSAGE, cause, _KEEP_PARAMETERS)
-    return None
+        return [CheckProblem(ProblemKind.MESSAGE, cause, _KEEP_PARAMETERS)]
 
 
-def _require_bound(handler: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-    """Raise `TypeError` unless a handler takes these arguments, also as the group and priority of its queue."""
+def _check_arguments(what: str, handler: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[CheckProblem]:
+    """Return the problems with the types of a call's arguments.
+
+    Raises:
+        TypeError: Unless the handler takes these arguments, also as the group and priority of its queue.
+    """
     assert handler.function is not None, "its class is imported"
     mismatch = why_not_bound(handler.function, len(args), *without_job_options(kwargs))
     if mismatch:
@@ -78,6 +84,7 @@ def _require_bound(handler: Message, args: tuple[Any, ...], kwargs: dict[str, An
     concurrency = concurrency_of(handler)
     if concurrency is not None:
         group_and_priority(concurrency, handler.function, args, kwargs)
+    return argument_problems(handler.function, args, without_job_options(kwargs), f"{what} {handler.name}")
 
 
 def _gone(kind: ProblemKind, what: str, method: str) -> CheckProblem:

@@ -5,8 +5,12 @@ from __future__ import annotations
 import enum
 import re
 from collections import Counter
+from collections.abc import Collection
 from dataclasses import asdict, dataclass, field
+from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
+
+from ..reports.names import is_named
 
 KEYS_SHOWN = 5
 CAUSE_LENGTH = 1000
@@ -28,6 +32,11 @@ class ProblemKind(enum.StrEnum):
     COLLECTION = "collection"
     REMINDER = "reminder"
     MESSAGE = "message"
+    UNHOSTED = "unhosted"
+    PROVIDER = "provider"
+    TYPE = "type"
+    WARNING = "warning"
+    """Something that is probably wrong, but is a finding only in a strict check."""
     UNCHECKED = "unchecked"
     """Something that this check does not cover."""
     UNDECIDED = "undecided"
@@ -42,12 +51,16 @@ class CheckProblem(NamedTuple):
         cause: What would happen, and why.
         remedy: What to do about it.
         signature: Problems with the same signature share a group. By default it is the cause without its numbers.
+        strict_kind: The kind of finding that a strict check makes of a problem which is otherwise none.
+        step: The name of the step by which the problem can be allowed.
     """
 
     kind: ProblemKind
     cause: str
     remedy: str = ""
     signature: str = ""
+    strict_kind: ProblemKind | None = None
+    step: str | None = None
 
 
 @dataclass(slots=True)
@@ -67,20 +80,14 @@ class ProblemGroup:
         return {"class": fields.pop("class_name"), **fields}
 
 
-class CheckReport:
-    """Collects the problems of one check.
-
-    Attributes:
-        checked: How many states, runs, reminders and messages were checked.
-    """
+class _ProblemGroups:
+    """Counts problems by their class, kind and cause."""
 
     def __init__(self) -> None:
-        self.checked = {"states": 0, "runs": 0, "reminders": 0, "messages": 0}
         self._groups: dict[tuple[str, ProblemKind, str], ProblemGroup] = {}
         self._cause_counts: Counter[tuple[str, ProblemKind]] = Counter()
 
-    def add(self, class_name: str, key: str, problem: CheckProblem) -> None:
-        """Count a problem of the actor with this class and key."""
+    def add(self, class_name: str, key: str | None, problem: CheckProblem) -> None:
         kind = problem.kind
         cause = problem.cause[:CAUSE_LENGTH]
         # The names of steps often hold an item's number or id, which makes no different cause.
@@ -95,21 +102,65 @@ class CheckReport:
             self._groups[class_name, kind, signature] = group
             self._cause_counts[class_name, kind] += 1
         group.count += 1
-        if len(group.keys) < KEYS_SHOWN and key not in group.keys:
+        if key is not None and len(group.keys) < KEYS_SHOWN and key not in group.keys:
             group.keys.append(key)
+
+    def in_order(self) -> list[ProblemGroup]:
+        return sorted(self._groups.values(), key=lambda group: (group.class_name, -group.count))
+
+
+class CheckReport:
+    """Collects the problems of one check.
+
+    Attributes:
+        checked: How many states, runs, reminders and messages were checked.
+        unused_names: The allowed names that have matched no problem.
+    """
+
+    def __init__(self, *, is_strict: bool = False, allowed_names: Collection[str] = ()) -> None:
+        """`allowed_names` are the classes and steps whose findings and warnings are accepted."""
+        self.unused_names = set(allowed_names)
+        self._is_strict = is_strict
+        self._allowed_names = allowed_names
+        self._accepted = _ProblemGroups()
+        self._reported = _ProblemGroups()
+        self.checked = {"states": 0, "runs": 0, "reminders": 0, "messages": 0}
+
+    def add(self, class_name: str, key: str | None, problem: CheckProblem) -> None:
+        """Count a problem of the actor with this class and key. Without a key, it is one of the class itself."""
+        if self._is_strict and problem.strict_kind is not None:
+            problem = problem._replace(kind=problem.strict_kind)
+        names = [name for name in self._allowed_names if is_named(class_name, name) or _is_step(problem.step, name)]
+        self.unused_names.difference_update(names)
+        is_accepted = names and problem.kind not in _NOT_CHECKED
+        groups = self._accepted if is_accepted else self._reported
+        groups.add(class_name, key, problem)
+
+    def allow_step(self, step: str) -> bool:
+        """Return whether the problems of a step are accepted, and count the names that say so as used."""
+        names = [name for name in self._allowed_names if _is_step(step, name)]
+        self.unused_names.difference_update(names)
+        return bool(names)
 
     @property
     def findings(self) -> list[ProblemGroup]:
         """What would go wrong, by class, with the most frequent first."""
-        return [group for group in self._sorted() if group.kind not in _NO_FINDINGS]
+        return [group for group in self._reported.in_order() if group.kind not in _NO_FINDINGS]
 
     @property
     def unchecked(self) -> list[ProblemGroup]:
         """What was not checked, in the same order."""
-        return [group for group in self._sorted() if group.kind in _NO_FINDINGS]
+        return [group for group in self._reported.in_order() if group.kind in _NOT_CHECKED]
 
-    def _sorted(self) -> list[ProblemGroup]:
-        return sorted(self._groups.values(), key=lambda group: (group.class_name, -group.count))
+    @property
+    def warnings(self) -> list[ProblemGroup]:
+        """What is probably wrong, in the same order. A strict check has none."""
+        return [group for group in self._reported.in_order() if group.kind is ProblemKind.WARNING]
+
+    @property
+    def allowed(self) -> list[ProblemGroup]:
+        """The findings and warnings that were accepted, in the same order."""
+        return self._accepted.in_order()
 
     @property
     def exit_code(self) -> int:
@@ -119,4 +170,9 @@ class CheckReport:
         return 2 if any(group.kind is ProblemKind.UNDECIDED for group in self.unchecked) else 0
 
 
-_NO_FINDINGS = (ProblemKind.UNCHECKED, ProblemKind.UNDECIDED)
+def _is_step(step: str | None, pattern: str) -> bool:
+    return step is not None and (step == pattern or fnmatchcase(step, pattern))
+
+
+_NOT_CHECKED = (ProblemKind.UNCHECKED, ProblemKind.UNDECIDED)
+_NO_FINDINGS = (*_NOT_CHECKED, ProblemKind.WARNING)

@@ -65,9 +65,27 @@ class CheckFailed(click.ClickException):
     show_default=True,
     help="How long the replay of a run may make no progress.",
 )
+@click.option(
+    "--strict",
+    is_flag=True,
+    help="Also fail for an unhosted class, an undeclared collection, a missing provider, or a value of another type.",
+)
+@click.option(
+    "--allow",
+    metavar="NAME",
+    multiple=True,
+    help="Accept the findings of this class or step. In a step's name, * matches any text. May be repeated.",
+)
 @AS_JSON
 def check(
-    application: str, address: str | None, backup: str | None, sample: int | None, timeout: float, as_json: bool
+    application: str,
+    address: str | None,
+    backup: str | None,
+    sample: int | None,
+    timeout: float,
+    strict: bool,
+    allow: tuple[str, ...],
+    as_json: bool,
 ) -> None:
     """Check that this code can continue from what is stored.
 
@@ -79,17 +97,20 @@ def check(
 
     Exits with code 1 for a finding, with 0 for none, and with 2 if it could not check.
     """
+    from ..check.report import CheckReport
+
     if click.get_current_context().args:  # click would quote the argument, which may hold a password
         raise click.UsageError("too many arguments; name a store with --store")
     if address is not None and backup is not None:
         raise click.UsageError("give either --store or --backup")
+    report = CheckReport(is_strict=strict, allowed_names=allow)
     output = _reserve_stdout() if as_json else sys.stdout
     try:
         # What the application prints must not get into the result.
         with contextlib.redirect_stdout(sys.stderr), contextlib.closing(ProgressLine()) as progress:
             node = _load_node(application)
             source = _source(node, address, backup)
-            report: CheckReport = run_on_new_loop(_check(node, source, sample, timeout, progress))
+            run_on_new_loop(_check(node, source, sample, timeout, progress, report))
     except (ConfigError, StoreError, click.ClickException) as error:
         raise CheckFailed(on_lines(str(error.args[0]))) from None
     except sqlite3.Error as error:
@@ -99,10 +120,17 @@ def check(
     except (Exception, SystemExit, asyncio.CancelledError):  # such as from the function that makes the node
         raise CheckFailed(on_lines(f"the check has failed:\n{traceback.format_exc().rstrip()}")) from None
 
+    for name in sorted(report.unused_names):
+        click.echo(f"Note: --allow {name!r} matches nothing that it could accept.", err=True)
     if as_json:
-        findings = [group.as_document() for group in report.findings]
-        unchecked = [group.as_document() for group in report.unchecked]
-        document = {"source": source.name, "checked": report.checked, "findings": findings, "unchecked": unchecked}
+        document = {
+            "source": source.name,
+            "checked": report.checked,
+            "findings": [group.as_document() for group in report.findings],
+            "warnings": [group.as_document() for group in report.warnings],
+            "allowed": [group.as_document() for group in report.allowed],
+            "unchecked": [group.as_document() for group in report.unchecked],
+        }
         click.echo(json_line(document), file=output)
     else:
         _print_report(report, source.name)
@@ -143,26 +171,28 @@ def _source(node: Node, address: str | None, backup: str | None) -> TransferSour
 
 
 async def _check(
-    node: Node, source: TransferSource, sample: int | None, patience: float, progress: ProgressLine
-) -> CheckReport:
+    node: Node, source: TransferSource, sample: int | None, patience: float, progress: ProgressLine, report: CheckReport
+) -> None:
     from ..check.checker import STALLED_MAX, CheckOptions, DeploymentChecker
-    from ..check.report import CheckReport
     from ..check.snapshot import StoreSnapshot
 
     # A replay that had to queue for a thread would look to the engine like one that has lost its way.
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(STALLED_MAX + 1))
-    report = CheckReport()
     with contextlib.closing(StoreSnapshot()) as snapshot:
         await snapshot.fill(source, lambda count: progress.show("reading", counted(count, "record")))
         options = CheckOptions(sample, patience, getattr(source, "unsettled_rows", ()))
         checker = DeploymentChecker(node, snapshot, options, report)
         await checker.run(lambda count: progress.show("checking", f"{count:,} of {snapshot.row_count:,} rows"))
-    return report
+        checker.check_providers()
 
 
 def _print_report(report: CheckReport, source_name: str) -> None:
     _print_groups(report.findings, "")
+    _print_groups(report.warnings, "Warning: ")
+    _print_groups(report.allowed, "Allowed: ")
     _print_groups(report.unchecked, "Not checked: ")
+    if report.warnings:
+        print_line(f"{counted(len(report.warnings), 'warning')}, for which --strict would fail.")
     *first, last = (counted(count, plural.removesuffix("s")) for plural, count in report.checked.items())
     print_line(f"Checked {', '.join(first)} and {last} in {source_name}.")
     clean = "No findings, but see above for what was not checked." if report.unchecked else "No findings."
@@ -180,7 +210,8 @@ def _print_groups(groups: list[ProblemGroup], heading: str) -> None:
         indent = " " * len(lead)
         print_sentence(group.cause, lead=lead)
         keys = ", ".join(f"{key!r:.200}" for key in group.keys)
-        print_sentence(f"{'Keys' if group.count == len(group.keys) else 'Keys include'}: {keys}", lead=indent)
+        if keys:
+            print_sentence(f"{'Keys' if group.count == len(group.keys) else 'Keys include'}: {keys}", lead=indent)
         if group.remedy:
             print_sentence(group.remedy, lead=indent)
         click.echo()

@@ -54,9 +54,9 @@ class FullReport(CheckReport):
         super().__init__()
         self.problems: list[tuple[str, CheckProblem]] = []
 
-    def add(self, class_name: str, key: str, problem: CheckProblem) -> None:
+    def add(self, class_name: str, key: str | None, problem: CheckProblem) -> None:
         super().add(class_name, key, problem)
-        self.problems.append((key, problem))
+        self.problems.append((key or "", problem))
 
 
 async def check(store: MemoryStore, options: CheckOptions | None = None, **node_options: Any) -> FullReport:
