@@ -34,6 +34,7 @@ from .table import (
     CheckpointEntry,
     CheckpointTerm,
     entry_from_wire,
+    stored_actor_name,
 )
 from .unnamed import UnnamedCheckpoints, unnamed_actor_of
 from .unseen import NO_ENTRY
@@ -219,7 +220,8 @@ class CheckpointService:
             )
         previous = table.entries.get(name, NO_ENTRY)
         time_us = max(replica.now_us(), previous.time_us + 1)
-        entry = CheckpointEntry(term, time_us, self._host.node_id, value, unnamed_actor_of(cell))
+        actor = None if value is None else stored_actor_name(cell.name)  # a deletion leaves no key behind
+        entry = CheckpointEntry(term, time_us, self._host.node_id, value, unnamed_actor_of(cell), actor)
         if table.rejects(name, entry):
             self._restart_overtaken(name)
             _require_current(use, NOT_SENT)

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 VALUE_BYTES_MAX = 64 << 10
 TOTAL_BYTES_MAX = 16 << 20
 VALUES_MAX = 10_000
+ACTOR_NAME_MAX = 300
 
 SECOND_US = 1_000_000
 
@@ -55,6 +56,7 @@ class CheckpointEntry(NamedTuple):
         node: The id of the node that has written it.
         value: The encoded value; None for a deletion.
         unnamed_actor: The class name and path of an unnamed actor, with which the entry ends; None for other actors.
+        actor: The actor's name, for operators; None for a deletion, and in an entry that release 0.6 has written.
     """
 
     term: CheckpointTerm
@@ -62,20 +64,36 @@ class CheckpointEntry(NamedTuple):
     node: str
     value: bytes | None
     unnamed_actor: tuple[str, str] | None = None
+    actor: str | None = None
 
     @property
     def version(self) -> list[Any]:
         """What entries are compared by, as plain values."""
-        return [*self.term, self.time_us, self.node]
+        # Release 0.6 rejects a file with a further field, and drops such a field when it passes an entry on. It only
+        # breaks ties with the node's id, so the actor's name is stored behind that.
+        origin = self.node if self.actor is None else f"{self.node}\n{self.actor}"
+        return [*self.term, self.time_us, origin]
 
     def to_wire(self) -> list[Any]:
         """Return the entry as plain values, for messages and files."""
-        return [*self.term, self.time_us, self.node, self.value, self.unnamed_actor]
+        return [*self.version, self.value, self.unnamed_actor]
 
 
 def entry_from_wire(parts: Sequence[Any]) -> CheckpointEntry:
     """Undo `CheckpointEntry.to_wire`. Fields that a later release may append are ignored."""
-    return CheckpointEntry(CheckpointTerm(*parts[:3]), *parts[3:7])
+    entry = CheckpointEntry(CheckpointTerm(*parts[:3]), *parts[3:7])
+    node, _, actor = entry.node.partition("\n")
+    return entry._replace(node=node, actor=actor or None)
+
+
+def node_of(version: Sequence[Any]) -> str:
+    """Return the id of the node that has written the entry with this `CheckpointEntry.version`."""
+    return entry_from_wire([*version, None]).node
+
+
+def stored_actor_name(actor: str) -> str:
+    """Return an actor's name as an entry keeps it: valid in UTF-8, and shortened if its key is very long."""
+    return actor.encode(errors="backslashreplace").decode()[:ACTOR_NAME_MAX]
 
 
 class CheckpointClock:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from .table import NO_TERM, CheckpointEntry, entry_from_wire
+from .table import NO_TERM, CheckpointEntry, entry_from_wire, node_of
 
 NO_ENTRY = CheckpointEntry(NO_TERM, 0, "", None)
 """What an actor without a checkpoint sees. Every entry outranks it."""
@@ -82,9 +82,7 @@ class OwnWrites:
         series = self._series.get(name)
         if series is None or not series.seen < version < series.last:
             return None
-        *_, writer = version
-        *_, this_node = series.last
-        if writer == this_node:
+        if node_of(version) == node_of(series.last):
             return None  # it is an earlier write of the series
         self._series[name] = series._replace(seen=version)
         return series.actor
