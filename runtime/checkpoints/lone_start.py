@@ -87,6 +87,10 @@ class LoneStart:
             if self._files is not None:
                 self._files.changed(name)
 
+    def note_overwritten(self, name: str) -> None:
+        """Keep an operator's write from being taken back with the provisional writes before it."""
+        self._forget(name)
+
     async def wait_for_disk(self, name: str) -> None:
         """Wait until a provisional write is listed in the ``data_dir``. A failure is logged and retried."""
         if self._files is not None and name in self._writes:

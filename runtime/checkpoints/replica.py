@@ -62,6 +62,11 @@ class CheckpointReplica:
         if self._files is not None:
             await self._files.close()
 
+    @property
+    def damaged_files(self) -> dict[str, str]:
+        """The paths of the files that could not be read, by the names of their checkpoints."""
+        return {} if self._files is None else self._files.damaged
+
     def require_shared(self) -> None:
         """Refuse another member's call while the table is withheld, with an error after which it calls again."""
         if not self.is_shared.is_set():
@@ -134,7 +139,7 @@ class CheckpointReplica:
         if entry is not None:
             self.merge(name, entry)
             await self.wait_for_disk(name)  # an error is ignored: a full disk must not keep actors from starting
-        path = None if self._files is None else self._files.damaged.get(name)
+        path = self.damaged_files.get(name)
         damage = None if path is None else f"{path} on node {self._host.node_id}"
         return [list(previous_term), self._entry_other_than(name, entry), self.now_us(), damage]
 

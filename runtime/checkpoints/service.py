@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from ringcast._timing.clock import monotonic
 from ringcast.errors import (
     MAYBE_EXECUTED,
     NOT_SENT,
@@ -25,6 +27,7 @@ from ..transport import rpc
 from .exchange import CheckpointExchange
 from .holders import CheckpointHolders
 from .lone_start import LoneStart
+from .repair import CheckpointRepair
 from .replica import CheckpointReplica
 from .table import (
     SECOND_US,
@@ -91,6 +94,7 @@ class CheckpointService:
         self._exchange = CheckpointExchange(host, calls, self._replica, self._holders)
         self._lone_start = LoneStart(host, self._replica, self._holders, disk)
         self._unnamed = UnnamedCheckpoints(host, calls, supervision, self._table, self._holders)
+        self.repair = CheckpointRepair(host, self._replica, self._holders, self._lone_start, codec)
         self._uses_by_cell: dict[Cell, _CheckpointUse] = {}
         self._uses_by_name: dict[str, _CheckpointUse] = {}
         self._known_holders: set[Identity] | None = None
@@ -328,6 +332,14 @@ class CheckpointService:
         if entry is None or entry.value is None:
             return None
         return len(entry.value), (self._replica.now_us() - entry.time_us) / SECOND_US
+
+    def reader_in_backoff(self, name: str) -> str | None:
+        """Return the name of a checkpoint's actor, if that has failed on this node and waits for its next start."""
+        use = self._uses_by_name.get(name)
+        # Without a time for its start, an actor is waiting for its supervisor's decision.
+        if use is not None and monotonic() < use.cell.life.not_before < math.inf:
+            return use.cell.name
+        return None
 
     def stats(self) -> dict[str, int | float]:
         """Return the table's size for `Node.stats`."""
