@@ -32,7 +32,14 @@ MAX_ANSWER = 64 << 20
 Answer = dict[str, Any]
 
 
-async def exchange(trust: Trust, address: str, request: Mapping[str, Any], expected: str | None = None) -> Answer:
+async def exchange(
+    trust: Trust,
+    address: str,
+    request: Mapping[str, Any],
+    expected: str | None = None,
+    *,
+    refuses_limited: bool = False,
+) -> Answer:
     """Send a request like `Inquiry.ask`, but without a timeout and without translating errors.
 
     Raises:
@@ -44,7 +51,9 @@ async def exchange(trust: Trust, address: str, request: Mapping[str, Any], expec
     reader, writer = await dialled(*split_address(address), trust.dialling(CONTROL), preamble(CONTROL))
     try:
         if trust.is_encrypted:
-            trust.peer(writer.get_extra_info("ssl_object"), CONTROL, expected)
+            peer = trust.peer(writer.get_extra_info("ssl_object"), CONTROL, expected)
+            if refuses_limited and peer.allow is not None:
+                raise HandshakeRefused("it is a limited node")
         writer.write(framed(dict(request)))
         (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
         if size > MAX_ANSWER:
@@ -73,8 +82,12 @@ def unanswered(replies: Iterable[tuple[Mapping[str, Any], object]]) -> list[Answ
 class Inquiry:
     """Sends control requests to the members of one cluster."""
 
-    def __init__(self, trust: Trust, node: str | None, limit: float) -> None:
-        """Start from `node`, or from discovered nodes if None. `limit` is the timeout per request in seconds."""
+    def __init__(self, trust: Trust, node: str | None, limit: float, *, refuses_limited: bool = False) -> None:
+        """Start from `node`, or from discovered nodes if None. `limit` is the timeout per request in seconds.
+
+        With `refuses_limited`, no request is sent to a node whose credential is limited.
+        """
+        self._refuses_limited = refuses_limited
         self._trust = trust
         self._node = node
         self._limit = limit
@@ -94,7 +107,9 @@ class Inquiry:
         """
         try:
             async with answer_within(self._limit, self._trust, address, expected):
-                answer = await exchange(self._trust, address, {"what": what, **details}, expected)
+                answer = await exchange(
+                    self._trust, address, {"what": what, **details}, expected, refuses_limited=self._refuses_limited
+                )
         except asyncio.IncompleteReadError:
             raise NoAnswerError("closed the connection: it is not a ringcast node, or is leaving") from None
         except HandshakeRefused as error:
