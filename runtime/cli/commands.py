@@ -19,6 +19,7 @@ import ringcast
 
 from .actors import actors
 from .check import check
+from .checkpoints import checkpoints
 from .dashboard import dashboard
 from .doctor import doctor
 from .drain import dissolve, drain
@@ -70,6 +71,7 @@ cli.add_command(restart)
 cli.add_command(queue)
 cli.add_command(store)
 cli.add_command(check)
+cli.add_command(checkpoints)
 
 
 @cli.command()

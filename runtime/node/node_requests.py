@@ -14,6 +14,7 @@ These are the requests:
     {"what": "approve" | "deny", "name": approval, …}         the same
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
+    {"what": "checkpoints", "action": a, …}                   see `checkpoint_requests`
     {"what": "leave", "node": id}                             hand the actors over and leave
     {"what": "dissolve", "node": id}                          discard the view and start over
     {"what": "knock", "token": t, "port": p, "times": n}      report whether a UDP probe arrived, and probe back
@@ -28,6 +29,7 @@ from __future__ import annotations
 import os
 import platform
 import time
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ringcast.errors import NotAllowed
@@ -37,7 +39,7 @@ from ...actors.ref import display
 from ...discovery.address import join_address, split_address
 from ...discovery.partitions.ring import Key
 from ...discovery.transport.knock import TOKEN_BYTES
-from ...security.audit import audit, audit_refusal
+from ...security.audit import audit, audit_refusal, audited
 from ..reports.reports import REQUESTS, ReportedNode, Reports
 from ..transport.frames import PROTOCOL
 from .actor_requests import AUDITED, ActorRequests, key_in
@@ -47,11 +49,12 @@ if TYPE_CHECKING:
     from ...security.identity import Identity
     from ...security.trust import Trust
     from ..activation.host import Host
+    from .checkpoint_requests import CheckpointRequests
 
 MAX_KNOCKS: Final = 10
 """Maximum UDP probes that one ``knock`` may ask for."""
 
-_NEED_THE_SECRET: Final = (*REQUESTS, *AUDITED, "store access", "tasks", "locate", "leave", "dissolve")
+_NEED_THE_SECRET: Final = (*REQUESTS, *AUDITED, "checkpoints", "store access", "tasks", "locate", "leave", "dissolve")
 """The requests that a node with a limited credential may not make."""
 
 
@@ -92,6 +95,9 @@ class NodeRequests:
                 return dict(await self._reports.answer(what, request))
             case what if what in AUDITED:
                 return await self._actor_requests.answer(request, asker, who)
+            case "checkpoints":
+                recorded = partial(audited, node=self._node.id, who=who, address=asker, by=request.get("by"))
+                return await self._checkpoint_requests.answer(request, recorded)
 
             # Another node may have taken over the address since the operator looked it up.
             case "leave" | "dissolve" if request.get("node") != self._node.id:
@@ -119,6 +125,12 @@ class NodeRequests:
             case other:
                 known = "status, actors, locate, leave, dissolve and knock, and report, actor and tree"
                 raise ValueError(f"it asks for {other!r}; there are {known}")
+
+    @cached_property
+    def _checkpoint_requests(self) -> CheckpointRequests:
+        from .checkpoint_requests import CheckpointRequests
+
+        return CheckpointRequests(self._reports)
 
     def record_refusal(self, asker: str, who: Identity | None, reason: str) -> None:
         """Write a refused connection or request to the audit log."""
