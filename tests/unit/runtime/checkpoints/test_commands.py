@@ -47,9 +47,9 @@ class Boiler(Actor, name="checkpoints.Boiler", supervision=PATIENT):
     async def heat(self) -> None: ...
 
 
-class Cellar(Supervisor, name="checkpoints.Cellar"):
-    strategy = PATIENT
-    children = (ChildSpec(props(Boiler), name="boiler"),)
+class Cellar(Supervisor, name="checkpoints.Cellar", supervision=PATIENT):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Boiler), name="boiler")]
 
 
 @contextlib.asynccontextmanager
