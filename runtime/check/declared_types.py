@@ -12,7 +12,7 @@ import enum
 import functools
 import inspect
 from collections import abc, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path, PurePath
@@ -48,7 +48,7 @@ def value_problems(value: object, annotation: object, name: str) -> list[CheckPr
 
 
 def argument_problems(
-    handler: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any], call: str
+    handler: Callable[..., Any], args: Sequence[Any], kwargs: dict[str, Any], call: str
 ) -> list[CheckProblem]:
     """Return the problems of a stored call's arguments. `call` describes it, as in "a run of place"."""
     return _problems(_argument_differences(handler, args, kwargs), f"in {call}, the argument ", _ACCEPT_BOTH)
@@ -78,7 +78,7 @@ _hints_of = functools.lru_cache(maxsize=1024)(hints_of)
 _signature_of = functools.lru_cache(maxsize=1024)(signature)
 
 
-def _argument_differences(handler: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[str]:
+def _argument_differences(handler: Callable[..., Any], args: Sequence[Any], kwargs: dict[str, Any]) -> Iterator[str]:
     declared = _signature_of(handler)
     _, *arguments = declared.bind(None, *args, **kwargs).arguments.items()  # the first is `self`
     for name, given in arguments:

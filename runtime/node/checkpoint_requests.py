@@ -42,7 +42,8 @@ class CheckpointRequests:
         self._restarts = Restarts(reports)
         self._uploads: dict[str, bytearray] = {}
         """The latest upload only, so that abandoned ones do not add up."""
-        self._changes: dict[str, asyncio.Task[str | None]] = {}
+        self._changes: dict[str, asyncio.Task[None]] = {}
+        self._failures: dict[str, str] = {}
 
     async def answer(self, request: dict[str, Any], audited: Audit) -> dict[str, Any]:
         """Carry out a request. `audited` takes the names of the action and of its event."""
@@ -178,19 +179,20 @@ class CheckpointRequests:
     def _begin(
         self, token: str, change: Coroutine[Any, Any, None], audit: contextlib.AbstractContextManager[object]
     ) -> dict[str, Any]:
-        async def failure_of_change() -> str | None:
+        async def apply() -> None:
             try:
                 with audit:
                     await change
             except CallError as error:
-                return f"the change may be incomplete, so repeat the command once this is resolved: {error.args[0]}"
+                advice = "the change may be incomplete, so repeat the command once this is resolved"
+                self._failures[token] = f"{advice}: {error.args[0]}"
             except RingcastError as error:
-                return str(error)
-            return None
+                self._failures[token] = str(error)
 
         for oldest in list(self._changes)[:-OUTCOMES_KEPT]:
             del self._changes[oldest]
-        self._changes[token] = self._reports.host.background(failure_of_change())
+            self._failures.pop(oldest, None)
+        self._changes[token] = self._reports.host.background(apply())
         return {}
 
     async def _outcome(self, token: str) -> dict[str, Any]:
@@ -199,6 +201,8 @@ class CheckpointRequests:
             await asyncio.wait([task], timeout=WAIT)
         if task is None or task.cancelled():
             raise RingcastError(f"node {self._reports.node.id} has stopped during the change: repeat the command")
-        if task.done() and (failure := task.result()) is not None:
-            raise RingcastError(failure)
+        if token in self._failures:
+            raise RingcastError(self._failures[token])
+        if task.done():
+            task.result()  # raises an unexpected error
         return {"done": task.done()}
