@@ -72,11 +72,19 @@ class RequestHandler:
         }
 
     def __call__(self, request: Request) -> Reply:
-        """Run a request. No exception ends the process, not even `SystemExit`."""
+        """Run a request. No exception ends the process, not even `SystemExit`.
+
+        A child that the code has forked exits here instead. It shares the socket, and would answer for its parent.
+        """
+        pid = os.getpid()
         try:
             result = self._methods[request[0]](*request[1:])
+            if os.getpid() != pid:
+                raise SystemExit
             return RETURNED, self._packer.dump(result, is_result=True).payload
         except BaseException as error:
+            if os.getpid() != pid:
+                raise
             return RAISED, self._packer.dump_error(error)
 
     def _invoke(self, call: PackedCall, *first: object) -> Any:

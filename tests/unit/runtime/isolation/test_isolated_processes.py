@@ -145,3 +145,21 @@ async def test_the_globals_of_a_script_last_between_calls(node: Node, capfd: pyt
     names["factor"] = 10
     assert await model.call(names["total"]) == 30
     assert "added 2" in capfd.readouterr().out
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
+async def test_a_forked_child_does_not_answer_in_place_of_its_parent(node: Node) -> None:
+    def exit_code_of_child(_: object, code: int | None) -> int | None:
+        assert sys.platform != "win32"
+        if child := os.fork():
+            return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+        if code is not None:
+            sys.exit(code)
+        return None
+
+    device = await device_on(node)
+    driver = await device.context.isolate(Driver)
+    pid = await driver.call(Driver.pid)
+    assert await driver.call(exit_code_of_child, 3) == 3
+    assert await driver.call(exit_code_of_child, None) == 0
+    assert await driver.call(Driver.pid) == pid
