@@ -222,10 +222,15 @@ class IsolatedObject(Isolated[Any]):
     # ---- time limits -----------------------------------------------------------------------------
 
     def _limit_call(self, option: str, seconds: float) -> None:
-        self._timer = self._host.loop.call_later(seconds, self._on_overdue, option, seconds)
+        deadline = self.process.clock() + seconds
+        self._timer = self._host.loop.call_later(seconds, self._check_deadline, deadline, option, seconds)
 
-    def _on_overdue(self, option: str, seconds: float) -> None:
-        self._timer = self._host.loop.call_later(REPLY_SECONDS, self._time_out, option, seconds)
+    def _check_deadline(self, deadline: float, option: str, seconds: float) -> None:
+        seconds_left = deadline - self.process.clock()
+        if seconds_left > REPLY_SECONDS:  # the process was suspended, which is not the call's fault
+            self._timer = self._host.loop.call_later(seconds_left, self._check_deadline, deadline, option, seconds)
+        else:
+            self._timer = self._host.loop.call_later(REPLY_SECONDS, self._time_out, option, seconds)
 
     def _time_out(self, option: str, seconds: float) -> None:
         assert self.running is not None

@@ -6,7 +6,10 @@ their replacements, so they follow the node's lease:
 1. When the lease expires, they are suspended. No other node can have started a replacement before that. They are not
    killed yet, because a late renewal on a busy machine must not cost a long job or a loaded model.
 2. If the lease returns, they continue.
-3. If it becomes overdue, their links are revoked.
+3. If it becomes overdue, their links are revoked, because they may hold locks that their replacements need.
+
+Where the store decides who serves, an overdue lease usually means that the store is restarting. No node serves or takes
+over meanwhile, so the third step waits for longer.
 """
 
 from __future__ import annotations
@@ -23,6 +26,12 @@ if TYPE_CHECKING:
 
 POLL_SECONDS = 0.05
 """How often an expired lease is checked."""
+
+WAKE_SECONDS = 0.25
+"""How often a valid lease is checked. It also runs out while the machine sleeps, when the loop's timers stand still."""
+
+STORE_GAP_SECONDS = 15.0
+"""Where the store decides, how long processes stay suspended before their links are revoked."""
 
 
 class RunningCall(NamedTuple):
@@ -78,7 +87,7 @@ class ProcessLinks:
             cell.processes = []
         cell.processes.append(link)
         if self._timer is None:
-            self._timer = self._host.loop.call_later(self._host.lease_watch.lease_left, self._check_lease)
+            self._check_after(self._host.lease_watch.lease_left)
 
     def remove(self, link: ProcessLink) -> None:
         """Remove a link, if it still exists."""
@@ -106,26 +115,30 @@ class ProcessLinks:
         host = self._host
         watch = host.lease_watch
         seconds_left = watch.lease_left
-        # Nobody can replace the only member of a cluster, unless the store decides who serves.
-        is_replaceable = len(host.members) > 1 or watch.waits_out_gaps()
+        # Nobody can replace the only member of a cluster, unless the store decides who serves. A node stops waiting
+        # for the store when it begins to leave, which must not resume what is suspended.
+        is_replaceable = len(host.members) > 1 or watch.waits_out_gaps() or bool(self._suspended)
+        may_return = watch.waits_out_gaps() and watch.seconds_without_lease < STORE_GAP_SECONDS
         if seconds_left or not is_replaceable:
             for link in list(self._suspended):
                 self._resume(link)
-        elif watch.is_overdue:
+        elif watch.is_overdue and not may_return:
             self.revoke_all(f"node {host.node_id} has lost its lease")
         else:
             for link, cell in self._cells.items():
                 # The link of a fenced activation has been revoked, and its object is cleaning up.
                 if link not in self._suspended and not cell.life.is_fenced:
                     self._suspended[link] = None
-                    link.process.worker.suspend(True)
+                    link.process.suspend()
 
         self._timer = None
         if self._cells:
-            self._timer = host.loop.call_later(seconds_left or POLL_SECONDS, self._check_lease)
+            self._check_after(seconds_left or POLL_SECONDS)
+
+    def _check_after(self, seconds: float) -> None:
+        self._timer = self._host.loop.call_later(min(seconds, WAKE_SECONDS), self._check_lease)
 
     def _resume(self, link: ProcessLink) -> None:
         if link in self._suspended:
             del self._suspended[link]
-            if not link.process.is_killed:
-                link.process.worker.suspend(False)
+            link.process.resume()

@@ -11,6 +11,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.cancellation import finish_despite_cancellation, shielded
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, WorkerLost
 
 from ..tasks.application.sources import Sources
@@ -90,6 +91,9 @@ class DedicatedProcess:
         self._call: PackedCall | None = None
         """The call of the request that is being answered."""
         self._timers: list[asyncio.TimerHandle] = []
+        self._suspended_at: float | None = None
+        self._suspended_seconds = 0.0
+        """The total length of the suspensions that have ended."""
         worker.ended.add_done_callback(self._on_ended)
 
     # ---- requests --------------------------------------------------------------------------------
@@ -169,6 +173,26 @@ class DedicatedProcess:
         if self._call is not None:
             self.discard(*self._call)
             self._call = None
+
+    # ---- suspension ------------------------------------------------------------------------------
+
+    def suspend(self) -> None:
+        """Suspend the process and its subprocesses."""
+        self._suspended_at = monotonic()
+        self.worker.suspend(True)
+
+    def resume(self) -> None:
+        """Let a suspended process continue."""
+        assert self._suspended_at is not None
+        self._suspended_seconds += monotonic() - self._suspended_at
+        self._suspended_at = None
+        if not self.is_killed:
+            self.worker.suspend(False)
+
+    def clock(self) -> float:
+        """Return the seconds on a monotonic clock that stands still while the process is suspended."""
+        now = monotonic() if self._suspended_at is None else self._suspended_at
+        return now - self._suspended_seconds
 
     # ---- the end ---------------------------------------------------------------------------------
 

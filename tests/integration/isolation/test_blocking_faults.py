@@ -243,3 +243,14 @@ def test_work_continues_after_a_late_renewal_of_the_lease(shop: Workshop) -> Non
     until(lambda: shop.states(list(shop.neighbours)) == {"suspended"})
     other.process.send_signal(signal.SIGCONT)
     shop.check_neighbours()
+
+
+@pytest.mark.alone
+def test_suspended_processes_end_when_their_node_is_killed(shop: Workshop) -> None:
+    node = shop.add()
+    jobs = shop.start(node, "enqueue", ["job-subprocess"])
+    other = shop.add()
+    other.process.send_signal(signal.SIGSTOP)  # one node of two is no majority
+    until(lambda: shop.states(jobs) == {"suspended"})
+    node.process.kill()
+    until(lambda: shop.states(jobs) == {"gone"})
