@@ -52,6 +52,9 @@ RUN_QUEUE_GROUP = "ringcast:RunQueue"
 RUN_QUEUES = "jobs"
 """The feature of members that have it."""
 
+WITH_PAUSE = "pause"
+"""The value of that feature on members whose queues can be paused. In release 0.6 it is empty."""
+
 SHARED, WITH_STORE = "shared", "store"
 """The feature of members that host built-in classes, and its value if a store was configured for the member."""
 

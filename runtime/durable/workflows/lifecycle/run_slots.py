@@ -10,12 +10,11 @@ import asyncio
 import os
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ringcast._timing.delays import delays
 from ringcast.errors import RingcastError
 
-from .....actors.concurrency import group_and_priority
 from .....actors.keys import plain_key
 from .....actors.messages import concurrency_of
 from ...collections.stored_collections import position_of
@@ -23,6 +22,7 @@ from ..history.keys import digest
 from ..history.reader import stored_runs
 from ..history.records import NEEDS_CONCURRENCY, SlotState
 from ..history.status import StatusEvent
+from ..run_queue.declared import queue_of, stored_group_and_priority
 from ..run_queue.keeper import BATCH_MAX, FAILURES_PER_WARNING
 from ..run_queue.rules import NO_GROUP, QueuedRun, new_ticket
 from .early_deactivation import EarlyDeactivation
@@ -71,10 +71,8 @@ class RunSlots:
         return concurrency_of(self._cell.actor_class.message(method)) is not None and self._cell.spawn_state is None
 
     def queue_of(self, method: str) -> str:
-        """Return the name of a handler's queue. Its aliases share the one of the name that is defined first."""
-        actor = self._cell.actor_class.actor
-        names = actor.names_of(method)
-        return next((name for name in actor.messages if name in names), method)
+        """Return the name of a handler's queue."""
+        return queue_of(self._cell.actor_class.actor, method)
 
     # ---- changes of a run ----
 
@@ -254,7 +252,7 @@ class RunSlots:
         if not call:  # It is being retried, and its earlier execution has dropped the call from memory.
             for stored in await stored_runs(cell.open_items(), run.id):
                 call = stored.call
-        group, priority = self._group_and_priority(run.header.method, call)
+        group, priority = stored_group_and_priority(cell.store, cell.actor_class.message(run.header.method), call)
         return QueuedRun(
             ticket=ticket,
             group=NO_GROUP if group is None else digest(position_of(plain_key(group)), len(NO_GROUP)),
@@ -272,15 +270,3 @@ class RunSlots:
             return b"" if plain_key(key) is key else self._cell.store.codec.pack([key])
         except RingcastError:
             return b""
-
-    def _group_and_priority(self, method: str, call: bytes) -> tuple[Any, int]:
-        handler = self._cell.actor_class.message(method)
-        concurrency = concurrency_of(handler)
-        if handler is None or handler.function is None or concurrency is None:
-            return None, 0
-        codec = self._cell.store.codec
-        try:
-            args, kwargs, *_ = codec.unpack_stored(call, spare=lambda parts: parts)
-            return group_and_priority(concurrency, handler.function, args, kwargs)
-        except Exception:  # The call was checked when it arrived, so a deployment has changed the handler since.
-            return None, 0

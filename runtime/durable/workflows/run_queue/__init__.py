@@ -16,6 +16,7 @@ freed only after its run's end is in the store, so no timing can break a limit.
 * `node_queues` carries the requests between nodes.
 * `keeper` is the activation of one queue, and `actor` its class.
 * `stored_tickets` reads what the row of a run says about its ticket.
+* `declared` finds a run's queue, group and priority in the deployed code.
 * `rules` decides which runs start.
 
 The run's side is `lifecycle.run_slots`.

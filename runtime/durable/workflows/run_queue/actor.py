@@ -16,5 +16,5 @@ class RunQueue(DurableActor[dict[str, Any]], name=RUN_QUEUE_GROUP):
 
     @property
     def __holds_data__(self) -> bool:
-        """Whether it has runs to look after, and so must stay in memory."""
-        return bool(self.state.get("queued") or self.state.get("running"))
+        """Whether it has runs to look after or a pause to report, and so must stay in memory."""
+        return bool(self.state.get("queued") or self.state.get("running") or self.state.get("is_paused"))

@@ -68,11 +68,12 @@ class RunHosts(Protocol):
 
 
 class _QueueRequest(NamedTuple):
-    """The arguments of `QueueKeeper.update`. `outcome` gets None once they are saved, or else the reason."""
+    """A change of a queue, in which None changes nothing. `outcome` gets None once it is saved, or else the reason."""
 
     limits: QueueLimits | None
     runs: Sequence[QueuedRun]
     released: Sequence[str]
+    is_paused: bool | None
     outcome: asyncio.Future[str | None]
 
 
@@ -172,7 +173,7 @@ class QueueKeeper(TurnParticipant):
         task.add_done_callback(self._tasks.pop)
 
     def add_to(self, write: Write, state: bytes) -> Write:
-        """Keep the row due while the queue has runs, so that each new owner activates it."""
+        """Keep the row due while the queue has runs or is paused, so that each new owner activates it."""
         return write._replace(due=AT_ONCE) if self._actor.__holds_data__ else write
 
     # ---- requests ----
@@ -191,12 +192,25 @@ class QueueKeeper(TurnParticipant):
             raise CallError(f"{self._cell.name} has not saved a request: {why_not_saved}")
         return [run.ticket for run in runs if run.ticket not in self._holders]
 
+    async def set_paused(self, *, is_paused: bool) -> None:
+        """Stop or continue assigning slots. Raise `CallError` if that may not have been saved."""
+        # A queue that has never had a run does not know its limits, and operators are about to see it.
+        limits = await self._hosts.deployed_limits(self.name) if self.summary.limit is None else None
+        why_not_saved = await self._request(limits, is_paused=is_paused)
+        if why_not_saved is not None:
+            raise CallError(f"{self._cell.name} may not have saved the change: {why_not_saved}; repeat the command")
+
     def _request(
-        self, limits: QueueLimits | None = None, runs: Sequence[QueuedRun] = (), released: Sequence[str] = ()
+        self,
+        limits: QueueLimits | None = None,
+        runs: Sequence[QueuedRun] = (),
+        released: Sequence[str] = (),
+        *,
+        is_paused: bool | None = None,
     ) -> asyncio.Future[str | None]:
         if not self._requests:
             self._start_task(self._save_requests())
-        request = _QueueRequest(limits, runs, released, self._host.loop.create_future())
+        request = _QueueRequest(limits, runs, released, is_paused, self._host.loop.create_future())
         self._requests.append(request)
         return request.outcome
 
@@ -223,6 +237,8 @@ class QueueKeeper(TurnParticipant):
             for request in batch:
                 if request.limits is not None:
                     update.set_limits(request.limits)
+                if request.is_paused is not None:
+                    update.summary.is_paused = request.is_paused
             await update.enqueue([run for request in batch for run in request.runs])
             await update.release(ticket for request in batch for ticket in request.released)
             started.extend(await update.assign_slots())

@@ -13,14 +13,15 @@ from ringcast.errors import NOT_SENT, CallError, RingcastError
 from ringcast.interpreter.gc_pacing import expect_garbage
 
 from .....actors.messages import concurrency_of
-from .....discovery.partitions.groups import RUN_QUEUE_GROUP
+from .....discovery.partitions.groups import RUN_QUEUE_GROUP, RUN_QUEUES, WITH_PAUSE
 from ....activation.placement.class_names import stored_name
 from ....transport import rpc
 from ...outbox.receiver import local_cell
 from ...turn.cell import CLAIM_RETRY_DELAY
 from ...turn.participant import DurableFeature
+from .declared import queue_of
 from .keeper import BATCH_MAX, QueueKeeper
-from .rules import QueuedRun, QueueLimits, QueueName, strictest
+from .rules import QueuedRun, QueueLimits, QueueName, QueueSummary, strictest
 
 if TYPE_CHECKING:
     from ....activation.host import Host
@@ -134,15 +135,46 @@ class NodeRunQueues(DurableFeature):
         stored_class_name, _ = queue
         if class_name != stored_class_name:
             self._sent_by_value[stored_class_name] = classes.learn(class_name, class_blob)
-        cell = cast("TransactionalCell", local_cell(self._host, classes.named(RUN_QUEUE_GROUP), queue))
+        keeper = await self._serving_keeper(queue)
+        runs = [QueuedRun.of(entry) for entry in entries]
+        return await keeper.update(None if limits is None else QueueLimits(*limits[:2]), runs, released)
+
+    async def _serving_keeper(self, queue: tuple[str, str]) -> QueueKeeper:
+        """Return the keeper of a queue, which is activated if necessary. Raise `CallError` if it cannot be here."""
+        cell = cast("TransactionalCell", local_cell(self._host, self._host.classes.named(RUN_QUEUE_GROUP), queue))
         keeper = cell.participant(QueueKeeper)
         if keeper is None or not keeper.is_serving:
             why_not = await cell.maintenance.run(_nothing)  # A turn loads the row.
             keeper = cell.participant(QueueKeeper)
             if keeper is None or not keeper.is_serving:
                 raise CallError(f"{cell.name} is not active: {why_not}", certainty=NOT_SENT)
-        runs = [QueuedRun.of(entry) for entry in entries]
-        return await keeper.update(None if limits is None else QueueLimits(*limits[:2]), runs, released)
+        return keeper
+
+    # ---- for operators ----
+
+    def owners(self) -> dict[QueueName, str | None]:
+        """Return the node of each queue that this node's code declares, or that is active here."""
+        queues = [keeper.name for keeper in self.keepers()]
+        for actor in self._store.hosted:
+            limited = [name for name, handler in actor.messages.items() if concurrency_of(handler) is not None]
+            queues += [QueueName(stored_name(actor), queue_of(actor, name)) for name in limited]
+        classes = self._host.classes
+        return {queue: classes.owner_or_none(classes.named(RUN_QUEUE_GROUP), tuple(queue)) for queue in queues}
+
+    async def set_paused(self, queue: QueueName, *, is_paused: bool) -> QueueSummary:
+        """Pause or resume a queue that this node owns, and return its counts. Raise `CallError` if that fails."""
+        # A member without the feature never owns a queue, so it cannot erase a pause.
+        members = self._host.members.values()
+        outdated = [member.id for member in members if member.features.get(RUN_QUEUES) not in (None, WITH_PAUSE)]
+        if is_paused and outdated:
+            raise CallError(
+                f"{'.'.join(queue)} is not paused, because ringcast 0.6 would erase the pause. "
+                f"Upgrade these nodes first: {', '.join(outdated)}",
+                certainty=NOT_SENT,
+            )
+        keeper = await self._serving_keeper((queue.class_name, queue.handler))
+        await keeper.set_paused(is_paused=is_paused)
+        return keeper.summary
 
     # ---- from a queue to the hosts of its class ----
 

@@ -112,6 +112,7 @@ class QueueSummary:
         last_number: The last number that was given to an arrival or to a group's turn.
         rotation_after: A key before the first group's turn. PostgreSQL keeps deleted keys in its index until a vacuum,
             so a read from the very beginning would get slower with each run.
+        is_paused: Whether an operator has stopped it from assigning slots. Release 0.6 ignores and erases this.
     """
 
     limit: int | None = None
@@ -120,6 +121,7 @@ class QueueSummary:
     running: int = 0
     last_number: int = 0
     rotation_after: str = ROTATION
+    is_paused: bool = False
 
 
 class _WaitingGroup(NamedTuple):
@@ -211,7 +213,7 @@ class QueueUpdate:
         """Give the free slots to waiting runs, and return those in order. After `STARTS_MAX`, more may be free."""
         summary = self.summary
         free = min((summary.limit or STARTS_MAX) - summary.running, summary.queued, STARTS_MAX)
-        if free <= 0:
+        if free <= 0 or summary.is_paused:
             return []
         served = await self._serve_groups(free)
 

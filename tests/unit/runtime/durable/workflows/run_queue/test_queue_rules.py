@@ -96,6 +96,16 @@ async def test_a_limit_for_groups_spares_the_runs_from_before_there_were_groups(
     assert await StoredQueue().update(QueueLimits(3, 1), jobs, []) == [0, 1, 2]
 
 
+async def test_a_paused_queue_takes_and_releases_runs_but_starts_none() -> None:
+    queue = StoredQueue()
+    jobs = [ModelJob(number, NO_GROUP, 0) for number in range(6)]
+    assert await queue.update(QueueLimits(2), jobs[:3], []) == [0, 1]
+    queue.summary.is_paused = True
+    assert await queue.update(QueueLimits(2), jobs[3:], [jobs[0], jobs[1], jobs[3]]) == []
+    queue.summary.is_paused = False
+    assert await queue.update(QueueLimits(2), [], []) == [2, 4]
+
+
 def test_the_strictest_limits_count() -> None:
     assert strictest([QueueLimits(), QueueLimits(5), QueueLimits(9, 2)]) == (5, 2)
     assert strictest([QueueLimits()]) == (None, None)
