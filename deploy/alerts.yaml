@@ -113,6 +113,32 @@ groups:
         annotations:
           summary: Queue {{ $labels.queue }} has items with no tries left. `ringcast queue failed` lists them.
 
+      - alert: RingcastJobsWaiting
+        # Adjust the 15 minutes to what your jobs can afford. A paused queue has its own alert.
+        expr: >-
+          max by (job, queue) (ringcast_run_queue_oldest_wait_seconds) > 900
+          unless max by (job, queue) (ringcast_run_queue_paused) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A job of {{ $labels.queue }} has waited for over 15 minutes. `ringcast status` shows the queue.
+
+      - alert: RingcastJobsFailed
+        expr: >-
+          sum by (job, queue) (ringcast_run_queue_failed) > 0
+        keep_firing_for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Jobs of {{ $labels.queue }} have failed. `ringcast status` names the errors.
+
+      - alert: RingcastJobQueuePaused
+        expr: >-
+          max by (job, queue) (ringcast_run_queue_paused) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The queue {{ $labels.queue }} has been paused for an hour. `ringcast runs resume` ends that.
+
       - alert: RingcastMessagesPutAside
         expr: ringcast_sent_messages{state="put_aside"} > 0
         keep_firing_for: 2m

@@ -1,61 +1,70 @@
-"""`ringcast runs`: lists, shows, cancels and retries the runs of workflows (resumable handlers)."""
+"""`ringcast runs`: lists, shows, cancels, retries and drops workflow runs and jobs, and pauses their queues."""
 
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable
-from typing import Any, get_args
+from typing import Any
 
 import click
 
 from ringcast.errors import EXECUTED, CallError
 
-from ...actors.run_handle import RunStatus
 from ...security.audit import operator
+from ..durable.workflows.history.selector import RunSelector
 from ..reports.errors import RefusedError
 from ..reports.run_search import Row, RunSearch
 from ..reports.runs import date_text, run_row, run_text, step_text
 from ..reports.wording import counted
 from .inquiry import Answer
+from .long_requests import patient_inquiry, request_to_end
 from .options import QueryOptions, print_json, query_options, run
+from .run_changes import RunChange
+from .run_selection import selects_runs
 from .tables import print_line, show
 
 PAGE = 200
 
+_OPEN = ("queued", "running", "waiting", "blocked")
+_FAILED = ("failed",)
 _INTERNAL = ("row", "place", "now", "failure")
 
 
 @click.group()
 def runs() -> None:
-    """List, show, cancel or retry the runs of workflows (resumable handlers), and answer their approvals."""
+    """List, show, cancel, retry or drop workflow runs and jobs, answer their approvals, and pause their queues."""
 
 
 @runs.command("list")
 @query_options
-@click.argument("wanted", metavar="[CLASS]", required=False)
-@click.option("--status", type=click.Choice(get_args(RunStatus)), help="Only the runs with this status.")
+@click.argument("class_name", metavar="[CLASS]", required=False)
+@selects_runs
 @click.option("--after", metavar="CURSOR", help="Continue after the run with this cursor.")
 @click.option("--limit", type=click.IntRange(1), default=50, show_default=True, help="Print at most this many.")
-def list_runs(options: QueryOptions, wanted: str | None, status: str | None, after: str | None, limit: int) -> None:
-    """List workflow runs, newest first, without activating their actors."""
-
-    async def ask() -> list[Row]:
-        search = RunSearch(options.inquiry())
-        found = list[Row]()
-        hosts = await search.hosts(wanted)
-        while len(found) <= limit:
-            size = min(limit + 1 - len(found), PAGE)
-            found += (page := await search.page(hosts, status, found[-1]["place"] if found else after, size))
-            if len(page) < size:
-                break
-        return found
-
-    found = run(ask())
+def list_runs(
+    options: QueryOptions,
+    class_name: str | None,
+    wanted: str | None,
+    selector: RunSelector,
+    after: str | None,
+    limit: int,
+) -> None:
+    """List workflow runs and jobs, newest first, without activating their actors."""
+    if class_name is not None and wanted is not None:
+        raise click.UsageError("give the class only once, as an argument or with --class")
+    wanted = class_name if wanted is None else wanted
+    status = " or ".join(selector.statuses)
+    if selector == RunSelector(selector.statuses[:1]):  # Nodes of earlier releases can answer this too.
+        found = run(_with_status(RunSearch(options.inquiry()), wanted, status or None, after, limit + 1))
+    else:
+        status = "such"
+        found = run(_matching(RunSearch(patient_inquiry(options)), wanted, selector, after, limit + 1))
     cursor = found[limit - 1]["place"] if len(found) > limit else None
     if options.as_json:
         print_json({"runs": [_public(one) | {"cursor": one["place"]} for one in found[:limit]], "after": cursor})
     elif not found:
-        print_line(f"There is no {status or ''}{' ' * bool(status)}run.")
+        print_line(f"There is no {status}{' ' * bool(status)}run.")
     else:
         rows = [
             (*map(one.get, ("id", "actor", "method", "status")), date_text(one["began"]), one["error"]) for one in found
@@ -63,6 +72,34 @@ def list_runs(options: QueryOptions, wanted: str | None, status: str | None, aft
         show(("id", "actor", "handler", "status", "began", "error"), rows[:limit], ("error", "began"))
         if cursor is not None:
             print_line(f"More follow with --after {cursor}")
+
+
+async def _with_status(
+    search: RunSearch, wanted: str | None, status: str | None, after: str | None, limit: int
+) -> list[Row]:
+    found: list[Row] = []
+    hosts = await search.hosts(wanted)
+    while len(found) < limit:
+        size = min(limit - len(found), PAGE)
+        page = await search.page(hosts, status, found[-1]["place"] if found else after, size)
+        found += page
+        if len(page) < size:
+            break
+    return found
+
+
+async def _matching(
+    search: RunSearch, wanted: str | None, selector: RunSelector, after: str | None, limit: int
+) -> list[Row]:
+    found: list[Row] = []
+    for name, host in (await search.hosts(wanted)).items():
+        of_class: list[Row] = []
+        async for page in search.selected(name, host, selector, after or ""):
+            of_class += page
+            if len(of_class) >= limit:
+                break
+        found = sorted(found + of_class, key=lambda row: row["place"])[:limit]
+    return found
 
 
 def _names_run(command: Callable[..., None]) -> Callable[..., None]:
@@ -122,31 +159,127 @@ def _print_values(found: Row) -> None:
             print_line(label + text)
 
 
+def _changes_runs(command: Callable[..., None]) -> Callable[..., None]:
+    yes = click.option(
+        "--yes", is_flag=True, help="Do not ask for confirmation. Without a terminal, a selection needs this."
+    )
+    return click.argument("id", required=False)(selects_runs(yes(command)))
+
+
+def _check_choice(id: str | None, wanted: str | None, selector: RunSelector) -> None:
+    """Refuse a command that names no run at all, or whose conditions would be ignored."""
+    has_conditions = selector != RunSelector()
+    if id is None and wanted is None and not has_conditions:
+        raise click.UsageError("give a run's ID, or select runs with options such as --class, --status and --error")
+    if id is not None and has_conditions:
+        raise click.UsageError("give either a run's ID or options that select runs; a class is given with --class")
+
+
+def _with_statuses(selector: RunSelector, default: tuple[str, ...], allowed: tuple[str, ...], rule: str) -> RunSelector:
+    """Return a selector that names its statuses. `rule` explains why only those that are `allowed` will do."""
+    for status in selector.statuses:
+        if status not in allowed:
+            raise click.UsageError(f"--status {status}: {rule}")
+    return selector._replace(statuses=selector.statuses or default)
+
+
 @runs.command()
 @query_options
-@_names_run
+@_changes_runs
 @click.option("--children", is_flag=True, help="Also cancel its child workflows, recursively.")
 @click.option("--force", is_flag=True, help="End it immediately, in any status, and skip its compensation.")
-def cancel(options: QueryOptions, id: str, wanted: str | None, children: bool, force: bool) -> None:
-    """Cancel one run of a workflow. Its handler gets RunCancelled, and may still compensate.
+def cancel(
+    options: QueryOptions,
+    id: str | None,
+    wanted: str | None,
+    selector: RunSelector,
+    yes: bool,
+    children: bool,
+    force: bool,
+) -> None:
+    """Cancel one run, or all selected runs that have not ended or failed.
 
-    Exits with code 1 if the run is not found, or has ended.
+    The handler gets RunCancelled, and may still compensate. A selection is counted and confirmed first.
+    Exits with code 1 if the run with the ID is not found or has ended, or if a selected run could not be cancelled.
     """
-    done = "is ended by force" if force else "is cancelled"
-    _act(options, id, wanted, "cancel run", done, {"children": children, "force": force})
+    _check_choice(id, wanted, selector)
+    details = {"children": children, "force": force}
+    if id is not None:
+        _act(options, id, wanted, "cancel run", "is ended by force" if force else "is cancelled", details)
+        return
+    rule = "a run that has ended cannot be cancelled, and a failed one only with --force; see `ringcast runs drop`"
+    selector = _with_statuses(selector, _OPEN, _OPEN + _FAILED if force else _OPEN, rule)
+    RunChange(options, "cancel", selector, details).carry_out(wanted, is_confirmed=yes)
 
 
 @runs.command()
 @query_options
-@_names_run
+@_changes_runs
 @click.option("--from", "step", metavar="STEP", help="Repeat this step and all later ones, even those that succeeded.")
-def retry(options: QueryOptions, id: str, wanted: str | None, step: str | None) -> None:
-    """Resume a failed workflow run, and repeat the steps that made it fail.
+def retry(
+    options: QueryOptions, id: str | None, wanted: str | None, selector: RunSelector, yes: bool, step: str | None
+) -> None:
+    """Resume one failed run, or all selected ones, and repeat the steps that made them fail.
 
+    A selection is counted and confirmed first.
     With --from it also accepts a run that is done or cancelled, if its handler has keep=.
-    Exits with code 1 if the run is not found, or cannot be retried.
+    Exits with code 1 if the ID is not found, or a run cannot be retried.
     """
-    _act(options, id, wanted, "retry run", "is resumed", {"from": step})
+    _check_choice(id, wanted, selector)
+    if id is not None:
+        _act(options, id, wanted, "retry run", "is resumed", {"from": step})
+        return
+    rule = "only a failed run can be retried, or with --from one that is done or cancelled"
+    selector = _with_statuses(selector, _FAILED, _FAILED if step is None else (*_FAILED, "done", "cancelled"), rule)
+    RunChange(options, "retry", selector, {"from": step}).carry_out(wanted, is_confirmed=yes)
+
+
+@runs.command()
+@query_options
+@_changes_runs
+def drop(options: QueryOptions, id: str | None, wanted: str | None, selector: RunSelector, yes: bool) -> None:
+    """Permanently delete one failed run, or all selected ones.
+
+    Other runs are deleted only if --status names their status. One that has not ended is stopped without compensation.
+    Exits with code 1 if the ID is not found, or a run cannot be deleted.
+    """
+    _check_choice(id, wanted, selector if id is None else selector._replace(statuses=()))
+    selector = selector._replace(statuses=selector.statuses or _FAILED)
+    is_named_by_script = id is not None and not sys.stdin.isatty()
+    RunChange(options, "drop", selector, {}).carry_out(wanted, is_confirmed=yes or is_named_by_script, id=id)
+
+
+@runs.command()
+@query_options
+@click.argument("queue")
+def pause(options: QueryOptions, queue: str) -> None:
+    """Stop a job queue from starting jobs, until it is resumed.
+
+    QUEUE is the name that `ringcast status` shows. Running jobs finish, and new ones are queued. The pause survives
+    restarts and deployments. Exits with code 1 if there is no such queue, or a member runs ringcast 0.6.
+    """
+    _steer_queue(options, queue, "pause queue", "paused")
+
+
+@runs.command()
+@query_options
+@click.argument("queue")
+def resume(options: QueryOptions, queue: str) -> None:
+    """Let a paused job queue start jobs again.
+
+    Exits with code 1 if there is no such queue.
+    """
+    _steer_queue(options, queue, "resume queue", "resumed")
+
+
+def _steer_queue(options: QueryOptions, name: str, what: str, done: str) -> None:
+    inquiry = patient_inquiry(options)
+    queue, owner = run(RunSearch(inquiry).queue(name))
+    answer = run(request_to_end(inquiry, owner, what, queue))
+    if options.as_json:
+        print_json({"queue": name} | answer)
+    else:
+        print_line(f"{name} is {done}: {answer['running']:,} running, {answer['queued']:,} queued")
 
 
 def _answers(command: Callable[..., None]) -> Callable[..., None]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import re
 import sys
@@ -15,9 +17,11 @@ from ..logs.printable import on_one_line
 from ..node.control import MAX_REQUEST
 from ..reports.runs import date_text
 from ..reports.wording import counted
-from .inquiry import Answer, answered, unanswered
+from .inquiry import Answer, NoAnswerError, answered, unanswered
 from .keyed_actor import actor_arguments, checked_kind
+from .long_requests import patient_inquiry, request_to_end
 from .options import QueryOptions, print_json, query_options, run
+from .progress import ProgressLine
 from .runs import print_runs
 from .tables import print_line
 
@@ -212,11 +216,23 @@ def unsent(options: QueryOptions) -> None:
     messages = [message for answer in answers for message in answer["messages"]]
     waiting, aside = (sum(answer[name] for answer in answers) for name in ("messages_unsent", "messages_put_aside"))
     errors = [error for answer in answers for error in answer.get("errors", ())]
+    omitted = _count_omitted(answers)
     if options.as_json:
-        print_json({"messages": messages, "waiting": waiting, "put_aside": aside, "errors": errors, "silent": silent})
+        print_json(
+            {
+                "messages": messages,
+                "omitted": omitted,
+                "waiting": waiting,
+                "put_aside": aside,
+                "errors": errors,
+                "silent": silent,
+            }
+        )
     else:
         for one in messages:
             print_line(_described(one))
+        if omitted:
+            print_line(f"{omitted:,} more are not listed. `ringcast runs list --status failed` pages through the runs.")
         runs = sum(answer.get("runs_put_aside", 0) for answer in answers)
         of_runs = f", and {counted(runs, 'run')}" if runs else ""
         print_line(f"{waiting} messages wait for delivery, {aside - runs} are put aside{of_runs}")
@@ -225,6 +241,13 @@ def unsent(options: QueryOptions) -> None:
         _print_silent(silent)
     if silent:
         sys.exit(1)
+
+
+def _count_omitted(answers: list[Answer]) -> int:
+    """Return how many entries the nodes have cut from their lists. Release 0.6 counts only what is put aside."""
+    return sum(
+        answer.get("omitted", max(answer["messages_put_aside"] - len(answer["messages"]), 0)) for answer in answers
+    )
 
 
 def _chooses_messages(command: Callable[..., None]) -> Callable[..., None]:
@@ -238,7 +261,8 @@ def _chooses_messages(command: Callable[..., None]) -> Callable[..., None]:
 def retry(options: QueryOptions, ids: tuple[str, ...], every: bool) -> None:
     """Retry dead-lettered messages or runs.
 
-    A message is queued after those that are already waiting. A run is resumed.
+    A message is queued after those that are already waiting. A run is resumed. To choose among many runs, use
+    `ringcast runs retry`.
 
     Exits with code 1 if an id is not found, or a node does not answer.
     """
@@ -257,9 +281,12 @@ def drop(options: QueryOptions, ids: tuple[str, ...], every: bool, yes: bool) ->
     Exits with code 1 if an id is not found, or a node does not answer.
     """
     if not yes and bool(ids) != every:
-        for one in (message for answer in _ask_all(options, "unsent")[0] for message in answer["messages"]):
+        answers, _ = _ask_all(options, "unsent")
+        for one in (message for answer in answers for message in answer["messages"]):
             if one["id"] in ids or (every and one["is_put_aside"] and not one.get("is_blocked")):
                 click.echo(on_one_line(_described(one)), err=True)
+        if every and (omitted := _count_omitted(answers)):
+            click.echo(f"and up to {omitted:,} more, which are not listed", err=True)
         if every and not sys.stdin.isatty():
             raise click.UsageError("--all deletes messages, and there is no terminal to confirm that on: add --yes")
         _confirm("Drop these messages?")
@@ -312,7 +339,26 @@ def _resolve(options: QueryOptions, what: str, ids: tuple[str, ...], every: bool
 
 def _ask_all(options: QueryOptions, what: str, **details: object) -> tuple[list[Answer], list[Answer]]:
     """Return the members' answers, and the members that gave none."""
-    replies = run(options.inquiry().everywhere(what, by=operator(), **details))
+    inquiry = patient_inquiry(options)
+    progress = ProgressLine()
+    done_by_node: dict[str, int] = {}
+
+    async def ask(member: Answer) -> tuple[Answer, Answer | NoAnswerError]:
+        def show_progress(done: int) -> None:
+            done_by_node[member["id"]] = done
+            if done:
+                progress.show("Changing messages and runs", f"{sum(done_by_node.values()):,}")
+
+        try:
+            return member, await request_to_end(inquiry, member, what, details, show_progress)
+        except NoAnswerError as error:
+            return member, error
+
+    async def ask_members() -> list[tuple[Answer, Answer | NoAnswerError]]:
+        return await asyncio.gather(*map(ask, (await inquiry.members()).values()))
+
+    with contextlib.closing(progress):
+        replies = run(ask_members())
     return [answer for _, answer in answered(replies)], unanswered(replies)
 
 

@@ -13,6 +13,7 @@ from ..checkpoints.table import TOTAL_BYTES_MAX, VALUES_MAX
 from ..reports import attention
 from ..reports.cluster import ask_all
 from ..reports.decider import Decider, decider_of
+from ..reports.failures import failures_in
 from ..reports.overview import run_queues_in
 from ..reports.rates import Load
 from ..reports.shapes import MemberRow, NodeReport
@@ -26,6 +27,7 @@ VIEW_PROPAGATION = 0.5
 """Seconds to let a new view reach all members before differing views are reported."""
 UPGRADE_TIME = 3600.0
 """Seconds for which members may speak different protocol versions before that needs attention."""
+FAILURES_SHOWN = 10
 
 Replies = list[tuple[Answer, Answer | NoAnswerError]]
 
@@ -55,6 +57,7 @@ def status(options: QueryOptions) -> None:
     else:
         _show_status(found)
         _show_run_queues(found)
+        _show_failures(found)
         _show_attention(found)
     if not found["healthy"] or any(one["grave"] for one in found["attention"]):
         sys.exit(1)
@@ -72,8 +75,13 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer
     findings += _unfinished_indexes(replies)
     findings = [one for one in findings if one["rule"] != "not_ready" or one["node"] not in ready]
     shown = attention.ranked(findings)
-    run_queues = run_queues_in(one for _, one in reports if not isinstance(one, NoAnswerError))
-    return {"run_queues": run_queues, "attention": shown, "attention_omitted": len(findings) - len(shown)}
+    received = [one for _, one in reports if not isinstance(one, NoAnswerError)]
+    return {
+        "run_queues": run_queues_in(received),
+        "failures": failures_in(received),
+        "attention": shown,
+        "attention_omitted": len(findings) - len(shown),
+    }
 
 
 def _unfinished_indexes(replies: Replies) -> list[attention.Attention]:
@@ -94,14 +102,26 @@ def _show_run_queues(found: Answer) -> None:
     rows: list[tuple[object, ...]] = []
     for queue in found["run_queues"]:
         oldest_wait = duration(queue["oldest_wait_seconds"]) if queue["queued"] else None
-        rows.append((queue["name"], queue["limit"], queue["running"], queue["queued"], oldest_wait))
+        state = "paused" if queue["paused"] else None
+        rows.append(
+            (queue["name"], queue["limit"], queue["running"], queue["queued"], oldest_wait, queue["failed"], state)
+        )
     if rows:
         print_line("")
-        show(("job queue", "limit", "running", "queued", "oldest wait"), rows)
+        show(("job queue", "limit", "running", "queued", "oldest wait", "failed", ""), rows)
     for queue in found["run_queues"]:
         if queue["blocked"]:
             what = f"{queue['name']}: blocked runs hold {queue['blocked']} of its slots, and the log says why."
             print_sentence(f"{what} Deploy code that fits them, or use `ringcast runs cancel ID --force`.", "yellow")
+
+
+def _show_failures(found: Answer) -> None:
+    rows = [(f"{one['actor_class']}.{one['method']}", one["count"], one["error"]) for one in found["failures"]]
+    if rows:
+        print_line("")
+        show(("handler", "failed", "latest error"), rows[:FAILURES_SHOWN])
+    if len(rows) > FAILURES_SHOWN:
+        print_line(f"and {len(rows) - FAILURES_SHOWN} more; --json lists all")
 
 
 def _show_attention(found: Answer) -> None:

@@ -76,6 +76,7 @@ TABLES: Mapping[str, tuple[Column, ...]] = {
         Column("running", "running"),
         Column("queued", "queued"),
         Column("oldest wait", "oldest_wait_seconds", _seconds),
+        Column("failed", "failed"),
     ),
     "work_queues": _usage("queue", "queues"),
     "locks": _usage("lock", "locks"),

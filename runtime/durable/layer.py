@@ -20,6 +20,7 @@ from .reminders.alarms import Alarms
 from .retention.retention import Retention
 from .transactions.pools import ApplicationPools
 from .workflows.node_workflows import NodeWorkflows
+from .workflows.run_queue.rules import QueueName, QueueSummary
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -38,7 +39,9 @@ if TYPE_CHECKING:
     from .outbox.relay import LocateActor, NodeRpc
     from .retention.erasure import Erasure
     from .turn.participant import DurableFeature
+    from .workflows.bulk_change import BulkChange
     from .workflows.handles.listing import FoundRun
+    from .workflows.lifecycle.failed_runs import RunFailure
     from .workflows.operator_requests import OperatorRequests
     from .workflows.run_queue.keeper import QueueKeeper
 
@@ -191,6 +194,19 @@ class DurableLayer:
         """Return the number of this node's failed runs that wait for an operator."""
         return sum(len(runs.dead_lettered) for runs in self.runs.failed.values())
 
+    def run_failures(self) -> list[RunFailure]:
+        """Return those of them that have failed, and that ``ringcast runs`` can find."""
+        return [failure for runs in self.runs.failed.values() for failure in runs.failures.values()]
+
+    def count_stuck_messages(self) -> int:
+        """Return how many entries `stuck_messages` would have without a limit."""
+        return self.unsent.count_troubles()
+
+    def run_queue_owners(self) -> list[dict[str, str | None]]:
+        """Describe the queues that this node knows of, even those that are not in use."""
+        owners = self.runs.run_queues.owners()
+        return [{"class": queue.class_name, "handler": queue.handler, "node": node} for queue, node in owners.items()]
+
     def current_backlogs(self) -> list[ClassBacklog]:
         """Return the stored work that waits for each class, largest first."""
         return self.backlogs.current()
@@ -223,9 +239,11 @@ class DurableLayer:
 
         return await queries.answer(self.indexing.indexes, actor_class, request)
 
-    async def operate_on_unsent(self, what: str, ids: list[str] | None) -> dict[str, Any]:
+    async def operate_on_unsent(
+        self, what: str, ids: list[str] | None, on_progress: Callable[[int], None] | None = None
+    ) -> dict[str, Any]:
         """List, retry or drop undelivered messages; see `Unsent.answer`."""
-        return await self.unsent.answer(what, ids)
+        return await self.unsent.answer(what, ids, on_progress)
 
     def stored_actor(self, actor_class: HostedClass, key: Key) -> ShownActor:
         """Return the object that shows or deletes an actor's stored state."""
@@ -244,3 +262,13 @@ class DurableLayer:
         from .workflows.operator_requests import OperatorRequests
 
         return OperatorRequests(self._host, self.store, self.runs, actor_class)
+
+    def bulk_change(self, actor_class: HostedClass, request: dict[str, Any]) -> BulkChange:
+        """Return the object that retries, cancels or drops a batch of a class's runs."""
+        from .workflows.bulk_change import BulkChange
+
+        return BulkChange(self._host, self.store, self.runs, actor_class, request)
+
+    async def pause_run_queue(self, class_name: str, handler: str, *, is_paused: bool) -> QueueSummary:
+        """Pause or resume a queue that this node owns."""
+        return await self.runs.run_queues.set_paused(QueueName(class_name, handler), is_paused=is_paused)

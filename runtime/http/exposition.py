@@ -52,6 +52,8 @@ METRICS = {
     "enqueued_oldest_seconds": "For how long the oldest of those has waited.",
     "run_queue_running": "Runs that hold a slot of a handler with concurrency=, for the queues that this node owns.",
     "run_queue_blocked": "Runs that hold a slot, but are blocked or cannot be started.",
+    "run_queue_paused": "1 if an operator has paused the queue, and otherwise 0.",
+    "run_queue_failed": "Failed runs of the queue that wait for an operator, among the actors that this node owns.",
     "run_queue_queued": "Runs that wait for a slot.",
     "run_queue_oldest_wait_seconds": "For how long the oldest queued run has waited for a slot.",
     "queue_items": "Items of the work queues that this node owns, by queue and state.",

@@ -131,14 +131,28 @@ const TABLES = {
       number("items left", "items_left"),
     ],
   },
+  failures: {
+    limit: 5,
+    columns: [
+      text("handler and latest error", "actor_class", (name, group) => [
+        el("p", {}, el("strong", {}, code(`${name}.${group.method}`)), " ", el("span", { class: "bad" }, group.error), " ",
+          el("a", { href: searchHash(group.unique_id, name) }, "Example")),
+        el("code", { class: "command" }, group.command),
+      ]),
+      number("runs", "count", trouble),
+      number("first", "first_at", at => moment(at)),
+      number("last", "last_at", at => moment(at)),
+    ],
+  },
   run_queues: {
     columns: [
-      text("handler", "name", code),
+      text("handler", "name", (name, queue) => [code(name), queue.paused && " ", queue.paused && state("paused")]),
       number("limit", "limit", limit => limit === null ? "–" : count(limit)),
       number("running", "running"),
       number("blocked", "blocked", trouble),
       number("queued", "queued"),
       number("oldest wait", "oldest_wait_seconds", (wait, queue) => queue.queued ? duration(wait) : "–"),
+      number("failed", "failed", trouble),
     ],
   },
   work_queues: {
@@ -255,7 +269,7 @@ function remember(next) {
   if (!next.blocked && next.at !== overview?.at) {
     const rate = next.totals.rate || (points.length ? 0 : null); // a rate needs two reports
     const queues = new Map(next.queues.map(queue => [queue.actor, queue.waiting]));
-    if (points.push({ ...next.totals, rate, dead: next.dead_total, queues }) > HISTORY) points.shift();
+    if (points.push({ ...next.totals, rate, dead: next.dead_total, failed: next.failed_total, queues }) > HISTORY) points.shift();
   }
   for (const queue of next.queues) {
     const [first, second, third] = points.slice(-3).map(point => point.queues.get(queue.actor));
@@ -266,6 +280,11 @@ function remember(next) {
   for (const node of next.nodes) {
     node.tags = Object.entries(node.labels).map(pair => pair.join("="));
     if (versions.size > 1 && node.version) node.tags.push(`ringcast ${node.version}`);
+  }
+  if (next.failed_total) { // The table of failures shows those runs, so that of messages does not repeat them.
+    const others = next.undelivered.length + next.omitted.undelivered - next.failed_total;
+    next.undelivered = next.undelivered.filter(row => !row.is_grouped);
+    next.omitted.undelivered = Math.max(others - next.undelivered.length, 0);
   }
   overview = next;
 }
@@ -281,7 +300,8 @@ function show(next) {
   next.blocked ? notify(age(), "blocked") : notify("");
   showAttention();
   patch($("tiles"), tile("messages a second", "rate"), tile("messages wait", "waiting"),
-    tile("active actors", "actors"), tile("dead letters", "dead"));
+    tile("active actors", "actors"), tile("dead letters", "dead"),
+    points.some(point => point.failed) && tile("failed runs", "failed"));
   Object.keys(TABLES).forEach(showTable);
   if (document.activeElement !== $("search")) {
     const names = [...next.classes.map(one => `${one.name} `), ...next.actors.map(([name, key]) => name + key)];

@@ -68,6 +68,9 @@ def node_series(report: NodeReport) -> Iterator[Series]:
         yield series("run_queue_blocked", queue["blocked"], queue=queue["name"])
         yield series("run_queue_queued", queue["queued"], queue=queue["name"])
         yield series("run_queue_oldest_wait_seconds", queue["oldest_wait_seconds"], queue=queue["name"])
+        yield series("run_queue_paused", int(queue.get("paused", False)), queue=queue["name"])
+    for jobs in report.get("failed_jobs", ()):
+        yield series("run_queue_failed", jobs["failed"], queue=jobs["name"])
     for state, count in report["members"].items():
         yield series("members", count, state=state)
     for reason, count in report["restarts"].items():

@@ -15,6 +15,7 @@ from ..reports.reports import Reports
 
 if TYPE_CHECKING:
     from ...security.identity import Identity
+    from .long_requests import OnProgress
     from .restart import Restarts
 
 AUDITED: Final = {
@@ -67,8 +68,10 @@ class ActorRequests:
         self._reports = reports
         self._durable = reports.durable
 
-    async def answer(self, request: dict[str, Any], address: str, who: Identity | None) -> dict[str, Any]:
-        """Carry out a request that `who` has sent from `address`."""
+    async def answer(
+        self, request: dict[str, Any], address: str, who: Identity | None, on_progress: OnProgress | None = None
+    ) -> dict[str, Any]:
+        """Carry out a request that `who` has sent from `address`. One that may take long gets `on_progress`."""
         what = request["what"]
 
         def recorded(**fields: object) -> contextlib.AbstractContextManager[dict[str, object]]:
@@ -88,7 +91,7 @@ class ActorRequests:
             case "find states" | "export states":
                 return await self._query_states(request, recorded)
             case "unsent" | "retry sent" | "drop sent":
-                return await self._operate_on_unsent(request, recorded)
+                return await self._operate_on_unsent(request, recorded, on_progress)
             case "cancel run" | "retry run":
                 return await self._cancel_or_retry(request, recorded)
             case "approve" | "deny":
@@ -123,9 +126,11 @@ class ActorRequests:
             results.update(count=len(answer.get("lines", ())))
         return answer
 
-    async def _operate_on_unsent(self, request: dict[str, Any], recorded: Audit) -> dict[str, Any]:
+    async def _operate_on_unsent(
+        self, request: dict[str, Any], recorded: Audit, on_progress: OnProgress | None
+    ) -> dict[str, Any]:
         with recorded(ids=_ids_in(request)) as results:
-            answer = await self._durable.operate_on_unsent(request["what"], request.get("ids"))
+            answer = await self._durable.operate_on_unsent(request["what"], request.get("ids"), on_progress)
             results.update(ids=_ids_in(answer))
         return answer
 

@@ -12,6 +12,8 @@ These are the requests:
     {"what": "unsent" | "retry sent" | "drop sent", "ids": …} the messages that this node's actors have yet to send
     {"what": "cancel run" | "retry run", …}                   see `durable.workflows.operator_requests`
     {"what": "approve" | "deny", "name": approval, …}         the same
+    {"what": "change runs" | "pause queue" | "resume queue"}  see `repair_requests`
+    {"what": "outcome", "token": t}                           see `long_requests`
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again
     {"what": "leave", "node": id}                             hand the actors over and leave
@@ -28,6 +30,7 @@ from __future__ import annotations
 import os
 import platform
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ringcast.errors import NotAllowed
@@ -41,6 +44,8 @@ from ...security.audit import audit, audit_refusal
 from ..reports.reports import REQUESTS, ReportedNode, Reports
 from ..transport.frames import PROTOCOL
 from .actor_requests import AUDITED, ActorRequests, key_in
+from .long_requests import LongRequests
+from .repair_requests import REPAIRS, repair
 
 if TYPE_CHECKING:
     from ...discovery.membership import Membership
@@ -51,7 +56,17 @@ if TYPE_CHECKING:
 MAX_KNOCKS: Final = 10
 """Maximum UDP probes that one ``knock`` may ask for."""
 
-_NEED_THE_SECRET: Final = (*REQUESTS, *AUDITED, "store access", "tasks", "locate", "leave", "dissolve")
+_NEED_THE_SECRET: Final = (
+    *REQUESTS,
+    *AUDITED,
+    *REPAIRS,
+    "outcome",
+    "store access",
+    "tasks",
+    "locate",
+    "leave",
+    "dissolve",
+)
 """The requests that a node with a limited credential may not make."""
 
 
@@ -76,6 +91,7 @@ class NodeRequests:
         self._trust = trust
         self._membership = membership
         self._actor_requests = ActorRequests(reports)
+        self._long_requests = LongRequests(host)
 
     async def answer(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
         """Carry out a request. Reports are made in slices, and all other answers at once."""
@@ -90,6 +106,15 @@ class NodeRequests:
                 return dict(await self._reports.answer("run", request))
             case what if what in REQUESTS:
                 return dict(await self._reports.answer(what, request))
+            case what if what in REPAIRS:
+                return await self._long_requests.begin(
+                    request["token"], lambda _: repair(self._reports, request, asker, who)
+                )
+            case "outcome":
+                return await self._long_requests.outcome(request["token"])
+            case "unsent" | "retry sent" | "drop sent" if "token" in request:  # The command of release 0.6 sends none.
+                carry_out = partial(self._actor_requests.answer, request, asker, who)
+                return await self._long_requests.begin(request["token"], carry_out)
             case what if what in AUDITED:
                 return await self._actor_requests.answer(request, asker, who)
 

@@ -8,6 +8,7 @@ from typing import TypedDict
 
 from ..activation.overload.diagnosis import OverloadReport
 from .errors import BlockedError, NoAnswerError, RefusedError
+from .failures import failures_in
 from .rates import Load, notable
 from .rows import is_near_limit
 from .shapes import ActorRow, MemberRow, NodeReport, OutboxReport
@@ -68,6 +69,7 @@ def of_cluster(
 ) -> list[Attention]:
     """Apply all rules."""
     findings = [] if agreed else [disagreement()]
+    findings += _of_runs([answer.report for _, answer in answers if isinstance(answer, Load)])
     for member, answer in answers:
         if isinstance(answer, Load):
             findings += of_node(member["id"], member["address"], answer.report, is_leaving=member["leaving"])
@@ -76,6 +78,18 @@ def of_cluster(
         elif not isinstance(answer, RefusedError):
             findings.append(silent(member, str(answer)))
     return [*findings, *map(gone, vanished), *(found for entry in notable(answers) for found in of_actor(*entry))]
+
+
+def _of_runs(reports: list[NodeReport]) -> Iterator[Attention]:
+    """Name the most frequent cause of failed runs, and the paused queues."""
+    for group in failures_in(reports)[:1]:
+        handler = clipped(f"{group['actor_class']}.{group['method']}")
+        what = f"{counted(group['count'], 'run')} of {handler} failed with {clipped(group['error'])}"
+        yield finding("failed_runs", what, f"Fix the cause, then run `{group['command']}`.")
+    paused = {queue["name"] for report in reports for queue in report.get("run_queues", ()) if queue.get("paused")}
+    for name in map(clipped, sorted(paused)):
+        detail = f"Its jobs wait until you run `ringcast runs resume {shlex.quote(name)}`."
+        yield finding("paused", f"The job queue {name} is paused", detail)
 
 
 def of_own_report(load: Load) -> list[Attention]:

@@ -9,6 +9,7 @@ from typing import Any, TypedDict, TypeVar, cast
 from . import attention
 from .attention import Attention
 from .errors import BlockedError, NoAnswerError, RefusedError
+from .failures import FailureGroup, failures_in
 from .rates import ClassLoad, Load, notable
 from .shapes import (
     QUEUES_MAX,
@@ -32,7 +33,7 @@ LIMITS = {
     **dict.fromkeys(("nodes", "classes"), 100),
     **dict.fromkeys(("actors", "tree"), 200),
     **dict.fromkeys(("queues", "run_queues", "tasks", "work_queues", "topics", "locks", "warnings"), QUEUES_MAX),
-    **dict.fromkeys(("dead_letters", "undelivered"), 20),
+    **dict.fromkeys(("dead_letters", "undelivered", "failures"), 20),
     "attention": attention.SHOWN,
 }
 """The most entries in each list of an overview."""
@@ -112,6 +113,9 @@ class Overview(TypedDict):
     """Notable and spawned actors: class, key, index in `nodes`, None, waiting, state, turns, supervisor, restarts."""
     tree: list[TreeRow]
     run_queues: list[RunQueueRow]
+    failures: list[FailureGroup]
+    failed_total: int
+    """The runs in `failures`, including those of omitted groups."""
     tasks: list[dict[str, Any]]
     work_queues: list[dict[str, Any]]
     topics: list[dict[str, Any]]
@@ -138,6 +142,9 @@ def build_overview(
     findings = attention.of_cluster(answers, agreed, gone)
     rate = round(sum(node["rate"] for node in nodes), 1)
     waiting = sum(node["waiting"] for node in nodes)
+    failures = failures_in(reports)
+    outboxes = [report["outbox"] for report in reports if "outbox" in report]
+    undelivered = [row for outbox in outboxes for row in outbox["undelivered"]]
     overview: Overview = {
         "cluster": clipped(reports[0]["cluster"]) if reports else "",
         "at": now,
@@ -154,26 +161,48 @@ def build_overview(
         "actors": _actors(loads, nodes),
         "tree": build_tree({node: load.report["supervised"] for node, load in loads.items()}),
         "run_queues": run_queues_in(reports),
+        "failures": failures,
+        "failed_total": sum(group["count"] for group in failures),
         "tasks": cluster_usage("tasks", reports),
         "work_queues": cluster_usage("queues", reports),
         "topics": cluster_usage("topics", reports),
         "locks": cluster_usage("locks", reports),
         "warnings": _merged([row for report in reports for row in report["warnings"]], "event", "actor", "kind"),
         "dead_letters": _merged([row for one in reports for row in one["dead_letters"]], "actor", "method", "reason"),
-        "undelivered": [row for report in reports if "outbox" in report for row in report["outbox"]["undelivered"]],
+        "undelivered": sorted(undelivered, key=lambda row: row.get("is_grouped", False)),
         "dead_total": sum(report["dead_total"] for report in reports),
         "saves": sum(report["store"]["saves"] for report in reports),
         "omitted": {},
     }
     overview["omitted"] = _shorten(cast("dict[str, list[object]]", overview))
     overview["omitted"]["attention"] = len(findings) - len(overview["attention"])
+    for outbox in outboxes:  # Each node has cut its own list already. Release 0.6 counts only what is put aside.
+        total = outbox.get("undelivered_total", outbox["put_aside"])
+        overview["omitted"]["undelivered"] += max(total - len(outbox["undelivered"]), 0)
     return overview
 
 
 def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
     """Return the queues of handlers with ``concurrency=``, the longest first. One that has just moved counts once."""
     latest_last = sorted(reports, key=lambda report: report["at"])
-    queues = {queue["name"]: queue for report in latest_last for queue in report.get("run_queues", ())}
+    queues: dict[str, RunQueueRow] = {}
+    for report in latest_last:
+        for queue in report.get("run_queues", ()):
+            queues[queue["name"]] = {**queue, "paused": queue.get("paused", False), "failed": 0}
+    for report in latest_last:
+        for jobs in report.get("failed_jobs", ()):
+            # A queue with nothing but failed jobs leaves memory, so that no node reports it.
+            idle: RunQueueRow = {
+                "name": jobs["name"],
+                "limit": jobs["limit"],
+                "running": 0,
+                "blocked": 0,
+                "queued": 0,
+                "oldest_wait_seconds": 0.0,
+                "paused": False,
+            }
+            queue = queues.setdefault(jobs["name"], idle)
+            queue["failed"] = queue.get("failed", 0) + jobs["failed"]
     return sorted(queues.values(), key=lambda queue: (-queue["queued"], queue["name"]))
 
 

@@ -18,6 +18,7 @@ from ...discovery.partitions.table import PARTITIONS
 from ..routing.node_calls import SYSTEM
 from .census import Census
 from .detail import describe
+from .failures import failures_of_node
 from .listing import list_actors
 from .meter import SAVE, Meter
 from .reports import MAX_LISTED, REQUESTS, Reports
@@ -99,6 +100,7 @@ class Reporter:
             errors.update(actor_class.call_errors)
         leaving = sum(one.leaving for one in view.members)
         suspect = int(stats.get("membership_members_suspect", 0))
+        failures, failed_jobs = failures_of_node(self._durable.run_failures())
         return {
             "id": node.id,
             "address": node.address,
@@ -133,6 +135,8 @@ class Reporter:
                 for name, size, seconds, waits_for in self._durable.current_backlogs()[:LETTERS_LISTED]
             ],
             "run_queues": self._run_queues(),
+            "failed_jobs": failed_jobs,
+            "failures": failures,
             "classes": classes,
             "actors": actors,
             "busiest": self.meter.take_busiest(),
@@ -217,6 +221,7 @@ class Reporter:
             "waiting": waiting,
             "put_aside": put_aside,
             "runs_put_aside": self._durable.count_dead_lettered_runs(),
+            "undelivered_total": self._durable.count_stuck_messages() if rows else 0,
             "undelivered": [
                 {
                     "id": row["id"],
@@ -228,6 +233,7 @@ class Reporter:
                     "waiting": row["waiting"],
                     "is_put_aside": row["is_put_aside"],
                     "is_run": row.get("is_run", False),
+                    "is_grouped": row.get("is_grouped", False),
                 }
                 for row in rows
             ],
@@ -242,6 +248,7 @@ class Reporter:
                 "blocked": len(queue.blocked | queue.unreachable),
                 "queued": queue.summary.queued,
                 "oldest_wait_seconds": round(queue.oldest_wait, 3),
+                "paused": queue.summary.is_paused,
             }
             for queue in self._durable.active_run_queues()
         ]

@@ -158,7 +158,9 @@ class Reports:
     async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
         """Answer one of `REQUESTS`."""
         if what == "runs" and "class" not in details:
-            return {"classes": [actor.name for actor in self.store.hosted if actor.run_operations]}
+            classes = [actor.name for actor in self.store.hosted if actor.run_operations]
+            queues = self.durable.run_queue_owners() if details.get("queues") else []
+            return {"classes": classes, "queues": queues, "has_selector": True}
         if what in ("runs", "run"):
             desk = self.run_desk(details["class"])
             return await (desk.listed(details) if what == "runs" else desk.shown(details))

@@ -6,11 +6,12 @@ Each class's runs are read by one of its hosts; see `durable.workflows.operator_
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from ringcast.errors import RingcastError
 
+from ..durable.workflows.history.selector import RunSelector
 from .cluster import ReportSource
 from .errors import NoAnswerError, RefusedError
 from .names import full_name
@@ -24,17 +25,40 @@ class RunSearch:
 
     def __init__(self, cluster: ReportSource) -> None:
         self._cluster = cluster
+        self.outdated: set[str] = set()
+        """The members that have turned out to run release 0.6 or older, which has no selector and no pause."""
+
+    async def _survey(self, **details: object) -> list[tuple[MemberRow, Row]]:
+        """Return the members that answer, each with what it hosts. The outdated ones come last."""
+        members = await self._cluster.roster()
+        asked = (self._cluster.request(member, "runs", details) for member in members)
+        answers: list[Any] = await asyncio.gather(*asked, return_exceptions=True)
+        replies = [reply for reply in zip(members, answers, strict=True) if not isinstance(reply[1], BaseException)]
+        if not replies:
+            raise NoAnswerError(f"no node lists runs; those before release 0.4 cannot: {answers[:1]}")
+        self.outdated = {member["id"] for member, answer in replies if not answer.get("has_selector")}
+        return sorted(replies, key=lambda reply: reply[0]["id"] in self.outdated)
+
+    async def queue(self, name: str) -> tuple[Row, MemberRow]:
+        """Return the ``class`` and the ``handler`` of the job queue with a name, and the member that owns it."""
+        replies = await self._survey(queues=True)
+        queues = {f"{one['class']}.{one['handler']}": one for _, answer in replies for one in answer.get("queues", ())}
+        queue = queues.get(name)
+        if self.outdated and (queue is None or queue["node"] in self.outdated):
+            nodes = ", ".join(sorted(self.outdated))
+            raise RefusedError(f"ringcast 0.6 and older cannot keep a queue paused. Upgrade these nodes first: {nodes}")
+        if queue is None:
+            raise RefusedError(f"there is no job queue {name!r:.200}; there are: {', '.join(sorted(queues)) or 'none'}")
+        for member, _ in replies:
+            if member["id"] == queue["node"]:
+                return queue, member
+        raise NoAnswerError(f"the node of the queue {name} does not answer; see `ringcast status`")
 
     async def hosts(self, wanted: str | None = None) -> dict[str, MemberRow]:
         """Return a host of each class with a resumable handler, or of the one of a full or short name."""
-        members = await self._cluster.roster()
-        asked = (self._cluster.request(member, "runs", {}) for member in members)
-        answers: list[Any] = await asyncio.gather(*asked, return_exceptions=True)
-        if all(isinstance(answer, BaseException) for answer in answers):
-            raise NoAnswerError(f"no node lists runs; those before release 0.4 cannot: {answers[:1]}")
         hosts: dict[str, MemberRow] = {}
-        for member, answer in zip(members, answers, strict=True):
-            for name in () if isinstance(answer, BaseException) else answer["classes"]:
+        for member, answer in await self._survey():
+            for name in answer["classes"]:
                 hosts.setdefault(name, member)
         if wanted is None:
             return hosts
@@ -51,6 +75,20 @@ class RunSearch:
         asked = (self._cluster.request(member, "runs", {"class": name, **details}) for name, member in hosts.items())
         rows: list[Row] = [row for answer in await asyncio.gather(*asked) for row in answer["runs"]]
         return sorted(rows, key=lambda row: row["place"])[:limit]
+
+    async def selected(
+        self, name: str, host: MemberRow, selector: RunSelector, after: str = ""
+    ) -> AsyncIterator[list[Row]]:
+        """Yield the matches in each page of a class's index behind a place, newest first. A page may have none."""
+        if host["id"] in self.outdated:
+            raise RefusedError(f"the hosts of {name} run ringcast 0.6 or older, which cannot select runs; upgrade one")
+        place: str | None = after
+        while place is not None:
+            answer = await self._cluster.request(
+                host, "runs", {"class": name, "select": selector._asdict(), "after": place}
+            )
+            yield answer["runs"]
+            place = answer["after"]
 
     async def all_with_id(self, hosts: Mapping[str, MemberRow], id: str) -> list[Row]:
         """Return the runs of some classes that have an id or a unique id. This may read the entries of all runs."""

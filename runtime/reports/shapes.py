@@ -187,6 +187,8 @@ class UndeliveredRow(TypedDict):
     is_put_aside: bool
     is_run: NotRequired[bool]
     """Whether it is the run of a resumable handler, and no message."""
+    is_grouped: NotRequired[bool]
+    """Whether a `FailureRow` counts that run too."""
 
 
 class OutboxReport(TypedDict):
@@ -202,6 +204,8 @@ class OutboxReport(TypedDict):
     enqueued_seconds: NotRequired[float]
     """For how long the oldest of those has waited."""
     undelivered: list[UndeliveredRow]
+    undelivered_total: NotRequired[int]
+    """The length of `undelivered` before it was cut."""
 
 
 class BacklogRow(TypedDict):
@@ -226,6 +230,30 @@ class RunQueueRow(TypedDict):
     """How many of those are blocked."""
     queued: int
     oldest_wait_seconds: float
+    paused: NotRequired[bool]
+    failed: NotRequired[int]
+    """The sum of all nodes' `FailedJobsRow`. A single node's report lacks it."""
+
+
+class FailedJobsRow(TypedDict):
+    """How many runs of a queue have failed and wait for an operator, among the actors of one node."""
+
+    name: str
+    limit: int
+    failed: int
+
+
+class FailureRow(TypedDict):
+    """The runs of a handler that have failed with one class of exception. `error` and `unique_id` are of the latest."""
+
+    actor_class: str
+    method: str
+    exception: str
+    count: int
+    first_at: float
+    last_at: float
+    error: str
+    unique_id: str
 
 
 class NodeReport(TypedDict):
@@ -267,6 +295,8 @@ class NodeReport(TypedDict):
     store: StoreReport
     outbox: NotRequired[OutboxReport]
     run_queues: NotRequired[list[RunQueueRow]]
+    failed_jobs: NotRequired[list[FailedJobsRow]]
+    failures: NotRequired[list[FailureRow]]
     classes: list[ClassReport]
     actors: list[ActorRow]
     """Notable actors: the longest queues, and those that keep failing, near a time limit or have no node."""

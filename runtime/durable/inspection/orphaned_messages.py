@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 TIMEOUT = 1.5
 """Seconds for the search; less than the command's default timeout."""
 
+PATIENCE = 4
+"""A patient search waits this many times as long, for each of its steps."""
+
 ROWS, READS = 500, 8
 """The rows in one query, and the senders that are read at a time."""
 
@@ -53,23 +56,32 @@ class OrphanedMessages:
         self._store = store
         self._inactive = inactive
 
-    async def search(self) -> None:
-        """Fill `found`."""
+    async def search(self, *, is_patient: bool = False) -> None:
+        """Fill `found`. Each failed run adds a row to read, so a patient search gives up only if it stands still."""
+        seconds = TIMEOUT * PATIENCE if is_patient else TIMEOUT
+
+        def on_progress() -> None:
+            if is_patient and not timeout.expired():
+                timeout.reschedule(self._host.loop.time() + seconds)
+
         try:
-            async with asyncio.timeout(TIMEOUT):
-                await self._search()
+            async with asyncio.timeout(seconds) as timeout:
+                await self._search(on_progress)
         except (StoreError, ConfigError, CodecError, TimeoutError) as error:
-            why = str(error) or f"it took more than {TIMEOUT} s"
+            why = str(error) or f"it took more than {seconds} s"
             self.errors.append(f"the search of the store for messages of inactive senders is incomplete: {why}")
 
-    async def _search(self) -> None:
+    async def _search(self, on_progress: Callable[[], None]) -> None:
         async for page in scan.due_rows(await self._store.opened(), AT_ONCE + 1, AFTER_PARKED, ROWS):
             rows = [row for _, row in page if (actor := actor_of_row(row)) and traits_of(actor[0]).is_inspectable]
             rows = await self._inactive(rows)
+            on_progress()
             for start in range(0, len(rows), READS):
                 some = rows[start : start + READS]
                 read = dict(zip(some, await asyncio.gather(*map(self._messages, some)), strict=True))
-                self.found |= {row: read[row] for row in await self._inactive(some) if read[row]}
+                with_messages = [row for row in some if read[row]]
+                self.found |= {row: read[row] for row in await self._inactive(with_messages)}
+                on_progress()
 
     async def _messages(self, row: str) -> list[OutboxMessage]:
         found: list[OutboxMessage] = []

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast._timing.delays import delays
 from ringcast.errors import NOT_SENT, CallError, CodecError
 
 from ....actors.actor import Actor
@@ -36,6 +40,9 @@ if TYPE_CHECKING:
     from .lifecycle.failed_runs import FailedRuns
     from .lifecycle.run import WorkflowRun
     from .lifecycle.runner import WorkflowRunner
+
+ACTIVATION_TRIES = 12
+"""How often an operator's request tries to activate an actor that is stopping, over about five seconds."""
 
 
 class NodeWorkflows(DurableFeature):
@@ -118,19 +125,57 @@ class NodeWorkflows(DurableFeature):
         self, actor_class: HostedClass, key: Any, ids: Collection[str] | None, *, is_retry: bool
     ) -> tuple[list[str], str | None]:
         """Retry or drop an actor's failed runs with these ids, or all. Return their ids, or why that was not saved."""
-        try:
-            cell = self._activate(actor_class, key)
-        except CallError as error:
-            return [], f"{error.args[0]}; try again"
         chosen: list[WorkflowRun] = []
 
-        async def stage() -> None:
-            chosen[:] = self.find_or_create(cell).stage_retry_or_drop(ids, is_retry=is_retry)
+        async def stage(workflows: ActorWorkflows) -> None:
+            chosen[:] = workflows.stage_retry_or_drop(ids, is_retry=is_retry)
 
-        why_not_saved = await cell.maintenance.run(stage)
-        if why_not_saved is not None:
-            return [], f"{cell.name}: {why_not_saved}"
+        try:
+            if not await self.operator_turn(actor_class, key, stage):
+                return [], f"{display(actor_class.name, key)} is moving away from node {self._host.node_id}; try again"
+        except CallError as error:
+            return [], error.args[0]
         return [run.id for run in chosen], None
+
+    async def operator_turn(
+        self, actor_class: HostedClass, key: Any, stage: Callable[[ActorWorkflows], Awaitable[None]]
+    ) -> bool:
+        """Call `stage` at most once, as a transaction of an actor. Return False if the actor belongs on another node.
+
+        Among thousands of actors some are always just being deactivated, so this waits for their next activation.
+
+        Raises:
+            CallError: If the transaction may not have been saved.
+        """
+        host = self._host
+        has_begun = False
+
+        async def begin(cell: TransactionalCell) -> None:
+            nonlocal has_begun
+            workflows = self.find_or_create(cell)
+            if workflows.is_closed:
+                raise cell.failure("its activation has ended; try again")
+            has_begun = True
+            await stage(workflows)
+
+        why_not_saved: str | None = "its activation is ending; try again"
+        for pause in islice(delays(0.02, 1.0, host.rng), ACTIVATION_TRIES):
+            if self._store.row_of(actor_class.actor, key) in self._store.held_rows:
+                why_not_saved = "it may be being erased; try again"  # An activation would create it again.
+                break
+            try:
+                cell = self._activate(actor_class, key)
+            except CallError:
+                if host.is_leaving or host.classes.owner_or_none(actor_class, key) != host.node_id:
+                    return False
+            else:
+                why_not_saved = await cell.maintenance.run(partial(begin, cell))
+                if why_not_saved is None:
+                    return True
+                if has_begun or not cell.life.is_ending or cell.life.fault is not None:
+                    break
+            await asyncio.sleep(pause)
+        raise CallError(f"{display(actor_class.name, key)}: {why_not_saved}")
 
     # ---- wake-ups from child workflows ----
 
@@ -188,11 +233,13 @@ class NodeWorkflows(DurableFeature):
 
     async def _would_revive(self, actor_class: HostedClass, key: Any, queued: QueuedRun) -> bool:
         """Return whether "start" would run an actor's hooks for a run that is gone, which could undo an erasure."""
+        return self.would_run_hooks(actor_class, key) and await read_ticket(self._store, queued) is TicketStatus.GONE
+
+    def would_run_hooks(self, actor_class: HostedClass, key: Any) -> bool:
+        """Return whether a request would activate an actor that has hooks. Without any, that saves nothing."""
         cls = actor_class.actor.cls
         has_hooks = cls.on_start is not Actor.on_start or cls.on_stop is not Actor.on_stop
-        if not has_hooks or key in actor_class.cells:
-            return False  # Without hooks an activation saves nothing, so most jobs are spared this read.
-        return await read_ticket(self._store, queued) is TicketStatus.GONE
+        return has_hooks and key not in actor_class.cells
 
     def _typed_key(self, key: Any, encoded: bytes) -> Any:
         """Return a plain key with the type that its caller had used, such as an enum, if that still exists."""

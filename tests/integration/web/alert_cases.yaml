@@ -251,3 +251,41 @@ tests:
             exp_annotations:
               summary: Node a keeps reaching its CPU limit. Raise the limit, or add nodes.
       - {alertname: RingcastNodeThrottled, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_run_queue_oldest_wait_seconds{node="a", queue="mail.run"}', values: 0+60x20 0x5}
+      - {series: 'ringcast_run_queue_oldest_wait_seconds{node="a", queue="paused.run"}', values: 0+60x25}
+      - {series: 'ringcast_run_queue_paused{node="a", queue="paused.run"}', values: 1x25}
+    alert_rule_test:
+      - {alertname: RingcastJobsWaiting, eval_time: 15m, exp_alerts: []}
+      - alertname: RingcastJobsWaiting
+        eval_time: 19m
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: mail.run}
+            exp_annotations:
+              summary: A job of mail.run has waited for over 15 minutes. `ringcast status` shows the queue.
+      - {alertname: RingcastJobsWaiting, eval_time: 23m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_run_queue_failed{node="a", queue="mail.run"}', values: 0x2 9x7 0x10}
+    alert_rule_test:
+      - {alertname: RingcastJobsFailed, eval_time: 1m, exp_alerts: []}
+      - alertname: RingcastJobsFailed
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: mail.run}
+            exp_annotations:
+              summary: Jobs of mail.run have failed. `ringcast status` names the errors.
+      - {alertname: RingcastJobsFailed, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - {series: 'ringcast_run_queue_paused{node="a", queue="mail.run"}', values: 1x70 0x10}
+    alert_rule_test:
+      - {alertname: RingcastJobQueuePaused, eval_time: 50m, exp_alerts: []}
+      - alertname: RingcastJobQueuePaused
+        eval_time: 65m
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: mail.run}
+            exp_annotations:
+              summary: The queue mail.run has been paused for an hour. `ringcast runs resume` ends that.
+      - {alertname: RingcastJobQueuePaused, eval_time: 75m, exp_alerts: []}

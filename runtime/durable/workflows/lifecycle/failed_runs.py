@@ -6,12 +6,50 @@ them. When that activation goes idle, the node keeps this list, and its polls sk
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from .....actors.messages import concurrency_of
+from .....actors.ref import is_spawned
+from ....activation.placement.class_names import stored_name
+from ..history.format import decode_record
+from ..run_queue.declared import queue_of
 
 if TYPE_CHECKING:
     from ....activation.placement.hosted_classes import HostedClass
     from .run import WorkflowRun
+
+
+class FailureCause(NamedTuple):
+    """What failed runs are grouped by. `queue` has the name and the limit of the handler's queue, if it has one."""
+
+    actor_class: str
+    method: str
+    exception: str
+    queue: tuple[str, int] | None
+
+
+class RunFailure(NamedTuple):
+    """One failed run. `at` is the Unix time of its last recorded activity, since that of the failure is not stored."""
+
+    cause: FailureCause
+    run_id: str
+    error: str
+    at: float
+
+
+def _failure_of(actor_class: HostedClass, run: WorkflowRun, error: str) -> RunFailure:
+    actor = actor_class.actor
+    method = run.header.method
+    concurrency = concurrency_of(actor_class.message(method))
+    queue = None if concurrency is None else (f"{stored_name(actor)}.{queue_of(actor, method)}", concurrency.limit)
+    records = list(run.records.values())
+    with contextlib.suppress(ValueError):  # Damage to a record that is only displayed must not fail the actor.
+        records += map(decode_record, run.metadata.failed)
+    at = max([run.header.began, *(record.times[-1] / 1000 for record in records if record.times)])
+    exception, _, _ = error.partition(": ")
+    return RunFailure(FailureCause(actor_class.name, method, exception, queue), run.id, error, at)
 
 
 class FailedRunsOfNode(Protocol):
@@ -35,17 +73,24 @@ class FailedRuns:
 
     Attributes:
         dead_lettered: What operators see of each run, by its id.
+        failures: The failed runs among them, unless the actor is spawned, so that ``ringcast runs`` cannot find them.
         due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
     def __init__(self, node: FailedRunsOfNode, actor_class: HostedClass, key: Any) -> None:
         self.dead_lettered: dict[str, dict[str, Any]] = {}
+        self.failures: dict[str, RunFailure] = {}
         self.due: float | None = None
         self._node = node
         self._actor = (actor_class, key)
 
     def update(self, run: WorkflowRun, actor_name: str, *, is_stored: bool) -> None:
         """List a run if it is stored and is failed or blocked, and otherwise take it off the list."""
+        actor_class, key = self._actor
+        if is_stored and run.header.error is not None and not is_spawned(key):
+            self.failures[run.id] = _failure_of(actor_class, run, run.header.error)
+        else:
+            self.failures.pop(run.id, None)
         # A run has a `stop_reason` exactly while it is failed or blocked. The fields are those of a stuck message.
         if is_stored and run.stop_reason is not None:
             self.dead_lettered[run.id] = {
@@ -57,6 +102,7 @@ class FailedRuns:
                 "is_put_aside": True,
                 "is_run": True,
                 "is_blocked": run.header.error is None,
+                "is_grouped": run.id in self.failures,
                 "tries": 1,
                 "waiting": 0,
             }

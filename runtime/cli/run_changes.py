@@ -1,0 +1,216 @@
+"""Retries, cancels or drops many runs: counts them, asks, and sends them in batches to the owners of their actors.
+
+The index is read once, and the matches wait in a temporary file. So only the runs that were counted are changed, each
+of them once even if it fails again at once, and only one page of them is in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterator
+from typing import IO, Any, Literal
+
+import click
+
+from ...security.audit import operator
+from ..durable.workflows.history.selector import RunSelector
+from ..logs.printable import on_one_line
+from ..node.control import MAX_REQUEST
+from ..reports.errors import NoAnswerError, RefusedError
+from ..reports.run_search import Row, RunSearch
+from ..reports.shapes import MemberRow
+from ..reports.wording import counted
+from .long_requests import patient_inquiry, request_to_end
+from .options import QueryOptions, print_json, run
+from .progress import ProgressLine
+from .tables import print_line
+
+Action = Literal["retry", "cancel", "drop"]
+
+ERRORS_SHOWN = 10
+
+MOVE_PAUSES = (0.0, 0.0, 0.5, 1.0, 2.0, 4.0, 8.0)
+"""The seconds before each try to reach the owner of an actor that is moving."""
+
+_DONE = {"retry": "resumed", "cancel": "cancelled", "drop": "dropped"}
+
+
+class _Matches:
+    """The selected runs, as one line of JSON for each page.
+
+    Attributes:
+        counts: Their number by handler and status.
+    """
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self.counts = Counter[str]()
+        self._file = file
+        self._offsets: list[int] = []
+
+    def add(self, page: list[Row]) -> None:
+        """Append runs of one class, which are older than its earlier ones."""
+        if not page:
+            return
+        for one in page:
+            was_received = one["status"] == "failed" and one["ended"] is not None
+            status = "failed, and a caller has received the error" if was_received else one["status"]
+            self.counts[f"{one['class']}.{one['method']}, {status}"] += 1
+        self._offsets.append(self._file.tell())
+        self._file.write(json.dumps(page).encode() + b"\n")
+
+    def pages(self, *, oldest_first: bool) -> Iterator[list[Row]]:
+        step = -1 if oldest_first else 1
+        for offset in self._offsets[::step]:
+            self._file.seek(offset)
+            yield json.loads(self._file.readline())[::step]
+
+
+class RunChange:
+    """One command. `details` has the further options of its action."""
+
+    def __init__(self, options: QueryOptions, action: Action, selector: RunSelector, details: dict[str, Any]) -> None:
+        self._as_json = options.as_json
+        self._inquiry = patient_inquiry(options)
+        self._search = RunSearch(self._inquiry)
+        self._action = action
+        self._selector = selector
+        self._details = details
+        self._progress = ProgressLine()
+        self._outcomes = Counter[str]()
+        self._errors: list[str] = []
+
+    def carry_out(self, wanted: str | None, *, is_confirmed: bool, id: str | None = None) -> None:
+        """Change the matching runs of a class or of all, or the one with an `id`. Exit with code 1 after any error."""
+        with tempfile.TemporaryFile() as file:
+            matches = _Matches(file)
+            try:
+                run(self._select(matches, wanted) if id is None else self._select_one(matches, wanted, id))
+            finally:
+                self._progress.close()
+            total = matches.counts.total()
+            click.echo(counted(total, "run matches", "runs match"), err=self._as_json)
+            for kind, count in matches.counts.most_common():
+                click.echo(on_one_line(f"{count:>9,}  {kind}"), err=self._as_json)
+            if total and not is_confirmed:
+                self._confirm(total)
+            try:
+                run(self._change_all(matches))
+            finally:  # also after Ctrl-C, or the loss of a node
+                self._progress.close()
+                self._print_result(total)
+        if self._errors:
+            sys.exit(1)
+
+    # ---- selecting ----
+
+    async def _select(self, matches: _Matches, wanted: str | None) -> None:
+        for name, member in (await self._search.hosts(wanted)).items():
+            async for page in self._search.selected(name, member, self._selector):
+                matches.add(page)
+                self._progress.show("Counting runs", f"{matches.counts.total():,}")
+
+    async def _select_one(self, matches: _Matches, wanted: str | None, id: str) -> None:
+        found = await self._search.with_id(id, wanted)
+        status = found["status"]
+        if status not in self._selector.statuses:
+            raise RefusedError(f"run {id!r:.100} is {status}; to {self._action} it anyway, add --status {status}")
+        matches.add([found])
+
+    def _confirm(self, total: int) -> None:
+        change = f"{self._action} {counted(total, 'run')}"
+        if not sys.stdin.isatty():
+            raise click.UsageError(f"this would {change}, and there is no terminal to confirm that on: add --yes")
+        warning = "" if self._action == "retry" else " This cannot be undone."
+        click.confirm(f"{change.capitalize()}?{warning}", abort=True, err=True)
+
+    # ---- changing ----
+
+    async def _change_all(self, matches: _Matches) -> None:
+        total = matches.counts.total()
+        # Retried runs should queue in their former order. Otherwise the newest go first, so that the slot of a
+        # cancelled run does not start one that is about to be cancelled too.
+        for page in matches.pages(oldest_first=self._action == "retry"):
+            self._progress.show("Changing runs", f"{self._outcomes.total():,} of {total:,}")
+            await self._change_page(page)
+
+    async def _change_page(self, runs: list[Row]) -> None:
+        """Change runs of one class, and follow those whose actors have moved since they were selected."""
+        class_name = runs[0]["class"]
+        for pause in MOVE_PAUSES:
+            await asyncio.sleep(pause)
+            members = {member["id"]: member for member in await self._inquiry.roster()}
+            if any(one["node"] not in members for one in runs):  # Any host can name the new owner.
+                host = (await self._search.hosts(class_name))[class_name]
+                members[host["id"]] = host
+                runs = [one if one["node"] in members else one | {"node": host["id"]} for one in runs]
+            by_node: dict[str, list[Row]] = {}
+            for one in runs:
+                by_node.setdefault(one["node"], []).append(one)
+            moved = await asyncio.gather(*(self._send(members[node], batch) for node, batch in by_node.items()))
+            runs = [one for batch in moved for one in batch]
+            if not runs:
+                return
+        raise NoAnswerError(f"no node takes over {runs[0]['actor']}; see `ringcast status`")
+
+    async def _send(self, member: MemberRow, runs: list[Row]) -> list[Row]:
+        """Have one node change some runs. Return those that belong on another, with that as their ``node``."""
+        if member["id"] in self._search.outdated:
+            for one in runs:
+                await self._send_to_earlier_release(member, one)
+            return []
+        names = [{"row": one["row"], "unique_id": one["unique_id"]} for one in runs]
+        if len(runs) > 1 and len(json.dumps(names)) > MAX_REQUEST // 2:  # The actors have long keys.
+            half = len(runs) // 2
+            return await self._send(member, runs[:half]) + await self._send(member, runs[half:])
+
+        request = {"class": runs[0]["class"], "action": self._action, "select": self._selector._asdict(), "runs": names}
+        try:
+            answer = await request_to_end(self._inquiry, member, "change runs", request | self._details)
+        except NoAnswerError as error:
+            raise NoAnswerError(f"node {member['id']} ({member['address']}): {error}") from None
+        moved: list[Row] = []
+        for one, (kind, detail) in zip(runs, answer["outcomes"], strict=True):
+            if kind == "moved":
+                moved.append(one | {"node": detail})
+            else:
+                self._record(one, kind, detail)
+        return moved
+
+    async def _send_to_earlier_release(self, member: MemberRow, one: Row) -> None:
+        """Release 0.6 takes one run at a time and does not check the selector again, which only a retry can afford."""
+        if self._action != "retry":
+            self._record(one, "error", f"its node {member['id']} runs ringcast 0.6 or older; upgrade that first")
+            return
+        named = {name: one[name] for name in ("class", "row", "unique_id")}
+        try:
+            await self._inquiry.request(member, "retry run", named | self._details | {"by": operator()})
+        except RefusedError as error:
+            self._record(one, "error", str(error))
+        else:
+            self._record(one, "changed", None)
+
+    def _record(self, one: Row, kind: str, detail: str | None) -> None:
+        self._outcomes[kind] += 1
+        if kind == "error" and len(self._errors) < ERRORS_SHOWN:
+            self._errors.append(f"run {one['id']!r} of {one['actor']}: {detail}")
+
+    def _print_result(self, total: int) -> None:
+        changed = self._outcomes["changed"]
+        skipped = self._outcomes["skipped"]
+        left = total - changed - skipped
+        if self._as_json:
+            print_json({"matched": total, "changed": changed, "skipped": skipped, "left": left, "errors": self._errors})
+            return
+        if total:
+            print_line(f"{counted(changed, 'run is', 'runs are')} {_DONE[self._action]}")
+        if skipped:
+            reason = "changed meanwhile, or cancelled before" if self._action == "cancel" else "changed meanwhile"
+            print_line(f"{counted(skipped, 'run is', 'runs are')} skipped: {reason}")
+        for error in self._errors:
+            print_line(on_one_line(error), bad=True)
+        if left:
+            print_line(f"Up to {counted(left, 'run is', 'runs are')} left. Repeat the command to continue.", bad=True)

@@ -1,0 +1,87 @@
+"""The options with which `ringcast runs list`, `retry`, `cancel` and `drop` select runs."""
+
+from __future__ import annotations
+
+import functools
+import re
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any, get_args
+
+import click
+
+from ...actors.run_handle import RunStatus
+from ..durable.workflows.history.selector import RunSelector
+
+_AGE = re.compile(r"(\d{1,9}(?:\.\d+)?) ?(s|m|min|h|d)")
+_UNIX_TIME = re.compile(r"\d{9,11}(\.\d+)?")
+_SECONDS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
+
+
+def _parse_time(context: click.Context, option: click.Parameter, text: str | None) -> float | None:
+    """Return a Unix time. A date without an offset is in UTC, as listings print it."""
+    if text is None:
+        return None
+    if age := _AGE.fullmatch(text):
+        return time.time() - float(age[1]) * _SECONDS[age[2]]
+    if _UNIX_TIME.fullmatch(text):
+        return float(text)
+    try:
+        moment = datetime.fromisoformat(text.removesuffix(" UTC"))
+    except ValueError:
+        raise click.BadParameter("give an age such as 30m, 8h or 2d, or a time such as 2026-03-01T22:00") from None
+    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+
+
+def _not_empty(context: click.Context, option: click.Parameter, text: str | None) -> str | None:
+    """Refuse what an unset shell variable gives."""
+    if text == "":
+        raise click.BadParameter("it is empty, and so would match every error")
+    return text
+
+
+_OPTIONS = (
+    click.option("--class", "wanted", metavar="CLASS", help="Only the runs of this class or job."),
+    click.option("--handler", metavar="NAME", help="Only the runs of this handler."),
+    click.option(
+        "--status",
+        "statuses",
+        type=click.Choice(get_args(RunStatus)),
+        multiple=True,
+        help="Only the runs with this status. May be repeated.",
+    ),
+    click.option("--group", metavar="VALUE", help="Only the runs whose group_by argument has this value."),
+    click.option(
+        "--error",
+        metavar="TEXT",
+        callback=_not_empty,
+        help="Only the runs whose error contains TEXT. With ^TEXT, it must begin with it.",
+    ),
+    click.option(
+        "--since",
+        metavar="TIME",
+        callback=_parse_time,
+        help="Only the runs that began at or after this time, such as 8h (ago) or 2026-03-01T22:00 (UTC).",
+    ),
+    click.option("--until", metavar="TIME", callback=_parse_time, help="Only the runs that began before this time."),
+    click.option(
+        "--dead-lettered", "is_dead_lettered", is_flag=True, help="Only the failed runs whose error no caller received."
+    ),
+)
+
+
+def selects_runs(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options to a command, which receives the class as ``wanted``, and the others as a ``selector``."""
+
+    @functools.wraps(command)
+    def with_selector(*args: Any, **given: Any) -> None:
+        selector = RunSelector(**{name: given.pop(name) for name in RunSelector._fields})
+        if selector.since is not None and selector.until is not None and selector.since > selector.until:
+            raise click.UsageError("--since is later than --until, so no run can match")
+        command(*args, selector=selector, **given)
+
+    decorated: Callable[..., None] = with_selector
+    for option in reversed(_OPTIONS):
+        decorated = option(decorated)
+    return decorated

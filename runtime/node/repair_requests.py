@@ -1,0 +1,44 @@
+"""Carries out and audits an operator's requests that affect many runs: a change of a batch, and a queue's pause."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from ...security.audit import audit, audited
+
+if TYPE_CHECKING:
+    from ...security.identity import Identity
+    from ..reports.reports import Reports
+
+REPAIRS: Final = {"change runs": "runs changed", "pause queue": "queue paused", "resume queue": "queue resumed"}
+"""The requests, with the event that each leaves in the audit log if it succeeds."""
+
+_EVENTS_OF_RUN: Final = {"retry": "run retried", "cancel": "run cancelled", "drop": "run dropped"}
+
+
+async def repair(reports: Reports, request: dict[str, Any], address: str, who: Identity | None) -> dict[str, Any]:
+    """Answer one of `REPAIRS`, which `who` has sent from `address`."""
+    what = request["what"]
+    origin = {"node": reports.node.id, "who": who, "address": address, "by": request.get("by")}
+    if what == "change runs":
+        return await _change_runs(reports, request, origin)
+    class_name = str(request["class"])
+    handler = str(request["handler"])
+    with audited(what, REPAIRS[what], **origin, job_queue=f"{class_name}.{handler}"):
+        summary = await reports.durable.pause_run_queue(class_name, handler, is_paused=what == "pause queue")
+    return {"paused": summary.is_paused, "running": summary.running, "queued": summary.queued}
+
+
+async def _change_runs(reports: Reports, request: dict[str, Any], origin: dict[str, Any]) -> dict[str, Any]:
+    what = request["what"]
+    runs = request["runs"]
+    event = _EVENTS_OF_RUN[request["action"]]
+    actor_class = reports.actor_class(request["class"])
+    options = {"step": request.get("from"), "force": request.get("force") or None}
+    with audited(what, REPAIRS[what], **origin, actor_class=actor_class.name, change=request["action"]) as results:
+        outcomes = await reports.durable.bulk_change(actor_class, request).apply(runs)
+        changed = [run for run, outcome in zip(runs, outcomes, strict=True) if outcome.kind == "changed"]
+        for run in changed:
+            audit(event, **origin, actor=run["row"], ids=run["unique_id"], **options)
+        results.update(count=len(changed))
+    return {"outcomes": outcomes}

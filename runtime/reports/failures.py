@@ -1,0 +1,72 @@
+"""Groups the failed runs that wait for an operator by their handler and their exception's class."""
+
+from __future__ import annotations
+
+import itertools
+import shlex
+from collections import Counter
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from ..durable.workflows.history.selector import AT_START
+from .shapes import FailedJobsRow, FailureRow, NodeReport
+from .wording import clipped
+
+if TYPE_CHECKING:
+    from ..durable.workflows.lifecycle.failed_runs import FailureCause, RunFailure
+
+
+class FailureGroup(FailureRow):
+    """The failures of one kind in the whole cluster, with the shell `command` that retries exactly those."""
+
+    command: str
+
+
+def failures_of_node(failures: Iterable[RunFailure]) -> tuple[list[FailureRow], list[FailedJobsRow]]:
+    """Return a node's failures by cause and by queue. Its code bounds the number of both, so neither list is cut."""
+    by_cause: dict[FailureCause, list[RunFailure]] = {}
+    for failure in failures:
+        by_cause.setdefault(failure.cause, []).append(failure)
+    rows: list[FailureRow] = []
+    by_queue = Counter[tuple[str, int]]()
+    for cause, alike in by_cause.items():
+        latest = max(alike, key=lambda failure: failure.at)
+        rows.append(
+            {
+                "actor_class": cause.actor_class,
+                "method": cause.method,
+                "exception": cause.exception,
+                "count": len(alike),
+                "first_at": min(failure.at for failure in alike),
+                "last_at": latest.at,
+                "error": clipped(latest.error),
+                "unique_id": latest.run_id,
+            }
+        )
+        if cause.queue is not None:
+            by_queue[cause.queue] += len(alike)
+    return rows, [{"name": name, "limit": limit, "failed": count} for (name, limit), count in by_queue.items()]
+
+
+def failures_in(reports: Iterable[NodeReport]) -> list[FailureGroup]:
+    """Merge the failures of all nodes, and put the most frequent first."""
+    groups: dict[tuple[str, str, str], FailureGroup] = {}
+    rows = [row for report in reports for row in report.get("failures", ())]
+    for row in sorted(rows, key=lambda row: -row["last_at"]):
+        key = (row["actor_class"], row["method"], row["exception"])
+        if key in groups:
+            groups[key]["count"] += row["count"]
+            groups[key]["first_at"] = min(groups[key]["first_at"], row["first_at"])
+        else:
+            groups[key] = {**row, "command": _retry_command(row)}
+    return sorted(groups.values(), key=lambda group: -group["count"])
+
+
+def _retry_command(row: FailureRow) -> str:
+    """Return a command for a POSIX shell."""
+    values = {"--class": row["actor_class"], "--handler": row["method"], "--error": f"{AT_START}{row['exception']}:"}
+    words = ["ringcast", "runs", "retry"]
+    for option, value in values.items():
+        # A terminal acts on a pasted control character even between quotes, so a value ends before the first.
+        words += [option, "".join(itertools.takewhile(str.isprintable, value))]
+    return shlex.join([*words, "--dead-lettered"])
