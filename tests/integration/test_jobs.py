@@ -1,4 +1,4 @@
-"""``concurrency=`` on real nodes and stores: what operators see, a backup, limited credentials, and release 0.5."""
+"""``concurrency=`` on real nodes and stores: what operators see, a backup, limited credentials, and old releases."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import DurableActor, Node, NodeConfig, NotAllowed, Seeds, handler, job, start
+from ringcast import Concurrency, DurableActor, Node, NodeConfig, NotAllowed, Seeds, handler, job, start
 from ringcast.runtime.transport import rpc
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private
@@ -24,18 +24,27 @@ from ringcast.testing import wait_for_sent_work
 from tests.integration.web.processes import browser_page
 from tests.released.check import extract
 from tests.servers import free_port, postgresql_server, redis_server
-from tests.unit.runtime.cli.beside_nodes import invoke
+from tests.unit.runtime.cli.beside_nodes import Result, invoke
 from tests.unit.runtime.http.web_client import scrape
 from tests.unit.runtime.places import eventually, new_cluster
 
 pytestmark = pytest.mark.slow
 
 BEFORE_CONCURRENCY = "97e0fcf6"
+BEFORE_PAUSE = "d7a2022f"
 TIMEOUT = 90
 
-EARLIER = """
-import asyncio, sys
-from ringcast import DurableActor, Node, Seeds, handler
+LETTERS = """
+from ringcast import Concurrency, DurableActor, handler
+
+class Letter(DurableActor[None], name="jobs.Letter"):
+    @handler(resumable=True, concurrency=Concurrency(4, group_by="tenant"))
+    async def send(self, tenant):
+        await self.context.step("parse", int, tenant)
+"""
+
+REPORTS = """
+from ringcast import DurableActor, handler
 
 class Report(DurableActor[bool], name="jobs.Report"):
     @handler(resumable=True)
@@ -44,6 +53,11 @@ class Report(DurableActor[bool], name="jobs.Report"):
 
     async def allow(self):
         self.state = True
+"""
+
+EARLIER = """
+import asyncio, sys
+from ringcast import Node, Seeds
 
 async def main():
     store, cluster, seed = sys.argv[1:]
@@ -66,6 +80,12 @@ class Report(DurableActor[bool], name="jobs.Report"):
 
     async def allow(self) -> None:
         self.state = True
+
+
+class Letter(DurableActor[None], name="jobs.Letter"):
+    @handler(resumable=True, concurrency=Concurrency(4, group_by="tenant"))
+    async def send(self, tenant: str) -> None:
+        await self.context.step("parse", int, tenant)
 
 
 @job(name="jobs.nothing")
@@ -139,7 +159,9 @@ async def test_a_limited_node_refuses_such_a_handler(tmp_path: Path) -> None:
         write_private(tmp_path / "edge", credential.render())
         joining = {"cluster": full.cluster, "discovery": [Seeds([full.address])], "bootstrap": "join"}
         async with new_node(store, secret=tmp_path / "edge", **joining) as limited:
-            assert [member.hosts for member in limited.members if member.id == limited.id] == [{"jobs.Report"}]
+            assert [member.hosts for member in limited.members if member.id == limited.id] == [
+                {"jobs.Report", "jobs.Letter"}
+            ]
             with pytest.raises(NotAllowed, match="limited credential"):
                 await start(limited.ref(Report, 1).build, 1)
             for request in (
@@ -152,10 +174,12 @@ async def test_a_limited_node_refuses_such_a_handler(tmp_path: Path) -> None:
 
 
 @contextlib.asynccontextmanager
-async def earlier_node(folder: Path, store: str, seed: Node) -> AsyncGenerator[str]:
-    """Let a node of release 0.5 join, and give its address. It must execute no run."""
-    source = await asyncio.to_thread(extract, BEFORE_CONCURRENCY, folder / BEFORE_CONCURRENCY)
-    (source / "earlier.py").write_text(EARLIER)
+async def earlier_node(
+    folder: Path, store: str, seed: Node, release: str = BEFORE_CONCURRENCY, classes: str = REPORTS
+) -> AsyncGenerator[str]:
+    """Let a node of an earlier release join, and give its address. It must build no report."""
+    source = await asyncio.to_thread(extract, release, folder / release)
+    (source / "earlier.py").write_text(classes + EARLIER)
     command = sys.executable, "earlier.py", store, seed.cluster, seed.address
     pipe = asyncio.subprocess.PIPE
     environment = os.environ | {"PYTHONPATH": str(source)}
@@ -185,3 +209,35 @@ async def test_a_rollback_to_0_5_blocks_the_runs_and_loses_none(tmp_path: Path) 
         await new_nodes.enter_async_context(new_node(store, **joining))
         await old_node.aclose()
         await check_all_ran_in_order(8)
+
+
+async def test_runs_of_0_6_are_selected_and_a_pause_is_refused_beside_it(tmp_path: Path) -> None:
+    store = f"sqlite:///{tmp_path}/jobs.db"
+
+    async def runs(node: Node, *words: str) -> Result:
+        return await invoke("runs", *words, f"--node={node.address}", f"--cluster={node.cluster}", "--timeout=30")
+
+    async def wait_for_failures(node: Node) -> None:
+        async with asyncio.timeout(TIMEOUT):
+            while len([run async for run in node.runs(Letter, "failed")]) < 20:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+
+    async with new_node(store, hosts=[]) as caller, contextlib.AsyncExitStack() as old_node:
+        await old_node.enter_async_context(earlier_node(tmp_path, store, caller, BEFORE_PAUSE, LETTERS))
+        await eventually(lambda: any(member.hosts for member in caller.members), TIMEOUT)
+        for number in range(20):
+            await start(caller.ref(Letter, number).send, "ab"[number % 2])
+        await wait_for_failures(caller)
+        assert "0.6" in (await runs(caller, "retry", "--group=a", "--yes")).error
+
+        async with new_node(
+            store, cluster=caller.cluster, discovery=[Seeds([caller.address])], bootstrap="join"
+        ) as new:
+            assert "0.6" in (await runs(new, "pause", "jobs.Letter.send")).error
+            assert "10 runs are resumed" in (await runs(new, "retry", "--group=a", "--yes")).stdout
+            await wait_for_failures(new)
+            await old_node.aclose()
+            await eventually(lambda: len(new.members) == len(caller.members) == 2, TIMEOUT)
+            assert "is paused" in (await runs(new, "pause", "jobs.Letter.send")).stdout
+            assert "10 runs are dropped" in (await runs(new, "drop", "--group=b", "--error=ValueError", "--yes")).stdout
+            assert sorted([run.key async for run in new.runs(Letter)]) == list(range(0, 20, 2))

@@ -51,6 +51,7 @@ FEATURES = {
     "collections": 0.3,  # stored_list and stored_dict
     "runs": 0.35,  # resumable handlers
     "jobs": 0.3,  # concurrency=
+    "pauses": 0.4,  # of the queue of "jobs"
     "functions": 0.3,  # @job
     "shares_commit": 0.4,  # for the durable actors
     "indexes": 0.3,

@@ -46,7 +46,7 @@ def test_a_seed_gives_the_same_run_each_time() -> None:
     assert len(digests) == 1
 
 
-ADDED_LATER = (*LASTING, *SURGES, "checkpoints", "jobs", "functions")
+ADDED_LATER = (*LASTING, *SURGES, "checkpoints", "jobs", "pauses", "functions")
 """The switches without which the seeds below have failed."""
 
 FOUND = {

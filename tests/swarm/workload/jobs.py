@@ -1,11 +1,11 @@
-"""Workflows with a concurrency limit, of which some are cancelled."""
+"""Workflows with a concurrency limit, of which some are cancelled, and whose queue is paused at times."""
 
 from __future__ import annotations
 
 import asyncio
 from random import Random
 
-from ringcast import Concurrency, DurableActor, Node, handler, start, using
+from ringcast import Concurrency, DurableActor, Node, RingcastError, handler, start, using
 
 from ..record import LimitedJob, record
 from .actors import TIRELESS
@@ -47,8 +47,26 @@ async def queue_job(node: Node, rng: Random) -> None:
         await run.cancel()
 
 
+async def pause_queue(node: Node, rng: Random) -> None:
+    """Pause the queue for a while if it is on this node. After a fault it may stay paused, wherever it is then."""
+    if "jobs" in record.on and await _set_paused(node, is_paused=True):
+        await asyncio.sleep(rng.uniform(0, 3))
+        await _set_paused(node, is_paused=False)
+
+
+async def _set_paused(node: Node, *, is_paused: bool = False) -> bool:
+    try:
+        await node._parts.durable.pause_run_queue("swarm.JobWorker", "process", is_paused=is_paused)
+    except RingcastError:
+        return False
+    return True
+
+
 async def wait_for_jobs() -> None:
     """Give the queue time to notice the slots whose release was lost in a fault."""
     for _ in range(REPAIRED_WITHIN):
         if any(job.is_owed for job in record.limited_jobs.values()):
+            if "pauses" in record.on:
+                for node in record.cluster.running:
+                    await node.run(_set_paused)
             await asyncio.sleep(1)

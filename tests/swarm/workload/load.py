@@ -55,6 +55,7 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("background", chats.chat, 1.0),
     ("runs", runs.errand, 0.8),
     ("jobs", jobs.queue_job, 1.2),
+    ("pauses", jobs.pause_queue, 0.3),
     ("functions", job_functions.enqueue, 0.6),
     ("shares_commit", tallies.crowd, 1.0),
     ("indexes", tallies.crowd_and_count, 0.5),

@@ -73,7 +73,7 @@ class FailedRuns:
 
     Attributes:
         dead_lettered: What operators see of each run, by its id.
-        failures: The failed runs among them, unless the actor is spawned, so that ``ringcast runs`` cannot find them.
+        failures: The failed runs among them, if ``ringcast runs`` can find them.
         due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
@@ -87,7 +87,8 @@ class FailedRuns:
     def update(self, run: WorkflowRun, actor_name: str, *, is_stored: bool) -> None:
         """List a run if it is stored and is failed or blocked, and otherwise take it off the list."""
         actor_class, key = self._actor
-        if is_stored and run.header.error is not None and not is_spawned(key):
+        can_be_selected = not is_spawned(key) and not actor_class.actor.by_value
+        if is_stored and run.header.error is not None and can_be_selected:
             self.failures[run.id] = _failure_of(actor_class, run, run.header.error)
         else:
             self.failures.pop(run.id, None)
