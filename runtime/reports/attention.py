@@ -206,7 +206,9 @@ def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:
         kinds += [f"{counted(runs, 'run')} that cannot go on"] if runs else []
         what = f"Node {node} has put aside {', and '.join(kinds)}"
         detail = "`ringcast state unsent` lists them. Then run `ringcast state retry ID` or `ringcast state drop ID`."
-        if runs:
+        if count == runs and {row.get("is_grouped") for row in outbox["undelivered"]} == {True}:  # Others come first.
+            detail = "`ringcast runs list --status failed` lists them. Then use `ringcast runs retry` or `drop`."
+        elif runs:
             detail += " A blocked run needs a deployment instead, and dropping it loses its work."
         yield finding("put_aside", what, detail, node)
     if row := next((one for one in outbox["undelivered"] if not one["is_put_aside"]), None):

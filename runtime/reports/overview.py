@@ -40,6 +40,7 @@ LIMITS = {
 BYTES_MAX = 240_000
 """The most bytes in those lists together, as JSON."""
 
+_FAILED_RUN_EVENT = "a run is put aside"
 _WITHOUT_REPORT: dict[type, str] = {RefusedError: "no report", BlockedError: "blocked"}
 
 
@@ -167,7 +168,7 @@ def build_overview(
         "work_queues": cluster_usage("queues", reports),
         "topics": cluster_usage("topics", reports),
         "locks": cluster_usage("locks", reports),
-        "warnings": _merged([row for report in reports for row in report["warnings"]], "event", "actor", "kind"),
+        "warnings": _warnings(reports),
         "dead_letters": _merged([row for one in reports for row in one["dead_letters"]], "actor", "method", "reason"),
         "undelivered": sorted(undelivered, key=lambda row: row.get("is_grouped", False)),
         "dead_total": sum(report["dead_total"] for report in reports),
@@ -295,6 +296,14 @@ def _actors(loads: Mapping[str, Load], nodes: list[NodeRow]) -> list[list[Any]]:
             activity = row["mailbox"], "" if row["state"] == "active" else row["state"], row["running"]
             found[row["actor"]] = [row["class"], key, place, None, *activity, row["supervisor"], row["restarts"]]
     return sorted(found.values(), key=lambda entry: (not entry[5], -entry[4]))
+
+
+def _warnings(reports: list[NodeReport]) -> list[WarningRow]:
+    """Merge the nodes' warnings. Each job is an actor, so runs with the same error share a line across actors."""
+    rows = [row for report in reports for row in report["warnings"]]
+    of_runs = _merged([row for row in rows if row["event"] == _FAILED_RUN_EVENT], "kind", "why")
+    others = _merged([row for row in rows if row["event"] != _FAILED_RUN_EVENT], "event", "actor", "kind")
+    return sorted(of_runs + others, key=lambda row: -row["at"])
 
 
 def _merged(rows: list[Logged], *equal_in: str) -> list[Logged]:

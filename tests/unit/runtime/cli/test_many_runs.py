@@ -337,6 +337,7 @@ async def test_lists_that_are_cut_count_all_that_they_leave_out(node: Node, monk
     overview = await node._instance.reports.observer.overview()
     assert (len(overview["undelivered"]), overview["omitted"]["undelivered"]) == (20, 5)
     assert [queue.get("failed") for queue in overview["run_queues"]] == [25]
+    assert [row["event"] for row in overview["warnings"]].count("a run is put aside") == 1
 
 
 @pytest.mark.slow
