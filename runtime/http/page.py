@@ -26,4 +26,6 @@ def _assembled() -> tuple[str, str]:
 
 
 def _source(suffix: str) -> str:
-    return Path(__file__).with_name(f"page.{suffix}").read_text("utf-8")
+    """Return a file without its indentation, which a browser does not need."""
+    lines = Path(__file__).with_name(f"page.{suffix}").read_text("utf-8").splitlines(keepends=True)
+    return "".join(line.lstrip(" ") for line in lines)

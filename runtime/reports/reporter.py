@@ -240,18 +240,20 @@ class Reporter:
         }
 
     def _run_queues(self) -> list[RunQueueRow]:
-        return [
-            {
+        rows: list[RunQueueRow] = []
+        for queue in self._durable.active_run_queues():
+            row: RunQueueRow = {
                 "name": ".".join(queue.name),
                 "limit": queue.summary.limit,
                 "running": queue.summary.running,
                 "blocked": len(queue.blocked | queue.unreachable),
                 "queued": queue.summary.queued,
                 "oldest_wait_seconds": round(queue.oldest_wait, 3),
-                "paused": queue.summary.is_paused,
             }
-            for queue in self._durable.active_run_queues()
-        ]
+            if queue.summary.is_paused:
+                row["paused"] = True
+            rows.append(row)
+        return rows
 
     def _warnings(self) -> list[WarningRow]:
         node = self._host.node_id

@@ -39,7 +39,7 @@ RUN_TIMEOUT = 30.0
 """Seconds that the change of one run waits for its actor."""
 
 
-class Outcome(NamedTuple):
+class ChangeOutcome(NamedTuple):
     """What has become of one run.
 
     Attributes:
@@ -64,12 +64,12 @@ class BulkChange(OperatorRequests):
         self._from_step: str | None = request.get("from")
         self._cancellation = Cancellation(children=bool(request.get("children")), force=bool(request.get("force")))
 
-    async def apply(self, runs: list[dict[str, str]]) -> list[Outcome]:
+    async def apply(self, runs: list[dict[str, str]]) -> list[ChangeOutcome]:
         """Change runs, each named by its ``row`` and ``unique_id``. Those of one actor are changed in their order."""
         positions_by_row: dict[str, list[int]] = {}
         for position, run in enumerate(runs):
             positions_by_row.setdefault(run["row"], []).append(position)
-        timed_out = Outcome("error", f"its actor has been busy for {RUN_TIMEOUT:.0f} s; see `ringcast why`")
+        timed_out = ChangeOutcome("error", f"its actor has been busy for {RUN_TIMEOUT:.0f} s; see `ringcast why`")
         outcomes = [timed_out] * len(runs)
         limit = asyncio.Semaphore(ACTORS_AT_ONCE)
 
@@ -80,18 +80,18 @@ class BulkChange(OperatorRequests):
                         async with asyncio.timeout(RUN_TIMEOUT):
                             outcomes[position] = await self._change(*await self._key_and_id(runs[position]))
                     except (RingcastError, ValueError) as error:
-                        outcomes[position] = Outcome("error", str(error))
+                        outcomes[position] = ChangeOutcome("error", str(error))
                     except TimeoutError:
                         return  # Each further run of this actor would wait as long.
 
         await asyncio.gather(*map(change_at_actor, positions_by_row.values()))
         return outcomes
 
-    async def _change(self, key: Any, id: str) -> Outcome:
+    async def _change(self, key: Any, id: str) -> ChangeOutcome:
         if await self._would_revive(key, id):
-            return Outcome("skipped")
+            return ChangeOutcome("skipped")
         if self._action == "cancel" and await self._cancel_ahead_of_mailbox(key, id):
-            return Outcome("changed")
+            return ChangeOutcome("changed")
         changed: list[tuple[WorkflowRunner, WorkflowRun | ArchivedRun]] = []
 
         async def stage(runner: WorkflowRunner) -> None:
@@ -100,15 +100,15 @@ class BulkChange(OperatorRequests):
                 changed.append((runner, run))
 
         if not await self._node.operator_turn(self._actor_class, key, stage):
-            return Outcome("moved", self._host.classes.owner_or_none(self._actor_class, key))
+            return ChangeOutcome("moved", self._host.classes.owner_or_none(self._actor_class, key))
         if not changed:
-            return Outcome("skipped")
+            return ChangeOutcome("skipped")
         runner, run = changed[0]
         if isinstance(run, WorkflowRun):
             runner.end_if_forced(run)
             if self._action == "drop" and run.is_forced:
                 await self._remove_after_end(key, runner, run)
-        return Outcome("changed")
+        return ChangeOutcome("changed")
 
     async def _would_revive(self, key: Any, id: str) -> bool:
         """Return whether a run is gone, and activating its actor could undo an erasure."""

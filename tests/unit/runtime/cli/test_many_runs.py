@@ -171,7 +171,7 @@ async def test_generated_selectors_find_the_same_runs_as_a_model(node: Node) -> 
         expected = [id for number, id in enumerate(ids) if all(number in model[option] for option in chosen)]
         line = f"runs list {' '.join(chosen)} --limit=10"
         page = await answer(node, line)
-        rest = [] if page["after"] is None else (await answer(node, f"{line} --after={page['after']}"))["runs"]
+        rest: Any = [] if page["after"] is None else (await answer(node, f"{line} --after={page['after']}"))["runs"]
         assert [run["id"] for run in page["runs"] + rest] == expected[::-1], line
 
 
