@@ -21,34 +21,34 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-EARLY: Final = 0.5
+BEHIND_FRACTION: Final = 0.5
 """A line is worth measuring once a call has waited this fraction of its timeout."""
-FULL: Final = 0.85
+TOO_LONG_FRACTION: Final = 0.85
 """A line is too long if it takes more than this fraction of the time that its newest call has."""
-PART: Final = 0.6
+WAIT_FRACTION: Final = 0.6
 """Fraction of a new call's time that those ahead of it may take under overload. The rest is for its turn and reply."""
-NEAR: Final = 0.3
+MARGIN_FRACTION: Final = 0.3
 """Fraction of the newest call's time that the head of a line that is too long must have left.
 
 It allows for what the line cannot see: the time that a call and its reply spend in event loops and on the network.
 """
-SPARE: Final = 2.0
+MARGIN_TURNS: Final = 2.0
 """Turns that a call must have time for when it starts under overload, because turns vary."""
-ENOUGH: Final = 3
+SAMPLES_MIN: Final = 3
 """Turns, or missed deadlines, that are more than chance."""
-FEW: Final = 4
+CALLS_AHEAD_MIN: Final = 4
 """With fewer calls ahead, a line does not begin to refuse: a timeout tells the caller more."""
-MEMORY: Final = 32
+HALF_LIFE_TURNS: Final = 32
 """Turns after which earlier measurements are halved in weight. Overload also ends after as many without a refusal."""
-STEADY: Final = 1.0
+HALF_LIFE_SECONDS: Final = 1.0
 """Seconds that a measurement covers before it is halved, since the ends of quick turns are seen in batches."""
-CALM: Final = 5.0
+CALM_SECONDS: Final = 5.0
 """Seconds without a refusal or a missed deadline that the end of overload takes at least."""
-OUTLIER: Final = 4.0
+OUTLIER_TURNS: Final = 4.0
 """The longest turn counts as at most this many of the others, because it may have been a pause."""
-STALL: Final = 0.5
+OUTLIER_SECONDS: Final = 0.5
 """Seconds that the longest turn may count as in any case: it may not end, or stand for a batch of replies."""
-RECOUNT: Final = 0.1
+RECOUNT_INTERVAL: Final = 0.1
 """Seconds for which a count of the calls that will expire is used, because making it takes a pass over the line."""
 
 
@@ -63,8 +63,10 @@ class TurnTime:
     def add(self, seconds: float) -> None:
         """Count a turn."""
         total = self._others + self._longest
-        is_in_batch = seconds * MEMORY * self.count < total  # halving now would part a batch from the time that it took
-        if self.count >= MEMORY and total >= STEADY and not is_in_batch:
+        is_in_batch = (
+            seconds * HALF_LIFE_TURNS * self.count < total
+        )  # halving now would part a batch from the time that it took
+        if self.count >= HALF_LIFE_TURNS and total >= HALF_LIFE_SECONDS and not is_in_batch:
             self.count = self.count / 2
             self._longest = self._longest / 2
             self._others = self._others / 2
@@ -74,17 +76,17 @@ class TurnTime:
 
     @property
     def usual(self) -> float:
-        """Seconds for each turn; 0 until `ENOUGH` have been counted."""
-        return self._mean(self._others, self._longest, self.count, 0.0) if self.count >= ENOUGH else 0.0
+        """Seconds for each turn; 0 until `SAMPLES_MIN` have been counted."""
+        return self._mean(self._others, self._longest, self.count, 0.0) if self.count >= SAMPLES_MIN else 0.0
 
     def including(self, running: float) -> float:
         """Return the seconds for each turn, with one that has been `running` for so long and has not ended."""
         others = self._others + min(running, self._longest)
-        return self._mean(others, max(running, self._longest), self.count + 1, STALL)
+        return self._mean(others, max(running, self._longest), self.count + 1, OUTLIER_SECONDS)
 
     @staticmethod
     def _mean(others: float, longest: float, count: float, least: float) -> float:
-        return (others + min(longest, max(OUTLIER * others / max(count - 1, 1.0), least))) / count
+        return (others + min(longest, max(OUTLIER_TURNS * others / max(count - 1, 1.0), least))) / count
 
 
 class Line:
@@ -137,12 +139,12 @@ class Line:
         """Return whether to start the call at the head. `behind` calls follow it, and the last has `newest` left."""
         own = self._usual(handler)
         turn = self._turns.usual
-        is_long = behind * turn > FULL * newest
+        is_long = behind * turn > TOO_LONG_FRACTION * newest
         if not (self._late and behind and turn and (is_long or self.is_refusing)):
             return True
         needed = own
-        if self._late >= ENOUGH:  # to refuse a handler that is quicker than the others would save little
-            needed = max(SPARE * own, NEAR * newest * min(own / turn, 1.0) if is_long else 0.0)
+        if self._late >= SAMPLES_MIN:  # to refuse a handler that is quicker than the others would save little
+            needed = max(MARGIN_TURNS * own, MARGIN_FRACTION * newest * min(own / turn, 1.0) if is_long else 0.0)
         return left >= min(needed, (own + newest) / 2, newest) or self._refuse(now)
 
     def unexpired(self, ahead: int, deadlines: Iterable[float], left: float, now: float) -> int:
@@ -150,7 +152,7 @@ class Line:
 
         That matters only to a call with far more time `left` than they had, which outlasts them.
         """
-        if self.wait(ahead) <= PART * left:
+        if self.wait(ahead) <= WAIT_FRACTION * left:
             return ahead
         if now >= self._expiring[1]:
             turn = self.wait(1)
@@ -161,14 +163,14 @@ class Line:
                     expiring += 1
                 else:
                     begins += turn
-            self._expiring = expiring, now + RECOUNT
+            self._expiring = expiring, now + RECOUNT_INTERVAL
         return max(ahead - self._expiring[0], 1)
 
     def admits(self, ahead: int, left: float, now: float) -> bool:
         """Return whether a call may join the line behind `ahead` others."""
-        if not self._late or ahead < (1 if self.is_refusing else FEW):
+        if not self._late or ahead < (1 if self.is_refusing else CALLS_AHEAD_MIN):
             return True
-        return self.wait(ahead) <= PART * left or self._refuse(now)
+        return self.wait(ahead) <= WAIT_FRACTION * left or self._refuse(now)
 
     def wait(self, ahead: int) -> float:
         """Return a low estimate of the seconds that `ahead` calls take."""
@@ -176,7 +178,7 @@ class Line:
 
     def is_over(self, now: float) -> bool:
         """Return whether the line has kept up for so long that it need not be measured any more."""
-        return now - self._late_at >= max(CALM, self.wait(MEMORY))
+        return now - self._late_at >= max(CALM_SECONDS, self.wait(HALF_LIFE_TURNS))
 
     def _usual(self, handler: str) -> float:
         return self._handlers[handler].usual if handler in self._handlers else 0.0

@@ -4,9 +4,9 @@ The owner sees the real line, and applies the rule of `overload` to it. That fai
 calls then wait where it cannot see them, and a refusal costs about as much as a turn. A caller sees little, so it is
 timid. It judges each handler by the calls to that handler alone, and refuses a call only if all of this holds:
 
-* `ENOUGH` calls with a similar or longer time limit have timed out or were refused by the owner.
-* The last miss or refusal is less than `CALM` seconds old, and calls have been pending since.
-* At the measured rate of replies, the calls ahead would take more than the fraction `PART` of its time.
+* `SAMPLES_MIN` calls with a similar or longer time limit have timed out or were refused by the owner.
+* The last miss or refusal is less than `CALM_SECONDS` old, and calls have been pending since.
+* At the measured rate of replies, the calls ahead would take more than the fraction `WAIT_FRACTION` of its time.
 
 Counting starts once a call has waited half its timeout. Each node measures its own share of the replies, so many nodes
 together fill the mailbox no further than one would. A call that has waited here for credit is checked again before it
@@ -26,7 +26,7 @@ from typing import Final, Protocol, Self
 from ringcast._timing.clock import monotonic
 from ringcast.errors import MailboxFull
 
-from .overload import CALM, ENOUGH, FEW, PART, TurnTime
+from .overload import CALLS_AHEAD_MIN, CALM_SECONDS, SAMPLES_MIN, WAIT_FRACTION, TurnTime
 
 SIMILAR: Final = 2.0
 """A miss speaks of calls with up to this many times its time. The first are counted when half of theirs is over."""
@@ -68,14 +68,14 @@ class _Share:
         self._running = 0.0
         self._began = self._seen = now
         self._limits: list[float] = []
-        """The `ENOUGH` longest timeouts of the missed calls, in seconds, ascending."""
+        """The `SAMPLES_MIN` longest timeouts of the missed calls, in seconds, ascending."""
         self._missed_at = self._refused_at = -math.inf
 
     def advance(self, now: float) -> None:
         if self.pending:
             self._running += now - self._seen
         self._seen = now
-        if now - max(self._missed_at, self._refused_at) >= CALM:
+        if now - max(self._missed_at, self._refused_at) >= CALM_SECONDS:
             self._limits.clear()
 
     def served(self) -> None:
@@ -83,18 +83,18 @@ class _Share:
         self._running = 0.0
 
     def missed(self, limit: float, now: float) -> None:
-        self._limits = sorted([*self._limits, limit])[-ENOUGH:]
+        self._limits = sorted([*self._limits, limit])[-SAMPLES_MIN:]
         self._missed_at = now
 
     def refused(self, now: float) -> None:
         self._refused_at = now
 
     def has_missed(self, left: float) -> bool:
-        return len(self._limits) == ENOUGH and left <= SIMILAR * self._limits[0]
+        return len(self._limits) == SAMPLES_MIN and left <= SIMILAR * self._limits[0]
 
     def is_measured(self, now: float) -> bool:
         """Return whether there were enough replies, or a silence too long for one slow turn ahead of quick ones."""
-        return self._replies.count >= ENOUGH or now - self._began >= CALM + self._limits[-1]
+        return self._replies.count >= SAMPLES_MIN or now - self._began >= CALM_SECONDS + self._limits[-1]
 
     def wait(self, ahead: int) -> float:
         """Return the seconds that `ahead` calls take: at least as long as no reply has come, so a backlog can drain."""
@@ -113,7 +113,7 @@ class RemoteLoad:
         """Start measuring the actor of this name, because a call with this `deadline` is slow."""
         self._actor = actor
         self._shares: dict[str, _Share] = {}
-        self._until = deadline + CALM
+        self._until = deadline + CALM_SECONDS
 
     def ahead(self, handler: str, behind: int = 0) -> int:
         """Return the number of pending calls to a handler, less the `behind` that are queued after the one in hand."""
@@ -122,17 +122,17 @@ class RemoteLoad:
     def too_long(self, handler: str, ahead: int, left: float, now: float) -> float | None:
         """Return the seconds that `ahead` calls take, if that is a reason to refuse one with `left` seconds."""
         share = self._share(handler, now)
-        if ahead < FEW or not share.has_missed(left):
+        if ahead < CALLS_AHEAD_MIN or not share.has_missed(left):
             return None
         if handler != TELLS and not share.is_measured(now):  # a tell waits behind a whole mailbox in any case
             return None
         wait = share.wait(ahead)
-        return wait if wait > PART * left else None
+        return wait if wait > WAIT_FRACTION * left else None
 
     def refused(self, handler: str, now: float) -> None:
         """Note a refusal, which stands for the miss that it has avoided."""
         self._share(handler, now).refused(now)
-        self._until = max(self._until, now + CALM)
+        self._until = max(self._until, now + CALM_SECONDS)
 
     def is_over(self, now: float) -> bool:
         """Return whether to stop measuring: nothing is pending, or nothing was late for a while."""
@@ -178,4 +178,4 @@ class RemoteLoad:
             share.served()
         if is_missed:  # a reply can be late, too, if it overtakes the sweep of a busy node
             share.missed(limit, now)
-            self._until = max(self._until, now + CALM)
+            self._until = max(self._until, now + CALM_SECONDS)

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, Certainty
 
-from ..flow.overload import EARLY
+from ..flow.overload import BEHIND_FRACTION
 from ..flow.slices import CHECK, SHORT, UPDATE, Job, consume, run_slice
 from ..links.calls import OutboundMessage, OutstandingCall
 from .timeout_errors import expired_in_queue
@@ -52,7 +52,7 @@ COPIES_PER_UNIT = 25
 SLOW_CHECKS_MAX = 1000
 """Maximum calls tested for slowness per sweep. With short timeouts, every call would be tested."""
 
-_LEFT_WHEN_SLOW = 1.0 - EARLY
+_LEFT_WHEN_SLOW = 1.0 - BEHIND_FRACTION
 """A message counts as slow once no more than this fraction of its timeout is left."""
 
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 
-from ..flow.overload import CALM
+from ..flow.overload import CALM_SECONDS
 from ..flow.refusals import early
 from ..flow.remote_load import TELLS, RemoteLoad
 from ..links.calls import OutboundMessage
@@ -58,7 +58,7 @@ class OverloadControl:
         for call in slow_calls:
             route = call.route
             if call.deadline <= now and _was_held(call):
-                route.late_until = now + CALM
+                route.late_until = now + CALM_SECONDS
             if route.ask_load is None and route.link is not None and _takes_a_turn(call):
                 route.ask_load = RemoteLoad(route.name, call.deadline)
                 self._sender.set_credit(route, route.credit + route.hidden_credit)  # which now hides it

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, CodecError, NodeStopped
 
-from ..flow.overload import CALM, NEAR
+from ..flow.overload import CALM_SECONDS, MARGIN_FRACTION
 from ..flow.refusals import early, mailbox_full
 from ..transport import frames as wire
 from .node_calls import SYSTEM
@@ -205,13 +205,13 @@ class RouteSender:
         now = monotonic()
         if now >= call.route.late_until:
             return False
-        margin = NEAR * (call.deadline - outbound.held_at)
+        margin = MARGIN_FRACTION * (call.deadline - outbound.held_at)
         return call.deadline - now < margin < newest.held_at - outbound.held_at
 
     def _refuse_stale(self, route: Route, link: PeerLink, outbound: OutboundMessage) -> None:
         """Fail a stale ask. That counts like the missed deadline which it has avoided."""
         now = monotonic()
-        route.late_until = now + CALM
+        route.late_until = now + CALM_SECONDS
         error = mailbox_full(route.name, outbound.message.name, link.peer, "waiting for room in the mailbox")
         self.refuse(outbound, early(error, self._calls[outbound.number].deadline - now))
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, CallError, CallTimeout, MailboxFull, Unreachable
 
-from ..flow.overload import PART
+from ..flow.overload import WAIT_FRACTION
 from ..flow.refusals import mailbox_full
 
 if TYPE_CHECKING:
@@ -58,7 +58,8 @@ def actor_overloaded(
     """Return the error for an ask that node `node_id` refuses, because the calls `ahead` of it would take too long."""
     return MailboxFull(
         f"{route.name} is overloaded: {message.name} was not sent, because calls like it have just been late or "
-        f"refused, and the {ahead} that this node has pending take about {expected_wait:.3g} s, over {PART:.0%} of the "
+        f"refused, and the {ahead} that this node has pending take about {expected_wait:.3g} s, "
+        f"over {WAIT_FRACTION:.0%} of the "
         f"{max(seconds_left, 0.0):.3g} s that it has left; send less, give it more time, or split the actor",
         certainty=NOT_SENT,
         actor=route.name,
@@ -74,7 +75,8 @@ def no_room_in_time(
     """Return the error for a tell that node `node_id` refuses, because too many already wait for mailbox space."""
     return MailboxFull(
         f"{route.name} has a full mailbox: {message.name} was not sent because {ahead} messages of this node wait for "
-        f"room there, which takes about {expected_wait:.3g} s, over {PART:.0%} of its limit of {timeout:.3g} s; send "
+        f"room there, which takes about {expected_wait:.3g} s, "
+        f"over {WAIT_FRACTION:.0%} of its limit of {timeout:.3g} s; send "
         f"less, give it more time, or split the actor",
         certainty=NOT_SENT,
         actor=route.name,

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import CallError
 
-from ...flow.overload import EARLY, Line
+from ...flow.overload import BEHIND_FRACTION, Line
 from ...flow.refusals import early
 from ..messages.call_errors import dropped_from_mailbox, not_queued
 from ..messages.envelope import Envelope
@@ -126,8 +126,8 @@ def updated_backlog(cell: Cell, now: float) -> MailboxBacklog | None:
         # The newest message has about its whole timeout left, which shows how much of it the oldest has used up.
         oldest_has_left = queue[0].deadline - now
         newest_has_left = queue[-1].deadline - now
-        # The mailbox has fallen behind once that is more than the fraction `EARLY`.
-        if oldest_has_left < (1.0 - EARLY) * newest_has_left < math.inf:
+        # The mailbox has fallen behind once that is more than the fraction `BEHIND_FRACTION`.
+        if oldest_has_left < (1.0 - BEHIND_FRACTION) * newest_has_left < math.inf:
             return backlog or MailboxBacklog(now)
     # A backlog is over when no call has been late or refused for some seconds.
     if backlog is None or backlog.is_over(now):

@@ -14,7 +14,7 @@ from ringcast.errors import CallError
 from ringcast.runtime.activation.tasks.runner import SLICE, SLICE_LEAST, WHOLE_SLICES, RunnerPool
 from ringcast.runtime.codec.exceptions import error_to_wire
 from ringcast.runtime.flow import remote_load
-from ringcast.runtime.flow.overload import CALM, EARLY, ENOUGH, FEW, PART
+from ringcast.runtime.flow.overload import BEHIND_FRACTION, CALLS_AHEAD_MIN, CALM_SECONDS, SAMPLES_MIN, WAIT_FRACTION
 from ringcast.runtime.flow.remote_load import LULL, SIMILAR, RemoteLoad
 from ringcast.runtime.links.calls import OutstandingCall
 from ringcast.runtime.links.route import Route
@@ -84,7 +84,9 @@ def full(actor: str = ACTOR) -> MailboxFull:
     return MailboxFull("full", certainty=NOT_SENT, actor=actor)
 
 
-async def behind(clock: Clock, replies: int = 49, refused: int = ENOUGH) -> tuple[RemoteLoad, list[OutstandingCall]]:
+async def behind(
+    clock: Clock, replies: int = 49, refused: int = SAMPLES_MIN
+) -> tuple[RemoteLoad, list[OutstandingCall]]:
     """Return an estimate after half a second of replies and then the owner's refusals, and 100 pending calls."""
     load = RemoteLoad(ACTOR, clock.now)
     calls = under_way(clock, load, replies + refused + 100)
@@ -101,13 +103,13 @@ def refuses(clock: Clock, load: RemoteLoad, left: float = 1.0, name: str = "work
 async def test_the_wait_is_estimated_from_queue_length_and_reply_rate(clock: Clock) -> None:
     load, _ = await behind(clock)  # with the reply that is on its way, a hundred a second
     assert (load.ahead("work"), load.ahead("work", behind=2), load.ahead("other")) == (100, 98, 0)
-    assert load.too_long("work", 100, 0.99 / PART, clock.now) == pytest.approx(1.0)
-    assert load.too_long("work", 100, 1.01 / PART, clock.now) is None
-    assert load.too_long("work", FEW - 1, 0.001, clock.now) is None
+    assert load.too_long("work", 100, 0.99 / WAIT_FRACTION, clock.now) == pytest.approx(1.0)
+    assert load.too_long("work", 100, 1.01 / WAIT_FRACTION, clock.now) is None
+    assert load.too_long("work", CALLS_AHEAD_MIN - 1, 0.001, clock.now) is None
 
 
 async def test_a_refusal_needs_repeated_misses(clock: Clock) -> None:
-    load, calls = await behind(clock, refused=ENOUGH - 1)
+    load, calls = await behind(clock, refused=SAMPLES_MIN - 1)
     await answer(calls, 1, full("another actor"))
     await answer(calls, 1, CallError("lost", certainty=NOT_SENT))
     calls.pop().cancel()
@@ -122,7 +124,7 @@ async def test_a_reply_after_the_deadline_is_a_miss(clock: Clock) -> None:
     load, calls = await behind(clock, refused=0)
     clock.now += 0.5
     assert not refuses(clock, load)
-    await answer(calls, ENOUGH)
+    await answer(calls, SAMPLES_MIN)
     assert refuses(clock, load)
 
 
@@ -136,8 +138,8 @@ async def test_misses_speak_only_of_calls_like_them(clock: Clock) -> None:
 
 
 async def test_a_refusal_needs_replies_or_a_long_silence(clock: Clock) -> None:
-    load, calls = await behind(clock, replies=ENOUGH - 1)
-    for _ in range(int(CALM) + 1):
+    load, calls = await behind(clock, replies=SAMPLES_MIN - 1)
+    for _ in range(int(CALM_SECONDS) + 1):
         assert not refuses(clock, load), "it may stand still, and go on quickly"
         clock.now += 1.0
         await answer(calls, 1, full())
@@ -146,8 +148,8 @@ async def test_a_refusal_needs_replies_or_a_long_silence(clock: Clock) -> None:
 
 async def test_the_wait_is_at_least_the_time_without_a_reply(clock: Clock) -> None:
     load, _ = await behind(clock)
-    assert load.too_long("work", FEW, 1.0, clock.now) is None
-    assert load.too_long("work", FEW, 1.0, clock.now + 1.0) == pytest.approx(1.0)
+    assert load.too_long("work", CALLS_AHEAD_MIN, 1.0, clock.now) is None
+    assert load.too_long("work", CALLS_AHEAD_MIN, 1.0, clock.now + 1.0) == pytest.approx(1.0)
 
 
 async def test_errors_of_the_runtime_are_no_answers_and_those_of_handlers_are(clock: Clock) -> None:
@@ -161,11 +163,11 @@ async def test_errors_of_the_runtime_are_no_answers_and_those_of_handlers_are(cl
 async def test_misses_are_forgotten_unless_refusals_go_on(clock: Clock) -> None:
     load, _ = await behind(clock)
     for _ in range(2):
-        clock.now += CALM - 0.1
+        clock.now += CALM_SECONDS - 0.1
         assert refuses(clock, load)
         load.refused("work", clock.now)
         assert not load.is_over(clock.now)
-    clock.now += CALM + 0.1
+    clock.now += CALM_SECONDS + 0.1
     assert not refuses(clock, load)
     assert load.is_over(clock.now)
 
@@ -202,9 +204,9 @@ async def strained(place: Place, busy: Busy, waiting: int = 20) -> list[asyncio.
     ask_load = route.ask_load
     assert ask_load is not None
     assert ask_load.ahead("wait") == 1, "the call that was under way before is counted, too"
-    seen = under_way(Clock(time.monotonic()), ask_load, 2 * ENOUGH, name="note")
-    await answer(seen, ENOUGH)
-    await answer(seen, ENOUGH, full(route.name))
+    seen = under_way(Clock(time.monotonic()), ask_load, 2 * SAMPLES_MIN, name="note")
+    await answer(seen, SAMPLES_MIN)
+    await answer(seen, SAMPLES_MIN, full(route.name))
     await eventually(lambda: ask_load.too_long("note", waiting, 1.0, time.monotonic()) is not None)
     return [first, *calls]
 
@@ -326,7 +328,7 @@ async def test_load_tracking_starts_at_half_the_timeout_without_refusing() -> No
         [call] = place.node._router.calls.values()  # pyright: ignore[reportPrivateUsage]
         deadlines._sweep()  # pyright: ignore[reportPrivateUsage]
         assert route_of(busy).ask_load is None, "less is left than of many another limit, but it is all of its own"
-        call.deadline -= 8.0 * EARLY
+        call.deadline -= 8.0 * BEHIND_FRACTION
         deadlines._sweep()  # pyright: ignore[reportPrivateUsage]
         assert route_of(busy).ask_load is not None
         calls = [submit(busy.note, number) for number in range(100)]
@@ -343,7 +345,7 @@ async def test_the_default_timeout_is_known_implicitly(where: str) -> None:
         first = submit(busy.wait, "gate")
         await gates.entered("gate")
         [call] = place.node._router.calls.values()  # pyright: ignore[reportPrivateUsage]
-        call.deadline -= 8.0 * EARLY
+        call.deadline -= 8.0 * BEHIND_FRACTION
         deadlines._sweep()  # pyright: ignore[reportPrivateUsage]
         assert (route_of(busy).ask_load is not None) is place.is_remote, "calls of its own node are not watched"
         gates.let_go("gate")

@@ -9,6 +9,7 @@ import pytest
 
 from benchmarks.overload.goodput import Desk, Trial, Workload, compute
 from ringcast import CallTimeout, Node, using
+from ringcast.runtime.activation.overload.controller import OverloadController
 from ringcast.runtime.activation.overload.demand import LoopDemand
 from ringcast.testing import cluster, run, simulated
 
@@ -107,9 +108,10 @@ def test_unused_time_absorbs_a_bunch_of_calls_but_not_a_lasting_excess() -> None
 
 @pytest.mark.parametrize(("turn_share", "is_still_paced"), [(1, False), (0.5, True)])
 def test_pacing_ends_soon_after_a_flood_of_any_size(turn_share: float, is_still_paced: bool) -> None:
-    demand = LoopDemand(now=0)
-    demand.add(1000, now=0, turn_share=1)
-    demand.add(0, now=1.5, turn_share=turn_share)
-    assert demand.is_excessive
-    demand.queue_emptied()
-    assert demand.is_excessive == is_still_paced
+    controller = OverloadController(on_change=lambda: None)
+    controller.on_slow_loop(now=0, since=0)
+    controller.on_work(1000, now=0, turn_share=1)
+    controller.on_work(0, now=1.5, turn_share=turn_share)
+    assert controller.is_pacing
+    controller.on_empty_queue(now=1.5)
+    assert controller.is_pacing == is_still_paced

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from ringcast.runtime.activation.overload.rounds import LONG_ROUND, PAUSE_ITERATIONS, ROUND, WAKE_LEAST, RoundPacing
+from ringcast.runtime.activation.overload.rounds import (
+    LONG_ROUND_SECONDS,
+    PAUSE_ITERATIONS,
+    ROUND_SECONDS,
+    WOKEN_ACTORS_MIN,
+    RoundPacing,
+)
 
 
 class Loop:
@@ -55,7 +61,7 @@ def test_a_round_stays_short_when_quick_turns_are_followed_by_slow_ones() -> Non
         loop.cycle(1e-5)
     assert loop.actors > 1000
     loop.cycle(0.1)
-    assert (loop.actors, loop.pause, loop.pacing.actors_to_wake) == (1, PAUSE_ITERATIONS, WAKE_LEAST)
+    assert (loop.actors, loop.pause, loop.pacing.actors_to_wake) == (1, PAUSE_ITERATIONS, WOKEN_ACTORS_MIN)
 
 
 def test_work_after_an_await_is_paid_for_once_and_is_no_other_work() -> None:
@@ -66,7 +72,7 @@ def test_work_after_an_await_is_paid_for_once_and_is_no_other_work() -> None:
     loop.now += 0.01
     loop.pacing.spent_after_await(0.024, loop.now)  # of which 0.014 were during the wait
     loop.cycle(0.0, after_await=0.006)
-    assert loop.length == ROUND
+    assert loop.length == ROUND_SECONDS
     assert loop.wait == pytest.approx(0.014)
 
 
@@ -84,11 +90,11 @@ def test_neither_one_stall_nor_an_idle_time_makes_a_long_round() -> None:
     loop = Loop()
     loop.now += 2
     loop.cycle(0.005)
-    assert (loop.length, loop.pacing.full_rounds) == (LONG_ROUND, 1)
+    assert (loop.length, loop.pacing.full_rounds) == (LONG_ROUND_SECONDS, 1)
     loop.now += 100
     loop.pacing.resume(loop.now)
     loop.cycle(0.005)
-    assert (loop.length, loop.pacing.full_rounds) == (ROUND, 1)
+    assert (loop.length, loop.pacing.full_rounds) == (ROUND_SECONDS, 1)
 
 
 def test_other_work_that_grows_with_the_rounds_does_not_lengthen_them_for_ever() -> None:
