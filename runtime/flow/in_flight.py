@@ -18,10 +18,13 @@ four times the limit plus `EN_ROUTE`, or five messages if each exceeds the limit
 from __future__ import annotations
 
 import asyncio
+import math
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
+
+from ringcast._timing.clock import monotonic
 
 LIGHT: Final = 1024
 """Bytes charged for each message of a small batch: the overhead of its objects, whatever its content."""
@@ -83,6 +86,8 @@ class PeerAccount:
         """Bytes of announced large messages."""
         self.limit = limit
         self.is_held = False
+        self.released_at = -math.inf
+        """The monotonic time at which the peer's latest hold has ended."""
         self.is_refusing = False
         """Whether the peer's new messages are refused."""
         self.next_look = 0
@@ -156,6 +161,7 @@ class PeerAccount:
         """Let the peer resume sending."""
         self.is_held = self.is_refusing = False
         self.next_look = self.waiting
+        self.released_at = monotonic()
         self._hold(False)
 
     def reset(self) -> None:
