@@ -86,7 +86,8 @@ class DurableCell(TransactionalCell):
         self.services.runs.forget(self.actor_class, self.key)
         is_for_sent_message = self.queue and isinstance(next(iter(self.queue)).reply_to, DeliveryAttempt)
         if self.is_dormant or is_for_sent_message:  # Stored work is waiting for the store, which counts as load.
-            with self.services.intakes.of(self.actor_class):
+            handler = self.queue[0].message.name if self.queue else None
+            with self.services.intakes.of(self.actor_class).load_of(self.key, handler):
                 return await super().prepare_start()
         return await super().prepare_start()
 

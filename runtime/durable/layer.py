@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ..transport import rpc
 from .backpressure.intake import Intakes
 from .collections.stored_collections import Collections
+from .due_handlers import due_handlers
 from .durable_cell import CellServices, DurableCell
 from .enqueue.feature import Enqueuing
 from .indexes.indexing import Indexing
@@ -18,6 +19,7 @@ from .outbox.relay import OutboxRelay
 from .poll import Poll
 from .reminders.alarms import Alarms
 from .retention.retention import Retention
+from .stored_turns import load_in_turn_queue
 from .transactions.pools import ApplicationPools
 from .workflows.node_workflows import NodeWorkflows
 
@@ -72,7 +74,8 @@ class DurableLayer:
         self.store = store
 
         intakes = Intakes(host)
-        self.alarms = Alarms(host, store, intakes)
+        host.turn_queue.count_as_load = partial(load_in_turn_queue, intakes)
+        self.alarms = Alarms(host, store, intakes, partial(due_handlers, store))
         self.relay = OutboxRelay(host, store, intakes, read_json)
         self.runs = NodeWorkflows(host, store, self.alarms, self.relay)
         self.indexing = Indexing(host, store, node_calls.timeout)

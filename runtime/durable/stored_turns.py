@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
@@ -24,7 +25,7 @@ from .turn.step_receipts import StepAsk
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.messages.envelope import Envelope
-    from .backpressure.intake import ClassIntake
+    from .backpressure.intake import ActorLoad, Intakes
     from .durable_cell import DurableCell
 
 MESSAGES_SEARCHED = 100
@@ -38,7 +39,7 @@ def stored_turn(cell: DurableCell) -> StoredTurn | None:
     if turn is None or cell.current is None:
         return None
     intakes = cell.services.intakes
-    asker: ClassIntake | None = None
+    asker: ActorLoad | None = None
     timeout: float | None = None
     if isinstance(turn.envelope.reply_to, WorkflowReplyTarget):
         ask = next(_asks_of_runs(cell), None)
@@ -46,16 +47,30 @@ def stored_turn(cell: DurableCell) -> StoredTurn | None:
             # A caller awaits the workflow. As load, many such calls would keep all stored work of the class out.
             return StoredTurn((), is_urgent=lambda: True)
         if ask is not None:
-            asker = _intake_of_asking_step(cell, ask)
+            asker = _load_of_asking_step(cell, ask)
     elif is_step_ask(cell.current):
-        asker = _intake_of_asking_step(cell, cell.current)
+        asker = _load_of_asking_step(cell, cell.current)
     elif not _is_stored(cell, cell.current):
-        asker = _intake_of_stored_asker(cell, cell.current)
+        asker = _load_of_stored_asker(cell, cell.current)
         if asker is None:
             return None
         timeout = _longest_wait(cell, cell.current)
-    own = intakes.of(cell.actor_class)
-    return StoredTurn((own,) if asker is None or asker is own else (own, asker), partial(_has_caller, cell), timeout)
+    own = intakes.of(cell.actor_class).load_of(cell.key, turn.envelope.message.name)
+    loads: tuple[ActorLoad, ...]
+    if asker is None:
+        loads = (own,)
+    elif asker.intake is own.intake:  # A class counts it once, for the handler that can be held back.
+        loads = (asker,)
+    else:
+        loads = (own, asker)
+    return StoredTurn(loads, partial(_has_caller, cell), timeout)
+
+
+def load_in_turn_queue(intakes: Intakes, cell: Cell) -> AbstractContextManager[None]:
+    """Return what counts an actor as load while it waits for an overloaded event loop, if it has stored work next."""
+    if cell.queue and _is_stored(cell, cell.queue[0]):
+        return intakes.of(cell.actor_class).load_of(cell.key, cell.queue[0].message.name)
+    return nullcontext()
 
 
 def _longest_wait(cell: DurableCell, ask: Envelope) -> float | None:
@@ -77,15 +92,25 @@ def _is_stored(cell: Cell, envelope: Envelope) -> bool:
     return cell.actor_class.is_durable and cast("DurableCell", cell).reminders.name_of(envelope) is not None
 
 
-def _intake_of_asking_step(cell: DurableCell, ask: Envelope) -> ClassIntake | None:
-    """Return the intake of the class whose workflow has made an ask, if that class has stored work on this node."""
+def _load_of_asking_step(cell: DurableCell, ask: Envelope) -> ActorLoad | None:
+    """Return the load of the actor whose workflow has made an ask, if its class has stored work on this node."""
     step = StepAsk.of(ask)
     actor = None if step is None else actor_of_row(step.row)
-    return None if actor is None else cell.services.intakes.by_name.get(actor[0])
+    if actor is None:
+        return None
+    class_name, key = actor
+    intake = cell.services.intakes.by_name.get(class_name)
+    if intake is None:
+        return None
+    # The ask does not name its workflow. If its actor is on this node, the step is a side turn there.
+    actor_class = cell.store.class_of_rows(class_name)
+    asker = None if actor_class is None else actor_class.cells.get(key)
+    side_turn = None if asker is None else next(iter(asker.side_turns), None)
+    return intake.load_of(key, None if side_turn is None else side_turn.envelope.message.name)
 
 
-def _intake_of_stored_asker(cell: DurableCell, ask: Envelope) -> ClassIntake | None:
-    """Return the intake of the actor that began a chain of asks, if it is on this node and runs stored work."""
+def _load_of_stored_asker(cell: DurableCell, ask: Envelope) -> ActorLoad | None:
+    """Return the load of the actor that began a chain of asks, if it is on this node and runs stored work."""
     if not ask.chain or ask.chain[0][0] == STEP_ASK:
         return None
     class_name, key, _, turn_number = ask.chain[0]
@@ -100,7 +125,7 @@ def _intake_of_stored_asker(cell: DurableCell, ask: Envelope) -> ClassIntake | N
     if asker.current is not None and asker.turn == turn_number and not asker.requests:
         running = [asker.current]
     if running and all(_is_stored(asker, envelope) for envelope in running):
-        return cell.services.intakes.of(asker.actor_class)
+        return cell.services.intakes.of(asker.actor_class).load_of(asker.key, running[0].message.name)
     return None
 
 

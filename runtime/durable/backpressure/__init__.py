@@ -4,10 +4,12 @@ Such work is safe in the store, so it should wait there instead of timing out in
 travels backwards, from the application's connection pool to the store:
 
 1. `pool_queue` lets only a few stored turns into the pool's own queue. The others wait in front of it.
-2. `intake` counts each class's *load*: its stored work that is waiting for the pool or for the store. At a limit, it
-   *holds* further work back. Running handlers and sleeping workflows are not load, so their number has no limit.
+2. `intake` counts each class's *load*: its stored work that is waiting for the pool, the store or the event loop. At a
+   limit, it *holds* further work back. Running handlers and sleeping workflows are not load, and have no limit.
 3. `reminders.alarms` then activates no more due actors of that class, and `outbox.receiver` starts no more messages.
 4. The senders' nodes stop sending (`outbox.paused_channels`) and reading (`enqueue.poller`) messages for that class.
+
+Each stage has a queue for each handler, and a handler that causes little of the load *goes ahead* of the backlog.
 
 `rules` has the decisions that need no event loop.
 """

@@ -1,16 +1,19 @@
-"""`ClassIntake`: admits the stored work of one actor class while its load is below the limit, and holds the rest."""
+"""`ClassIntake`: admits the stored work of one actor class while its load is below the limit, and holds the rest.
+
+Held work still goes ahead if its own handler causes little of that load.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterable
 from contextvars import Context
 from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 
 from ...activation.placement.class_names import stored_name
-from .rules import FairQueue, LoadLimit
+from .rules import FairQueue, HandlerLoads, LoadLimit
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -19,12 +22,40 @@ if TYPE_CHECKING:
 BURST = 32
 """The most admissions in one iteration of the event loop. Work becomes load only an iteration or two later."""
 
+BURST_AHEAD = 8
+"""The same for each handler that goes ahead."""
+
 REVIEW_INTERVAL = 5.0
 """Seconds without progress after which some held work is admitted anyway."""
 
 
+class ActorLoad:
+    """One piece of an actor's stored work. Code inside ``with load:`` counts as load.
+
+    Attributes:
+        intake: That of the actor's class.
+        key: The actor's key.
+        cause: The handler for which the actor was admitted; see `HandlerLoads`.
+        handlers: Those to which it counts: its own and its cause, as far as they are known.
+    """
+
+    __slots__ = ("cause", "handlers", "intake", "key")
+
+    def __init__(self, intake: ClassIntake, key: Hashable, handler: str | None, cause: str | None) -> None:
+        self.intake = intake
+        self.key = key
+        self.cause = cause
+        self.handlers = frozenset(filter(None, (handler, cause)))
+
+    def __enter__(self) -> None:
+        self.intake.add_load(self)
+
+    def __exit__(self, *_: object) -> None:
+        self.intake.remove_load(self)
+
+
 class ClassIntake:
-    """The admission of one class's stored work on one node. Code inside ``with intake:`` counts as load.
+    """The admission of one class's stored work on one node.
 
     Attributes:
         at_pool: The turns that wait for one of the application's connections, and the monotonic time since when.
@@ -37,20 +68,37 @@ class ClassIntake:
         self._loop = loop
         self._limit = LoadLimit()
         self._held: FairQueue[Callable[[], None]] = FairQueue()
+        self._held_groups: dict[tuple[str, str], None] = {}
+        """The source and the handler of each group in `_held` that might go ahead."""
+        self._handlers = HandlerLoads()
         self._burst_left = BURST
         self._is_release_scheduled = False
         self._is_review_scheduled = False
 
     @property
     def load(self) -> int:
-        """The pieces of work that are waiting for the store or for a connection."""
+        """The pieces of work that are waiting for the store, for a connection or for the event loop."""
         return self._limit.load
 
-    def __enter__(self) -> None:
-        self._limit.load += 1
+    def load_of(self, key: Hashable, handler: str | None) -> ActorLoad:
+        """Describe a piece of work of the actor with this key. `handler` is None if it is unknown."""
+        return ActorLoad(self, key, handler, self._handlers.cause_of(key))
 
-    def __exit__(self, *_: object) -> None:
+    def note_cause(self, key: Hashable, handler: str | None) -> None:
+        """Record for which handler a held actor has been admitted, if that is known."""
+        if handler is not None and self._is_review_scheduled:  # Only a review forgets it again.
+            self._handlers.note_cause(key, handler)
+
+    def add_load(self, load: ActorLoad) -> None:
+        """Count work that begins to wait."""
+        self._limit.load += 1
+        self._handlers.add(load.handlers, 1)
+
+    def remove_load(self, load: ActorLoad) -> None:
+        """Stop counting work, and admit what then has room."""
         self._limit.load -= 1
+        self._handlers.add(load.handlers, -1)
+        self.note_cause(load.key, load.cause)  # Its next step may follow.
         if self._held:
             self._release_soon()
 
@@ -69,24 +117,36 @@ class ClassIntake:
             self._release_soon()
         return True
 
-    def hold(self, source: str, start: Callable[[], None]) -> None:
-        """Call `start` when one more piece of work is admitted. Sources take turns, so that none starves another."""
-        self._held.add(source, start)
+    def hold(self, source: str, handler: str | None, start: Callable[[], None]) -> None:
+        """Call `start` when one more piece of work is admitted. Sources and handlers take turns, so none starves."""
+        self._held.add((source, handler), start)
+        if handler is not None:
+            self._held_groups[source, handler] = None
         self._release_soon()
         if not self._is_review_scheduled:
             self._limit.reset()
             self._review_later()
 
-    async def hold_message(self, until: float) -> bool:
+    def held_batches(self, handler: str) -> int:
+        """Return how many batches of messages are held for a handler."""
+        return self._held.size_of(("messages", handler))
+
+    def least_busy(self, handlers: Iterable[str]) -> str:
+        """Return the one of some handlers whose messages would be admitted soonest."""
+        return min(handlers, key=lambda handler: self.held_batches(handler) - self._handlers.room(handler))
+
+    async def hold_message(self, key: Hashable, handler: str, until: float) -> bool:
         """Wait until a batch of messages is admitted. Return False if the monotonic time `until` comes first."""
         is_admitted: asyncio.Future[bool] = self._loop.create_future()
 
         def decide(answer: bool = True) -> None:
             if not is_admitted.done():
                 is_admitted.set_result(answer)
+                if answer:
+                    self.note_cause(key, handler)
 
         self.held_messages[decide] = monotonic()
-        self.hold("messages", decide)
+        self.hold("messages", handler, decide)
         timer = self._loop.call_later(until - monotonic(), decide, False)
         try:
             return await is_admitted
@@ -105,6 +165,7 @@ class ClassIntake:
         """Start as much held work as there is room for."""
         self._burst_left = BURST
         try:
+            has_gone_ahead = self._limit.room < BURST and self._release_ahead()
             for _ in range(min(self._limit.room, BURST)):
                 if not self._held:
                     break
@@ -114,14 +175,30 @@ class ClassIntake:
         finally:
             self._is_release_scheduled = False
         # Admitted work need not become load, so nothing else may trigger the next release.
-        if self._held and self._limit.room > 0:
+        if self._held and (has_gone_ahead or self._limit.room > 0):
             self._release_soon()
+
+    def _release_ahead(self) -> bool:
+        """Start the held work of handlers that cause little load. Return whether there was any."""
+        has_started = False
+        for group in list(self._held_groups):
+            _, handler = group
+            for _ in range(min(self._handlers.room(handler), BURST_AHEAD, BURST)):
+                start = self._held.first_of(group)
+                if start is None:
+                    del self._held_groups[group]
+                    break
+                self._held.discard(start)
+                start()
+                has_started = True
+        return has_started
 
     def _review_later(self) -> None:
         self._is_review_scheduled = True
         self._loop.call_later(REVIEW_INTERVAL, self._review, context=Context())
 
     def _review(self) -> None:
+        self._handlers.forget_old_causes()
         # A held message returns to its sender now and then, so an empty queue alone does not end the reviews.
         if self._held or self._limit.room <= 0:
             self._limit.review()
@@ -129,6 +206,7 @@ class ClassIntake:
             self._review_later()
         else:
             self._limit.reset()
+            self._handlers.forget_old_causes()  # None is needed any more.
             self._is_review_scheduled = False
 
 

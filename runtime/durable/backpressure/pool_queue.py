@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 
 from ringcast._timing.clock import monotonic
 
-from .intake import ClassIntake
+from .intake import ActorLoad
 from .rules import ConnectWindow, FairQueue
 
 SLOTS = 4
@@ -40,13 +40,13 @@ class StoredTurn:
     """A turn of stored work that needs a connection.
 
     Attributes:
-        intakes: Those of the classes to whose load it counts while it waits.
+        loads: What it counts as while it waits, for its own class and for that of its asker.
         is_urgent: Returns whether a caller is waiting for it to end.
         timeout: The most seconds for its whole wait. Only a turn whose asker will give up has one.
         has_slot: Set when it may ask the pool.
     """
 
-    intakes: tuple[ClassIntake, ...]
+    loads: tuple[ActorLoad, ...]
     is_urgent: Callable[[], bool]
     timeout: float | None = None
     has_slot: asyncio.Event = field(default_factory=asyncio.Event)
@@ -55,12 +55,12 @@ class StoredTurn:
         """Tell its classes that it has got a connection after so many seconds."""
         # The load may have doubled since it joined the queue, and would now double again.
         has_time_to_spare = self.timeout is None or 4 * waited < self.timeout
-        for intake in self.intakes:
-            intake.served(has_time_to_spare=has_time_to_spare)
+        for load in self.loads:
+            load.intake.served(has_time_to_spare=has_time_to_spare)
 
 
 class _PoolLane:
-    """Some slots, and the turns that wait for them. Classes take turns."""
+    """Some slots, and the turns that wait for them. Handlers take turns."""
 
     def __init__(self, slots: int) -> None:
         self.waiting: FairQueue[StoredTurn] = FairQueue()
@@ -68,7 +68,7 @@ class _PoolLane:
         self._in_slots: set[StoredTurn] = set()
 
     def add(self, turn: StoredTurn) -> None:
-        self.waiting.add(turn.intakes, turn)
+        self.waiting.add(tuple((load.intake, load.handlers) for load in turn.loads), turn)
 
     def discard(self, turn: StoredTurn) -> None:
         self.waiting.discard(turn)
@@ -151,10 +151,10 @@ class PoolQueues:
                 if turn is not None:
                     if turn.timeout is not None:
                         await waiting.enter_async_context(asyncio.timeout(turn.timeout))
-                    for intake in turn.intakes:
-                        waiting.enter_context(intake)
-                        intake.at_pool[turn] = began
-                        waiting.callback(intake.at_pool.pop, turn)
+                    for load in turn.loads:
+                        waiting.enter_context(load)
+                        load.intake.at_pool[turn] = began
+                        waiting.callback(load.intake.at_pool.pop, turn)
                     await turn.has_slot.wait()
                 asked_at = monotonic()
                 yield

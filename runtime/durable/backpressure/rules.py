@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
-from collections.abc import Hashable, Iterator
+from collections import Counter, OrderedDict
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
 LOAD_MAX = 128
 """The load at which a class's work is held. It is enough to fill the store's batches and to keep a pool busy."""
+
+HANDLER_SHARE = 1 / 4
+"""A handler that causes less than this fraction of `LOAD_MAX` is not held with the rest of its class."""
 
 EXTRA_LEAST = 16
 EXTRA_MAX = 1024
@@ -34,7 +37,7 @@ class LoadLimit:
     their steps, but not on the size of the backlog.
 
     Attributes:
-        load: The pieces of work that are waiting for the store or for a connection.
+        load: The pieces of work that are waiting for the store, for a connection or for the event loop.
     """
 
     def __init__(self) -> None:
@@ -95,6 +98,42 @@ class LoadLimit:
         self._has_had_room = False
 
 
+class HandlerLoads:
+    """How much of a class's load each handler causes.
+
+    A message may cause load under another name: an approval needs no connection, but the workflow that it wakes does.
+    If only the workflow counted, any number of approvals would go ahead. So the handler for which a held actor was
+    admitted remains a *cause* of that actor's load, until the actor has had none for a while.
+    """
+
+    def __init__(self) -> None:
+        self._loads: Counter[str] = Counter()
+        self._causes: dict[Hashable, str] = {}
+        self._older_causes: dict[Hashable, str] = {}
+
+    def room(self, handler: str) -> int:
+        """Return how much of a handler's work may go ahead. It is negative by the load that is too much for that."""
+        return math.ceil(HANDLER_SHARE * LOAD_MAX) - self._loads[handler]
+
+    def add(self, handlers: Iterable[str], amount: int) -> None:
+        """Change the load of some handlers."""
+        for handler in handlers:
+            self._loads[handler] += amount
+
+    def note_cause(self, key: Hashable, handler: str) -> None:
+        """Have the coming load of the actor with this key count towards a handler."""
+        self._causes[key] = handler
+
+    def cause_of(self, key: Hashable) -> str | None:
+        """Return the handler that was recently noted for an actor, if any."""
+        return self._causes.get(key) or self._older_causes.get(key)
+
+    def forget_old_causes(self) -> None:
+        """Forget the causes that were noted before the previous call."""
+        self._older_causes = self._causes
+        self._causes = {}
+
+
 class ConnectWindow:
     """How many more stored turns may ask a pool at once, because they wait for the network and not for each other.
 
@@ -141,6 +180,14 @@ class FairQueue(Generic[T]):
             del self._groups[group][item]
             if not self._groups[group]:
                 del self._groups[group]
+
+    def first_of(self, group: Hashable) -> T | None:
+        """Return the oldest item of a group, or None if it has none."""
+        return next(iter(self._groups.get(group, ())), None)
+
+    def size_of(self, group: Hashable) -> int:
+        """Return the number of a group's items."""
+        return len(self._groups.get(group, ()))
 
     def pop(self) -> T:
         """Remove and return the next item. The queue must not be empty."""

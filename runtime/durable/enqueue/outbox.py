@@ -3,7 +3,7 @@
 A *channel* holds the messages for one target. Channels that are stuck do not count towards the window, and a message
 that is put aside leaves the outbox for an item of its own. So neither can keep other messages out. Channels whose
 handlers merely take long count towards a separate, higher limit. Those that backpressure holds stay in the window, so
-no more is read for their class. Each class has a window of its own.
+no more is read for their class. Each class has a window of its own, and a handler with few messages may exceed it.
 """
 
 from __future__ import annotations
@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 CHANNELS_MAX = 1000
 """The most targets of one class to which messages are on their way at once."""
 
+HANDLER_SHARE = 1 / 8
+"""The fraction of its class's window that each handler may use even if that window is full."""
+
 SLOW_CHANNELS_MAX = 10_000
 """The targets of one class whose handlers take long, at which that class gets no more messages."""
 
@@ -47,6 +50,8 @@ class OutboxWindow:
         slow_channels: For each class, the number of targets whose handlers take long.
         moving_channels, moving_bytes: For each class, the totals of the channels that are neither stuck nor slow.
         moving_messages: The messages in those channels, for all classes together.
+        handler_messages, handler_bytes: By class and handler, the totals of the channels that are not stuck. Only
+            `EnqueuedOutbox.window_with_handlers` counts those in the outbox.
         refused: The targets of which a message was refused. The later ones must not overtake it.
     """
 
@@ -56,6 +61,8 @@ class OutboxWindow:
     moving_channels: Counter[str] = field(default_factory=Counter[str])
     moving_messages: int = 0
     moving_bytes: Counter[str] = field(default_factory=Counter[str])
+    handler_messages: Counter[tuple[str, str]] = field(default_factory=Counter[tuple[str, str]])
+    handler_bytes: Counter[tuple[str, str]] = field(default_factory=Counter[tuple[str, str]])
     refused: set[TargetName] = field(default_factory=set[TargetName])
 
     def has_room_for_class(self, message: OutboxMessage, share: float = 1.0) -> bool:
@@ -66,6 +73,20 @@ class OutboxWindow:
             and self.moving_channels[class_name] < share * CHANNELS_MAX
             and self.moving_bytes[class_name] < share * BYTES_MAX
         )
+
+    def has_room_for_handler(self, message: OutboxMessage) -> bool:
+        """Return whether a message's handler has so little in the outbox that it may go ahead of its class."""
+        class_name, _ = message.target_name
+        return (
+            self.handler_messages[class_name, message.method] < HANDLER_SHARE * CHANNELS_MAX
+            and self.handler_bytes[class_name, message.method] < HANDLER_SHARE * BYTES_MAX
+        )
+
+    def count_for_handler(self, message: OutboxMessage) -> None:
+        """Add a message to the totals of its handler."""
+        class_name, _ = message.target_name
+        self.handler_messages[class_name, message.method] += 1
+        self.handler_bytes[class_name, message.method] += len(message.packed)
 
     def admit(self, message: OutboxMessage) -> bool:
         """Count a message in if its channel has room, and return whether it has."""
@@ -118,6 +139,14 @@ class EnqueuedOutbox(Outbox):
                 window.moving_channels[target[0]] += 1
                 window.moving_messages += count
                 window.moving_bytes[target[0]] += size
+        return window
+
+    def window_with_handlers(self) -> OutboxWindow:
+        """Return the same with the totals of each handler, which take longer to count."""
+        window = self.window()
+        for target in self._unstuck:
+            for message in self._channels[target].values():
+                window.count_for_handler(message)
         return window
 
     def _size_of_channel(self, target: TargetName) -> tuple[int, int]:

@@ -9,7 +9,7 @@ order of their keys, and the next sweep starts over. Each page begins at the fir
 snapshot. That is why a message cannot overtake one for the same target that committed no later.
 
 A sweep skips the rest of a class whose window is full, and leaves a *bookmark*. A later sweep continues that class from
-there, so that every target gets its turn.
+there, so that every target gets its turn. Meanwhile `handler_search` takes the messages for its other handlers.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from ringcast.errors import NOT_SENT, StoreError
 from ...flow.wakeup import Signal
 from ...stores.enqueued_items import AFTER_ALL, ANY_WAITING, WAITING, after_class, after_target
 from ...stores.versions import INTERVAL, RowVersions
+from .handler_search import HandlerSearch
 from .outbox import OutboxWindow
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ class Poller:
         """Where the sweep goes on."""
         self._bookmarks: dict[str, str] = {}
         """The cursor at which each class with a full window was left, by the key that follows that class."""
+        self._search = HandlerSearch(row)
         self._page_size = PAGE
         self._last_error = ""
 
@@ -78,7 +80,7 @@ class Poller:
 
     async def _poll(self) -> float:
         """Take what has arrived, and return the seconds until the next poll."""
-        is_idle = self._pause >= INTERVAL
+        is_idle = self._pause >= INTERVAL and not self._bookmarks
         self._pause = min(2 * self._pause, INTERVAL)
         try:
             if not is_idle or self._versions is None or await self._versions.of(ANY_WAITING) != 0:
@@ -90,6 +92,8 @@ class Poller:
             self._last_error = str(error)
         else:
             self._last_error = ""
+            if self._bookmarks:
+                return min(self._pause, max(self._search.due - monotonic(), FIRST_PAUSE))
         if self._pause >= INTERVAL and self._versions is not None:
             return self._versions.fresh_for or INTERVAL  # wake with the others who use that request
         return self._pause
@@ -99,6 +103,7 @@ class Poller:
         while self._row.is_mine:
             async with self._row.changing:
                 has_more = await self._take_page()
+            await self._search.continue_if_due(self._bookmarks)
             if not has_more:
                 return
             await self._backlog.refresh_if_due()

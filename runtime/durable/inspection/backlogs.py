@@ -100,4 +100,6 @@ class Backlogs:
             return "the nodes that host the class"
         if 2 * len(intake.at_pool) >= intake.load:
             return "the connection pool of context.transaction()"
+        if self._host.turn_queue.is_busy:
+            return "the event loop"
         return "the store to load its actors"

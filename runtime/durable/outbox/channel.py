@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
+from itertools import islice
 
 from ringcast._timing.clock import monotonic
 
@@ -105,6 +106,10 @@ class OutboxChannel(OrderedDict[int, OutboxMessage]):
                 break
             batch.append(message)
         return batch
+
+    def next_handlers(self) -> list[str]:
+        """Return the names of the handlers that the next batch may be for, each once."""
+        return list(dict.fromkeys(message.method for message in islice(self.values(), BATCH_MAX)))
 
     def why_stuck(self) -> str | None:
         """Return what holds up the channel, for operators, or None if nothing does."""

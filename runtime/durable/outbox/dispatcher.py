@@ -24,12 +24,13 @@ from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
 
 from .batches import REMEMBERED_IDS_MAX, Attempt, BatchOutcome, BatchReport
-from .channel import CRASHES_MAX, OutboxChannel
+from .channel import BATCH_MAX, CRASHES_MAX, OutboxChannel
 from .message import OutboxMessage, TargetName, channel_id_of
 
 if TYPE_CHECKING:
     from ..turn.cell import TransactionalCell
     from .outbox import Outbox
+    from .paused_channels import PausedChannel
     from .relay import OutboxRelay
 
 _FIRST_PAUSE = 0.05
@@ -52,6 +53,7 @@ class OutboxDispatcher:
 
     def __init__(self, outbox: Outbox, cell: TransactionalCell, relay: OutboxRelay) -> None:
         self.channels: dict[TargetName, OutboxChannel] = {}
+        self._paused: dict[TargetName, PausedChannel] = {}
         self._outbox = outbox
         self._cell = cell
         self._host = cell.host
@@ -67,11 +69,15 @@ class OutboxDispatcher:
         channel = self.channels.get(target)
         if channel is None:
             channel = self.channels[target] = OutboxChannel()
-            if len(self.channels) > _STARTED_AT_ONCE or self._relay.paused.has_queue_for(target):
+            channel[message.number] = message
+            if len(self.channels) > _STARTED_AT_ONCE or self._relay.paused.would_overtake(target, channel):
                 self._pause_channel(target, channel, was_held=False)
             else:
                 self._host.background(self._deliver(target, channel))
-        channel[message.number] = message
+        else:
+            channel[message.number] = message
+            if target in self._paused and len(channel) <= BATCH_MAX:
+                self._paused[target] = self._relay.paused.promote(self._paused[target], message.method)
         if is_loaded:
             channel.last_loaded = message.number
 
@@ -107,9 +113,12 @@ class OutboxDispatcher:
         """Leave a channel without a task until its target's node is likely to take more work."""
         if channel.paused_since is None:
             channel.paused_since = monotonic()
-        self._relay.paused.add(target, self._resume_channel, channel.paused_since, was_held=was_held)
+        self._paused[target] = self._relay.paused.add(
+            target, channel, self._resume_channel, channel.paused_since, was_held=was_held
+        )
 
     def _resume_channel(self, target: TargetName) -> None:
+        del self._paused[target]
         # The next activation of a keyed sender delivers its messages. A spawned one may never have another.
         if self._outbox.is_closed and self._cell.spawn_state is None:
             del self.channels[target]
@@ -174,7 +183,7 @@ class OutboxDispatcher:
                     channel.running_since = sent_at
                 # A newer message must not overtake paused channels, or actors that keep sending would starve them.
                 is_newer = next(iter(channel), 0) > last_at_start
-                if report.delivered and is_newer and self._relay.paused.has_queue_for(target):
+                if report.delivered and is_newer and self._relay.paused.would_overtake(target, channel):
                     self._pause_channel(target, channel, was_held=False)
                     return
                 continue

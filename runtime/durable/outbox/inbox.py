@@ -45,10 +45,11 @@ async def run_sent_message(
         return
     items = cell.open_items()
     channel_id = delivery.sender
-    intake = relay.intakes.of(cell.actor_class)  # Waits for the store count as load, but the handler's time does not.
+    # Waits for the store count as load, but the handler's time does not.
+    load = relay.intakes.of(cell.actor_class).load_of(cell.key, envelope.message.name)
 
     # Is the message new? A shared commit has read ahead for all its messages already.
-    with intake:
+    with load:
         if cell.shared is None and not items.has_looked_for(channel_id):
             await _prefetch_with_waiting(relay, cell, delivery)
         # The number is 0 if there is no receipt. It leaves the cache, because this turn may replace it.
@@ -71,7 +72,7 @@ async def run_sent_message(
                 await cell.invoke(envelope)
 
         # For a workflow, this turn only saves the run.
-        with intake if envelope.message.options.resumable else contextlib.nullcontext():
+        with load if envelope.message.options.resumable else contextlib.nullcontext():
             await transact(cell, handle(), envelope)
         relay.record_origin(delivery)
         collector = cell.store.collector

@@ -3,7 +3,7 @@
 Each loop iteration serves a few active actors and activates a few idle ones. The pace drops while the store is behind,
 because a store answers in groups and a large group would resume in one iteration.
 
-A due actor whose class has too much stored work is *held*: only its key is kept, until the class's intake admits it.
+A due actor whose class has too much stored work is *held* until the class's intake admits it; see `held_actors`.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -23,6 +23,7 @@ from ....actors.ref import is_spawned
 from ...activation.placement.class_names import stored_name
 from ...flow.slices import UPDATE, Job
 from ..rows.agenda import Agenda
+from .held_actors import BATCH, HeldActors
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -33,9 +34,6 @@ if TYPE_CHECKING:
 
 LOOKAHEAD = 12.0
 """Seconds that a poll looks ahead. It exceeds the time between polls, so that a late one delays no reminder."""
-
-BATCH = 8
-"""The active actors, and the idle actors, that are served in one loop iteration."""
 
 HELD_PER_ACTIVATION = 32
 """So many actors are held in the time of one activation, so that those of other classes are reached soon."""
@@ -57,14 +55,21 @@ class Alarms:
         set_back: The seconds by which the clock has been set back so far; see `WallClock`.
     """
 
-    def __init__(self, host: Host, store: NodeStore, intakes: Intakes) -> None:
+    def __init__(
+        self,
+        host: Host,
+        store: NodeStore,
+        intakes: Intakes,
+        find_handlers: Callable[[HostedClass, list[Any]], Awaitable[dict[Any, str]]],
+    ) -> None:
+        """`find_handlers` returns for which handlers some idle actors are due."""
         self._host = host
         self._store = store
         self._callbacks: Agenda[Callable[[], None]] = Agenda()
         self._idle: Agenda[tuple[HostedClass, Any]] = Agenda()
         self._intakes = intakes
-        self._held: dict[HostedClass, OrderedDict[Any, float]] = {}
-        """The keys of the held actors of each class, with the monotonic time since when each is held."""
+        self._find_handlers = find_handlers
+        self._held: dict[HostedClass, HeldActors] = {}
         self._timer: asyncio.Handle | None = None
         self._armed_for = math.inf
         self.set_back = 0.0
@@ -78,7 +83,8 @@ class Alarms:
     @property
     def earliest(self) -> float:
         """The Unix time of the first work, or infinity."""
-        return 0.0 if self._held or self.is_diverted() else self._first
+        has_held = any(held.since for held in self._held.values())
+        return 0.0 if has_held or self.is_diverted() else self._first
 
     @property
     def _first(self) -> float:
@@ -117,7 +123,7 @@ class Alarms:
 
         Times more than `LOOKAHEAD` seconds away are left to a later poll.
         """
-        if due - time.time() <= LOOKAHEAD and not is_spawned(key) and key not in self._held.get(actor_class, ()):
+        if due - time.time() <= LOOKAHEAD and not is_spawned(key) and key not in self._held_since(actor_class):
             self._idle.put((actor_class, key), due)
             self._arm(due)
 
@@ -125,13 +131,15 @@ class Alarms:
         """Undo `expect`."""
         self._idle.discard((actor_class, key))
         if actor_class in self._held:
-            self._held[actor_class].pop(key, None)
+            self._held[actor_class].discard(key)
 
     def stop(self) -> None:
         """Drop everything, and never set the timer again."""
         self._callbacks = Agenda()
         self._idle = Agenda()
         self._armed_for = -math.inf
+        for held in self._held.values():
+            held.clear()
         self._held.clear()
         if self._timer is not None:
             self._timer.cancel()
@@ -171,7 +179,7 @@ class Alarms:
             actor_class, key = actor
             if self._owns(actor_class, key) and not self.diverts(actor_class, key):
                 self.wake(actor_class, key)
-            if actor_class not in self._held:
+            if not self._held_since(actor_class):
                 return
 
     def _owns(self, actor_class: HostedClass, key: Any) -> bool:
@@ -184,15 +192,11 @@ class Alarms:
 
     def wake(self, actor_class: HostedClass, key: Any) -> None:
         """Activate a keyed actor, if this node owns it, as soon as its class takes more stored work."""
-        if key in actor_class.cells:
-            self._activate(actor_class, key)
-        elif actor_class in self._held:
-            self._held[actor_class].setdefault(key, monotonic())
-        elif self._intakes.of(actor_class).try_admit():
+        is_in_memory = key in actor_class.cells
+        if is_in_memory or (not self._held_since(actor_class) and self._intakes.of(actor_class).try_admit()):
             self._activate(actor_class, key)
         else:
-            self._held[actor_class] = OrderedDict({key: monotonic()})
-            self._request_admission(actor_class, BATCH)
+            self._hold(actor_class, key)
 
     def _activate(self, actor_class: HostedClass, key: Any) -> None:
         if not self._owns(actor_class, key):
@@ -206,47 +210,42 @@ class Alarms:
 
     # ---- held actors -----------------------------------------------------------------------------
 
-    def _request_admission(self, actor_class: HostedClass, left_in_batch: int) -> None:
-        self._intakes.of(actor_class).hold("due actors", partial(self._activate_held, actor_class, left_in_batch))
+    def _hold(self, actor_class: HostedClass, key: Any) -> None:
+        if actor_class not in self._held:
+            self._held[actor_class] = HeldActors(
+                self._host,
+                self._intakes.of(actor_class),
+                activate=partial(self._activate, actor_class),
+                after_due_ticks=lambda callback: self.call_at(self._host.wall_clock.now(), callback),
+                find_handlers=partial(self._find_handlers, actor_class),
+            )
+        self._held[actor_class].add(key)
 
-    def _activate_held(self, actor_class: HostedClass, left_in_batch: int) -> None:
-        """Activate the oldest held actor of a class, and ask for the admission of the next."""
-        held = self._held.get(actor_class)
-        if held:
-            key = next(iter(held))
-            self._activate(
-                actor_class, key
-            )  # The new activation asks for `held_period`, so the key is removed afterwards.
-            held.pop(key, None)
-        if not held:
-            self._held.pop(actor_class, None)
-        elif left_in_batch > 1:
-            self._request_admission(actor_class, left_in_batch - 1)
-        else:
-            # The next batch queues behind the due reminders of active actors, or activations would outrun their ticks.
-            self.call_at(self._host.wall_clock.now(), partial(self._request_admission, actor_class, BATCH))
+    def _held_since(self, actor_class: HostedClass) -> dict[Any, float]:
+        """Return the keys of a class's held actors, with the monotonic time since when each is held."""
+        return self._held[actor_class].since if actor_class in self._held else {}
 
     def held_period(self, actor_class: HostedClass, key: Any) -> tuple[float, float] | None:
         """If an actor is held, return the Unix time at which that began, and the present one."""
-        if key not in self._held.get(actor_class, ()):
+        if key not in self._held_since(actor_class):
             return None
         now = self._host.wall_clock.now()
-        return now - (monotonic() - self._held[actor_class][key]), now
+        return now - (monotonic() - self._held_since(actor_class)[key]), now
 
     def describe_held(self) -> Iterator[tuple[str, int, float]]:
         """Yield each class that has held actors, their number, and the monotonic time when the first was held."""
         for actor_class, held in self._held.items():
-            if held:
-                yield stored_name(actor_class.actor), len(held), next(iter(held.values()))
+            if held.since:
+                yield stored_name(actor_class.actor), len(held.since), next(iter(held.since.values()))
 
     def view_changed(self) -> None:
         """Forget the held actors that now belong to another node."""
 
         def forget_moved() -> Job:
             for actor_class, held in list(self._held.items()):
-                for key in list(held):
+                for key in list(held.since):
                     if not self._owns(actor_class, key):
-                        held.pop(key, None)
+                        held.discard(key)
                     yield UPDATE
 
         if self._held:
