@@ -5,7 +5,8 @@ Each of these measures costs more than the one before it, so each needs more evi
 * *Timing* the turns only takes CPU time. One delay of the event loop is enough.
 * *Queueing* them makes actors wait, so that the loop can read its sockets. It needs a long iteration of turns.
 * *Pacing* them leaves the loop idle for what they will compute after an await. That makes some calls fail which a loop
-  that has only fallen behind would still answer. So it needs an excess of work; see `demand`.
+  that has only fallen behind would still answer. So it needs an excess of work; see `demand`. Only bulk work,
+  which has time to spare, is paced whenever it queues; see `patience`.
 
 A node is *alert* once a call has failed, or it has had to pace. Before that, an excess must rest on enough measured
 turns. The node cannot always wait for a failure: at twice the capacity, seconds of work have started by then.

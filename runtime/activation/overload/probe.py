@@ -12,16 +12,12 @@ from typing import Final
 
 from ringcast._timing.clock import monotonic
 
-from ...flow.overload import CALM_SECONDS
 from ..tasks.runner import RunnerPool
 from .controller import OverloadController
 from .rounds import ROUND_SECONDS
 
 LONG_ITERATION_FRACTION: Final = 0.05
 """An iteration of the loop is too long once it has lasted this fraction of the time that a call has left."""
-
-PATIENCE_MAX: Final = 10.0
-"""Work that has more seconds left, or no deadline, counts as having this many. Other callers need the loop too."""
 
 PUNCTUAL_TIMERS: Final = 10
 """The timers in a row that must be on time for the series to end."""
@@ -50,9 +46,6 @@ class LoopProbe:
         """The least time that a turn had left, since the timer was set."""
         self._previous_other_work = 0.0
         """The seconds by which other work than timed turns has delayed the previous timer."""
-        self._recent_timeout = PATIENCE_MAX
-        self._recent_timeout_until = 0.0
-        """The least time that a recent call had left, and until when it stands for the node's other callers."""
 
     @property
     def is_running(self) -> bool:
@@ -63,23 +56,6 @@ class LoopProbe:
     def is_held_up(self) -> bool:
         """Whether turns are holding the loop for so long that the timer has not been able to report it."""
         return self.is_running and self.turn_seconds > LONG_STALL_SECONDS
-
-    def patience(self, deadline: float, now: float) -> float:
-        """Return the seconds against which the loop's delay is judged when work with this deadline runs.
-
-        Bulk work could hold the loop for very long without being late itself. So it is judged by the short timeouts
-        that this method has recently seen.
-        """
-        seconds_left = deadline - now
-        if now > self._recent_timeout_until:
-            self._recent_timeout = PATIENCE_MAX
-        if seconds_left > PATIENCE_MAX:
-            return self._recent_timeout
-        if 0 < seconds_left <= self._recent_timeout:
-            # Queueing cannot make an iteration shorter than a round.
-            self._recent_timeout = max(seconds_left, ROUND_SECONDS / LONG_ITERATION_FRACTION)
-            self._recent_timeout_until = now + CALM_SECONDS
-        return seconds_left
 
     def watch(self, timeout: float) -> None:
         """Measure the delay on behalf of a turn that has `timeout` seconds left."""

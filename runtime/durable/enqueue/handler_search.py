@@ -7,8 +7,6 @@ the messages for handlers that have few in the outbox. It takes the earlier mess
 
 from __future__ import annotations
 
-import math
-from collections.abc import Collection
 from itertools import groupby
 from typing import TYPE_CHECKING
 
@@ -36,26 +34,23 @@ class HandlerSearch:
     """One node's search.
 
     Attributes:
-        due: The monotonic time at which it wants to continue. It is infinite while no window is full.
+        due: The monotonic time at which it wants to continue.
     """
 
-    def __init__(self, row: EnqueuedRow) -> None:
-        self.due = math.inf
+    def __init__(self, row: EnqueuedRow, bookmarks: dict[str, str]) -> None:
+        """`bookmarks` are the poller's. Their keys are the `after_class` of the classes whose windows are full."""
+        self.due = 0.0
+        self._bookmarks = bookmarks
         self._row = row
         self._cursor = WAITING
 
-    async def continue_if_due(self, class_ends: Collection[str]) -> None:
-        """Search the next page of the classes whose windows are full, which are given by their `after_class`."""
+    async def continue_if_due(self) -> None:
+        """Search the next page of the classes whose windows are full."""
         began = monotonic()
-        if not class_ends:
-            self.due = math.inf
+        class_ends = list(self._bookmarks)
+        if not class_ends or began < self.due:
             return
-        is_due = began >= self.due
-        if is_due or self.due == math.inf:
-            self.due = began + PASS_INTERVAL  # That stays if the store fails, or the pass ends.
-        if not is_due:
-            return
-
+        self.due = began + PASS_INTERVAL  # That stays if the store fails, or the pass ends.
         class_end = min((end for end in class_ends if end > self._cursor), default=None)
         if class_end is not None:
             async with self._row.changing:
@@ -74,6 +69,8 @@ class HandlerSearch:
             return class_end
         prefix = class_end.removesuffix(AFTER_ALL)
         page = await row.page(prefix, max(self._cursor, prefix), PAGE)
+        if not page.keys and self._cursor <= prefix:  # No sweep would come across the class again.
+            del self._bookmarks[class_end]
         messages = row.messages_in(page)
         is_last_page = len(messages) == len(page.keys) < PAGE
         by_target = [(end, list(items)) for end, items in groupby(messages, key=lambda item: after_target(item[0]))]

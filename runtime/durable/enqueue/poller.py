@@ -55,7 +55,7 @@ class Poller:
         """Where the sweep goes on."""
         self._bookmarks: dict[str, str] = {}
         """The cursor at which each class with a full window was left, by the key that follows that class."""
-        self._search = HandlerSearch(row)
+        self._search = HandlerSearch(row, self._bookmarks)
         self._page_size = PAGE
         self._last_error = ""
 
@@ -103,7 +103,7 @@ class Poller:
         while self._row.is_mine:
             async with self._row.changing:
                 has_more = await self._take_page()
-            await self._search.continue_if_due(self._bookmarks)
+            await self._search.continue_if_due()
             if not has_more:
                 return
             await self._backlog.refresh_if_due()

@@ -38,6 +38,7 @@ SMALL_LIMITS = {
     "outbox.dispatcher._STARTED_AT_ONCE": 6,
     "enqueue.outbox.CHANNELS_MAX": 40,
     "enqueue.poller.PAGE": 20,
+    "enqueue.handler_search.PAGE": 30,
     "poll.LARGE_BACKLOG": 20,
     "poll.PAGE": 10,
 }
@@ -50,6 +51,8 @@ class Shop:
     tables: FakeTables[int] = field(default_factory=FakeTables[int])
     is_stalled: bool = False
     activated: set[Any] = field(default_factory=set[Any])
+    paid: dict[Any, bool] = field(default_factory=dict[Any, bool])
+    """The orders that are paid, and whether each had written its row by then."""
     timeouts: int = 0
     asks: int = 0
     connections: int = CONNECTIONS
@@ -199,6 +202,29 @@ class Order(Ledger, name="backlogs.Order", idle_after=1):
         await self.query()
         await self.context.send(self.context.ref(Order, self.context.key).poll)
 
+    async def pay(self) -> None:
+        shop.paid[self.context.key] = self.context.key in shop.tables.rows
+        self.state += 1
+
+    async def pay_with_query(self) -> None:
+        await self.query()
+        await self.pay()
+
+    @handler(resumable=True)
+    async def pay_later(self, seconds: float) -> None:
+        await self.context.sleep(seconds, name="wait")
+        await self.context.step("pay", self.pay)
+
+    @handler(resumable=True)
+    async def place_later(self, seconds: float) -> None:
+        await self.context.sleep(seconds, name="wait")
+        await self._step(self.book)
+
+    @handler(resumable=True)
+    async def place_when_paid(self) -> None:
+        await self.context.until(lambda: self.state, 1000, name="payment")
+        await self._step(self.book)
+
     async def hang(self) -> None:
         await asyncio.sleep(20)
 
@@ -272,6 +298,72 @@ async def check_promise(source: str, shape: str, *, nodes: int, size: int, sende
 @simulated
 async def test_a_backlog_keeps_the_promise(source: str, shape: str) -> None:
     await check_promise(source, shape, nodes=1, size=100)
+
+
+async def check_going_ahead(source: str, shape: str, payment: str, *, nodes: int = 1) -> None:
+    async with open_shop(nodes) as c:
+        await create_backlog(c, source, shape, 100 * nodes)
+        await send(c, [getattr(c.ref(Order, -1), payment)])
+        await c.ref(Ledger, "s0").send_all([-2], payment)
+        await c.ref(Order, -3).remind(time.time() + 3, payment)
+        await c.until(lambda: {-1, -2} <= set(shop.paid), 2, "the sent payments")
+        await c.until(lambda: -3 in shop.paid, 4.5, "the reminder")
+        assert len(booked()) < 70 * nodes
+
+
+@pytest.mark.parametrize(
+    ("source", "shape", "payment"),
+    [("send", "book", "pay"), ("context.send", "ask_in_step", "pay_with_query"), ("reminders", "book", "pay")],
+)
+@simulated
+async def test_another_handler_goes_ahead_of_a_backlog(source: str, shape: str, payment: str) -> None:
+    await check_going_ahead(source, shape, payment)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", range(SEEDS))
+@simulated
+async def test_another_handler_goes_ahead_of_a_generated_backlog(number: int) -> None:
+    source, shape = draw_work(random.Random(number))
+    await check_going_ahead(source, shape, "pay", nodes=1 + number % 2)
+
+
+@pytest.mark.parametrize("source", ["send", "context.send"])
+@simulated
+async def test_a_message_that_goes_ahead_takes_those_before_it_along(source: str) -> None:
+    async with open_shop() as c:
+        await create_backlog(c, source, "book", 100)
+        keys = list(range(90, 100))
+        if source == "send":
+            await send(c, [c.ref(Order, key).pay for key in keys])
+        else:
+            await c.ref(Ledger, "s0").send_all(keys, "pay")
+        await c.until(lambda: len(shop.paid) == len(keys), 5, "the payments")
+        assert all(shop.paid.values())
+
+
+@simulated
+async def test_a_sleep_ends_ahead_of_another_workflow_after_a_deployment() -> None:
+    async with open_shop() as c:
+        await send(c, [c.ref(Order, key).place_later for key in range(80)], 20)
+        await send(c, [c.ref(Order, -1).pay_later], 21)
+        await asyncio.sleep(3)
+        await c.leave(c.node(0))
+        await asyncio.sleep(20)
+        await c.start(c.node(0))
+        await c.until(lambda: -1 in shop.paid, 30, "the end of the sleep")
+        assert len(booked()) < 30
+
+
+@simulated
+async def test_messages_are_held_for_the_load_of_the_workflows_that_they_wake() -> None:
+    async with open_shop() as c:
+        await send(c, [c.ref(Order, key).place_when_paid for key in range(80)])
+        await asyncio.sleep(5)
+        await send(c, [c.ref(Order, key).pay for key in range(80)])
+        while len(booked()) < 80:
+            assert len(shop.paid) - len(booked()) <= 40
+            await asyncio.sleep(0.5)
 
 
 def draw_work(rng: random.Random) -> tuple[str, str]:

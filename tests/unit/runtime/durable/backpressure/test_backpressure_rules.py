@@ -10,6 +10,7 @@ from ringcast.runtime.durable.backpressure.rules import (
     LOAD_MAX,
     ConnectWindow,
     FairQueue,
+    HandlerLoads,
     LoadLimit,
 )
 
@@ -82,3 +83,18 @@ def test_groups_take_turns_and_keep_their_order() -> None:
         queue.discard(item)
     assert list(queue) == ["a1", "a3", "a4", "b1", "b2"]
     assert [queue.pop() for _ in range(len(queue))] == ["a1", "b1", "a3", "b2", "a4"]
+
+
+def test_only_the_handlers_that_cause_a_load_lose_their_room() -> None:
+    loads = HandlerLoads()
+    loads.add(["reindex"], 100)
+    assert loads.room("reindex") < 0 < loads.room("pay")
+
+
+def test_a_cause_outlasts_one_review() -> None:
+    loads = HandlerLoads()
+    loads.note_cause(7, "approve")
+    loads.forget_old_causes()
+    assert loads.cause_of(7) == "approve"
+    loads.forget_old_causes()
+    assert loads.cause_of(7) is None
