@@ -96,17 +96,18 @@ def _load_of_asking_step(cell: DurableCell, ask: Envelope) -> ActorLoad | None:
     """Return the load of the actor whose workflow has made an ask, if its class has stored work on this node."""
     step = StepAsk.of(ask)
     actor = None if step is None else actor_of_row(step.row)
-    if actor is None:
+    if step is None or actor is None:
         return None
     class_name, key = actor
     intake = cell.services.intakes.by_name.get(class_name)
     if intake is None:
         return None
-    # The ask does not name its workflow. If its actor is on this node, the step is a side turn there.
+    # The ask does not name its workflow. But the key of its record has the id of the run, which may be on this node.
     actor_class = cell.store.class_of_rows(class_name)
     asker = None if actor_class is None else actor_class.cells.get(key)
-    side_turn = None if asker is None else next(iter(asker.side_turns), None)
-    return intake.load_of(key, None if side_turn is None else side_turn.envelope.message.name)
+    workflows = None if asker is None else cast("DurableCell", asker).runs
+    runs = () if workflows is None else islice(workflows.table, RUNS_SEARCHED)
+    return intake.load_of(key, next((run.header.method for run in runs if run.id in step.item), None))
 
 
 def _load_of_stored_asker(cell: DurableCell, ask: Envelope) -> ActorLoad | None:

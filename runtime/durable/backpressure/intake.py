@@ -35,17 +35,17 @@ class ActorLoad:
     Attributes:
         intake: That of the actor's class.
         key: The actor's key.
-        cause: The handler for which the actor was admitted; see `HandlerLoads`.
-        handlers: Those to which it counts: its own and its cause, as far as they are known.
+        handler: The name of the work's handler, if that is known.
+        cause: The handler for which the actor was admitted, to which it counts too; see `HandlerLoads`.
     """
 
-    __slots__ = ("cause", "handlers", "intake", "key")
+    __slots__ = ("cause", "handler", "intake", "key")
 
     def __init__(self, intake: ClassIntake, key: Hashable, handler: str | None, cause: str | None) -> None:
         self.intake = intake
         self.key = key
         self.cause = cause
-        self.handlers = frozenset(filter(None, (handler, cause)))
+        self.handler = handler
 
     def __enter__(self) -> None:
         self.intake.add_load(self)
@@ -92,12 +92,12 @@ class ClassIntake:
     def add_load(self, load: ActorLoad) -> None:
         """Count work that begins to wait."""
         self._limit.load += 1
-        self._handlers.add(load.handlers, 1)
+        self._handlers.add({load.handler, load.cause}, 1)
 
     def remove_load(self, load: ActorLoad) -> None:
         """Stop counting work, and admit what then has room."""
         self._limit.load -= 1
-        self._handlers.add(load.handlers, -1)
+        self._handlers.add({load.handler, load.cause}, -1)
         self.note_cause(load.key, load.cause)  # Its next step may follow.
         if self._held:
             self._release_soon()
@@ -189,6 +189,7 @@ class ClassIntake:
                     del self._held_groups[group]
                     break
                 self._held.discard(start)
+                self._limit.admit_ahead()
                 start()
                 has_started = True
         return has_started

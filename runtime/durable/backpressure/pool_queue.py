@@ -68,7 +68,7 @@ class _PoolLane:
         self._in_slots: set[StoredTurn] = set()
 
     def add(self, turn: StoredTurn) -> None:
-        self.waiting.add(tuple((load.intake, load.handlers) for load in turn.loads), turn)
+        self.waiting.add(tuple((load.intake, load.handler) for load in turn.loads), turn)
 
     def discard(self, turn: StoredTurn) -> None:
         self.waiting.discard(turn)

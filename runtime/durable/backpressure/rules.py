@@ -47,6 +47,9 @@ class LoadLimit:
         self._left_in_round = LOAD_MAX
         self._load_without_progress = 0
         """The load, plus the work that has left it in this round."""
+        self._ahead = 0
+        self._previously_ahead = 0
+        """The work that has gone ahead in this round, and in the one before."""
         self._may_double = True
         self._load_at_review = 0
         self._has_had_room = False
@@ -63,6 +66,16 @@ class LoadLimit:
         else:
             self._has_had_room = True
         self._load_without_progress += 1
+
+    def admit_ahead(self) -> None:
+        """Count a piece of work that goes ahead without room.
+
+        A new flow of such work adds load, which must not hide the backlog's progress. A steady one finishes as fast as
+        it comes, which must not pass for that progress. So only the increase since the last round counts.
+        """
+        self._ahead += 1
+        if self._ahead > self._previously_ahead:
+            self._load_without_progress += 1
 
     def served(self, *, has_time_to_spare: bool) -> None:
         """Count a turn that has got a connection, and whether it could have waited much longer."""
@@ -91,6 +104,8 @@ class LoadLimit:
     def _begin_round(self) -> None:
         self._left_in_round = max(self.load + self._extra, LOAD_MAX)
         self._load_without_progress = self.load
+        self._previously_ahead = self._ahead
+        self._ahead = 0
         self._may_double = True
 
     def _begin_period(self) -> None:
@@ -107,7 +122,7 @@ class HandlerLoads:
     """
 
     def __init__(self) -> None:
-        self._loads: Counter[str] = Counter()
+        self._loads: Counter[str | None] = Counter()
         self._causes: dict[Hashable, str] = {}
         self._older_causes: dict[Hashable, str] = {}
 
@@ -115,8 +130,8 @@ class HandlerLoads:
         """Return how much of a handler's work may go ahead. It is negative by the load that is too much for that."""
         return math.ceil(HANDLER_SHARE * LOAD_MAX) - self._loads[handler]
 
-    def add(self, handlers: Iterable[str], amount: int) -> None:
-        """Change the load of some handlers."""
+    def add(self, handlers: Iterable[str | None], amount: int) -> None:
+        """Change the load of some handlers. None stands for an unknown one."""
         for handler in handlers:
             self._loads[handler] += amount
 

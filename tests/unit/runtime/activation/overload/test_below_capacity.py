@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 
 import pytest
 
@@ -96,6 +97,22 @@ async def test_no_call_fails_while_the_loop_catches_up_after_stalls(is_remote: b
 def test_other_work_in_each_iteration_causes_no_rejections(workload: Workload, load: float) -> None:
     trial = Trial(workload, load, other_work=0.005, burst=10, calm=4)
     assert run(trial.measure) == (1, 1)
+
+
+@simulated
+async def test_handlers_that_wait_for_most_of_their_timeout_are_not_paced() -> None:
+    async def call(node: Node, key: int) -> float:
+        await asyncio.sleep(key / 45)
+        began = time.monotonic()
+        await using(node.ref(Desk, key), timeout=5).serve(3, 0.3 if key in (0, 100) else 0.019)
+        return time.monotonic() - began
+
+    async def make_calls(node: Node) -> None:
+        assert max(await asyncio.gather(*(call(node, key) for key in range(500)))) < 4.5
+        assert not (await node._instance.reports.report()).get("overload")
+
+    async with cluster(1) as c:
+        await c.node(0).run(make_calls)
 
 
 def test_unused_time_absorbs_a_bunch_of_calls_but_not_a_lasting_excess() -> None:

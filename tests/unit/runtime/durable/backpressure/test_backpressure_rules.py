@@ -98,3 +98,16 @@ def test_a_cause_outlasts_one_review() -> None:
     assert loads.cause_of(7) == "approve"
     loads.forget_old_causes()
     assert loads.cause_of(7) is None
+
+
+def test_a_steady_flow_that_goes_ahead_does_not_hide_a_standstill() -> None:
+    limit = LoadLimit()
+    limit.load = LOAD_MAX
+    limit.reset()
+    rooms: list[int] = []
+    for _ in range(2):
+        for _ in range(LOAD_MAX):
+            limit.admit_ahead()
+            limit.served(has_time_to_spare=True)
+        rooms.append(limit.room)
+    assert rooms == [0, LOAD_MAX]
