@@ -103,3 +103,20 @@ def test_other_work_that_grows_with_the_rounds_does_not_lengthen_them_for_ever()
         loop.cycle(0.005, other_work=2 * loop.length)
     assert loop.length == pytest.approx(0.2)
     assert loop.pacing.turn_share < 0.3
+
+
+@pytest.mark.parametrize(("other_work", "length"), [(0.0, ROUND_SECONDS), (0.005, 0.15)])
+def test_a_round_hurries_only_if_other_work_recurs_in_each_iteration(other_work: float, length: float) -> None:
+    loop = Loop()
+    loop.cycle(0.005, other_work)
+    loop.pacing.begin_round(loop.now, timeout=30, is_hurried=True)
+    assert loop.pacing.seconds_left(loop.now) == pytest.approx(length)
+
+
+def test_rounds_that_catch_up_do_not_all_start_together() -> None:
+    loop = Loop()
+    loop.cycle(0.0, after_await=0.02)
+    loop.now += 0.08
+    loop.pacing.spent_after_await(0.08, loop.now)
+    loop.cycle(0.0, after_await=0.02)
+    assert loop.wait == pytest.approx(0.005)
