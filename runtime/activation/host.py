@@ -56,7 +56,7 @@ from .turns.streams import StreamWindow
 from .wall_clock import WallClock
 
 if TYPE_CHECKING:
-    from .interfaces import CheckpointPort, RouterPort, SharedPort, SupervisionPort
+    from .interfaces import CheckpointPort, IsolationPort, RouterPort, SharedPort, SupervisionPort
     from .placement.lease import LeaseWatch
 
 INLINE_WINDOW = 0.004
@@ -101,6 +101,7 @@ class Host(HostServices):
         self.supervision: SupervisionPort
         self.checkpoints: CheckpointPort
         self.shared: SharedPort
+        self.isolation: IsolationPort
         self.durable_cell: Callable[[Host, HostedClass, Any], Cell]
         """Creates the cell of a durable actor."""
         self.forward: Callable[[HostedClass, Any, Envelope, int], None]
@@ -410,7 +411,7 @@ class Host(HostServices):
     def _cancel_overdue(self, cells: list[Cell]) -> Job:
         """Cancel the turns of moving activations that did not finish within `move_seconds`."""
         for cell in consume(cells):
-            if cell.is_registered:
+            if cell.is_registered and not self.lingering.keeps_for_step(cell):
                 self.cancel_overdue_turns(cell)
                 yield TASK
             yield CHECK

@@ -37,9 +37,12 @@ from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
 from ringcast.runtime.durable.outbox.sender_rows import SenderRows
 from ringcast.runtime.durable.transactions.application_transaction import ApplicationTransaction
 from ringcast.runtime.durable.turn.shared_commit import SharedCommit
+from ringcast.runtime.durable.workflows.lifecycle.run_slots import RunSlots
 from ringcast.runtime.durable.workflows.lifecycle.runner import WorkflowRunner
 from ringcast.runtime.durable.workflows.run_queue.rules import QueueLimits, QueueUpdate
 from ringcast.runtime.flow.overload import Line
+from ringcast.runtime.isolation.isolated_object import IsolatedObject
+from ringcast.runtime.isolation.links import ProcessLinks
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.runtime.stores import MemoryStore, Outcome, Write, Written
 from ringcast.runtime.supervision.watches.backups import WatchBackups
@@ -606,6 +609,20 @@ async def result_is_lost(real: Method, *args: Any) -> None:
     raise Unreachable("planted")
 
 
+# ---- isolated objects ----------------------------------------------------------------------------------------
+
+
+@bug("isolated-result", "isolate cancel", around(IsolatedObject, "_finish_cancelled_call"))
+async def reply_of_a_cancelled_call_stays_unread(_: Method, isolated: Any) -> None:
+    isolated._cancel_timer()
+    isolated._lock.release()
+
+
+@bug("isolated-overlap", "isolate join leave", around(ProcessLinks, "add"))
+def process_is_not_linked(*_: object) -> None:
+    pass
+
+
 # ---- the application's transactions --------------------------------------------------------------------------
 
 
@@ -628,6 +645,11 @@ def groups_have_no_limit(real: Method, update: QueueUpdate, limits: QueueLimits)
 @bug("job-stuck", "jobs", around(QueueUpdate, "release"))
 async def slots_are_never_freed(real: Method, update: QueueUpdate, tickets: object) -> None:
     await real(update, ())
+
+
+@bug("job-follow-up", "functions", around(RunSlots, "stage_queuing_again"))
+def a_job_that_has_waited_never_queues(real: Method, slots: RunSlots, run: object) -> None:
+    pass
 
 
 @bug("enqueued-count", "enqueue", around(Node, "send"))

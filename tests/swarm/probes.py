@@ -19,7 +19,7 @@ from ringcast.runtime.transport import frames
 from ringcast.runtime.transport.turn_effects import outline
 from ringcast.testing import ClusterNode
 
-from .record import record
+from .record import IsolatedProcess, record
 from .workload.ballast import is_ballast
 
 _REPEATED = ("work", "work_until_cancelled", "read")
@@ -39,13 +39,13 @@ def _first_argument(sent: OutboundMessage | bytes) -> Any:
 def probes() -> Generator[None]:
     queue_again, refuse, read_rows = vars(recovery)["queue_again"], PeerLink.refuse, MemoryStore.read_rows
 
-    def note_repetition(call: OutstandingCall, *, is_ahead: bool) -> None:
+    def note_repetition(call: OutstandingCall, *, is_ahead: bool, interrupted_on: Any) -> None:
         if call.message.name in _REPEATED and (sent := call.outbound) is not None:
             party = record.cluster.here()
             recorded = record.calls.get(_first_argument(sent))
             if recorded is not None:
                 recorded.repetitions.append((party.node.id if isinstance(party, ClusterNode) else "", call.number))
-        queue_again(call, is_ahead=is_ahead)
+        queue_again(call, is_ahead=is_ahead, interrupted_on=interrupted_on)
 
     def note_refusal(link: PeerLink, number: int, error: list[Any]) -> None:
         record.refusals.setdefault((link.peer, number), record.now)
@@ -68,3 +68,12 @@ async def json_of_states(node: Node, cls: type[Actor], keys: Iterable[str]) -> l
     store = node._parts.store
     rows = await store.index_store().read_rows([store.row_of(actor_type(cls), key) for key in keys], JSON_ITEM)
     return [[json.loads(line) for line in row.item.splitlines()] for row in rows if row.item]
+
+
+def watch_isolated(handle: Any, process: IsolatedProcess) -> None:
+    """Record when the process of an isolated object ends. A simulated one has no pid to watch."""
+
+    def on_ended(_: object) -> None:
+        process.ended = record.now
+
+    handle.process.worker.ended.add_done_callback(on_ended)

@@ -228,6 +228,24 @@ class Entry(Operation):
 
 
 @dataclass(eq=False, kw_only=True)
+class Scan(Operation):
+    """A call of an isolated object, whose result is its id."""
+
+    seconds: float
+    result: int | None = None
+
+
+@dataclass(eq=False)
+class IsolatedProcess:
+    """The life of an isolated object's process. `process` is that of its node."""
+
+    key: int
+    process: str
+    began: float
+    ended: float | None = None
+
+
+@dataclass(eq=False, kw_only=True)
 class Computation(Operation):
     """A task, whose result is its id."""
 
@@ -291,6 +309,19 @@ class LimitedJob(Operation):
     def is_owed(self) -> bool:
         """Whether it is known to be saved, and has yet to finish."""
         return (self.is_ok or self.has_started) and not (self.has_finished or self.is_cancelled)
+
+
+@dataclass(eq=False, kw_only=True)
+class FunctionJob(Operation):
+    """A `@job` whose first attempts fail, and each of whose attempts enqueues a follow-up."""
+
+    failures: int
+    follow_ups: dict[str, int] = field(default_factory=dict[str, int])
+    """By the id of each follow-up that has run, the attempt that has enqueued it."""
+
+    @property
+    def is_owed(self) -> bool:
+        return self.is_ok and not self.follow_ups
 
 
 @dataclass(eq=False, kw_only=True)
@@ -504,10 +535,13 @@ class Record:
         self.listeners: list[Listener] = []
         self.ticks_sent: defaultdict[str, list[float]] = defaultdict(list)
         """By publisher: when each of its messages was published on the topic that keeps nothing."""
+        self.scans: dict[int, Scan] = {}
+        self.isolated: list[IsolatedProcess] = []
         self.computations: dict[int, Computation] = {}
 
         self.transfers: dict[int, Transfer] = {}
         self.enqueued: dict[int, Enqueued] = {}
+        self.function_jobs: dict[int, FunctionJob] = {}
         self.limited_jobs: dict[int, LimitedJob] = {}
         self.bookings: dict[int, Booking] = {}
         self.booked_rows: FakeTables[int] = FakeTables()

@@ -45,12 +45,14 @@ FEATURES = {
     "locks": 0.3,
     "limiters": 0.3,
     "tasks": 0.3,
+    "isolate": 0.3,
     "transfers": 0.35,  # context.send
     "tables": 0.3,  # turns write the application's tables
     "enqueue": 0.3,  # the application's transactions send
     "collections": 0.3,  # stored_list and stored_dict
     "runs": 0.35,  # resumable handlers
     "jobs": 0.3,  # concurrency=
+    "functions": 0.3,  # @job
     "shares_commit": 0.4,  # for the durable actors
     "indexes": 0.3,
     "ends": 0.2,  # delete_state, expire_after and erase

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Literal
 
 from ringcast import (
     Actor,
+    BlockingClient,
     Client,
     DurableActor,
     Every,
@@ -14,7 +16,9 @@ from ringcast import (
     Supervisor,
     broadcast,
     connect,
+    current_job,
     handler,
+    job,
     props,
     provided,
     stored_dict,
@@ -168,3 +172,46 @@ async def between_nodes(node_calls: NodeCalls) -> str:
     await node_calls.call("node", rpc.HALT("shop:Cart"))  # error: a request has all arguments
     await node_calls.call("node", rpc.ENDED("1", "lost"))  # error: of the declared types
     return await node_calls.call("node", rpc.LOAD())  # error: a call has the result of its operation
+
+
+@job(tries=3)
+def export(tenant: str) -> str:
+    return tenant
+
+
+async def jobs(node: Node, blocking: BlockingClient) -> int:
+    await node.enqueue(export, 1)  # error: a job's argument
+    await node.enqueue(export.using(delay=1))  # error: a missing argument
+    await node.enqueue(blob_of, "name")  # error: not a job
+    await node.send(object(), export, 1)  # error: a sent job's argument
+    blocking.enqueue(export, 1)  # error: the same from blocking code
+    if (running := current_job()) is not None:
+        running.enqueue(export, 1)  # error: and from a job
+    return await node.job_handle(export, "id").result()  # error: a job's result
+
+
+class Lens:
+    def __init__(self, port: str) -> None:
+        self.port = port
+
+    def read(self, *, exposure: int) -> bytes:
+        return bytes(exposure)
+
+    def frames(self, count: int) -> Iterator[bytes]:
+        yield bytes(count)
+
+
+def port_of(lens: Lens) -> str:
+    return lens.port
+
+
+class Photographer(Actor):
+    async def work(self) -> int:
+        await self.context.isolate(Lens, 1)  # error: a factory's argument
+        await self.context.isolate(Lens)  # error: a missing one
+        lens = await self.context.isolate(Lens, "usb")
+        await lens.call(Lens.read, exposure="long")  # error: an isolated call's argument
+        await lens.call(bytes.upper)  # error: a method of another class
+        lens.stream(Lens.frames)  # error: a stream's missing argument
+        await self.context.tasks().submit(port_of, 1)  # error: a task's argument
+        return await lens.call(port_of)  # error: an isolated call's result

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import enum
 import uuid
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from functools import partial
 from typing import Generic, Literal, TypeVar, assert_type
 
 from psycopg import AsyncConnection
@@ -19,12 +20,15 @@ from ringcast import (
     ActorName,
     At,
     Authorize,
+    BlockingClient,
     ChildSpec,
     Client,
+    Context,
     DurableActor,
     Every,
     Fatal,
     Identity,
+    Isolated,
     Labels,
     Local,
     Member,
@@ -38,9 +42,11 @@ from ringcast import (
     Supervisor,
     Timer,
     broadcast,
+    current_job,
     current_run,
     handler,
     is_ref,
+    job,
     props,
     provided,
     start,
@@ -276,3 +282,56 @@ async def handles(node: Node) -> None:
     run = await start(node.ref(Adviser, 1).answer, "Why?")
     assert_type(run, RunHandle[int])
     assert_type(await RunHandle(node.ref(Adviser, 1).answer, run.id).result(), int)
+
+
+@job(name="typing.export", tries=3)
+def export(tenant: str, *, pages: int = 1) -> str:
+    if (running := current_job()) is not None:
+        assert_type(running.enqueue(notify, running.attempt), str)
+    return tenant * pages
+
+
+@job
+async def notify(user: int) -> bool:
+    return user > 0
+
+
+async def jobs(node: Node, client: Client, blocking: BlockingClient, context: Context[Adviser]) -> None:
+    assert_type(export("acme"), str)
+    assert_type(await notify(1), bool)
+    assert_type(await node.enqueue(export.using(delay=60), "acme", pages=2), RunHandle[str])
+    assert_type(await client.enqueue(notify, 1), RunHandle[bool])
+    assert_type(blocking.enqueue(export, "acme"), RunHandle[str])
+    assert_type(node.job_handle(notify, await node.send(FakeSession(), notify, 1)), RunHandle[bool])
+    assert_type(await context.step("export", export, "acme"), str)
+    assert_type(await context.step("notify", notify, 1), bool)
+    await context.send(export, "acme")
+    node.runs(export, "failed")
+
+
+class Lens:
+    def __init__(self, port: str) -> None:
+        self.port = port
+
+    def read(self, *, exposure: int) -> bytes:
+        return bytes(exposure)
+
+    def frames(self, count: int) -> Iterator[bytes]:
+        yield bytes(count)
+
+
+def port_of(lens: Lens) -> str:
+    return lens.port
+
+
+class Photographer(Actor):
+    async def work(self) -> None:
+        lens = await self.context.isolate(Lens, "usb", call_timeout=5, env={"GPU": "0"})
+        assert_type(lens, Isolated[Lens])
+        assert_type(await self.context.isolate(partial(Lens, port="usb")), Isolated[Lens])
+        assert_type(await lens.call(Lens.read, exposure=10), bytes)
+        assert_type(await lens.call(port_of), str)
+        async for frame in lens.stream(Lens.frames, 3):
+            assert_type(frame, bytes)
+        assert_type(await self.context.tasks(slots=2).submit(port_of, Lens("usb")), str)
+        assert_type(await self.context.tasks().map(port_of, [Lens("usb")]), list[str])

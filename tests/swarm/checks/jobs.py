@@ -1,4 +1,4 @@
-"""Checks of workflows with a concurrency limit."""
+"""Checks of workflows with a concurrency limit, and of functions with ``@job``."""
 
 from __future__ import annotations
 
@@ -17,4 +17,13 @@ def slots() -> Iterator[Violation]:
             yield Violation("job-stuck", job)
 
 
-CHECKS = (slots,)
+def follow_ups() -> Iterator[Violation]:
+    for job in record.function_jobs.values():
+        is_wrong = list(job.follow_ups.values()) not in ([], [job.failures + 1])
+        # As for a workflow's sleep, a wait that has begun while the date was ahead lasts that much longer.
+        is_misdated = max(record.date_steps(job.sent, record.now), default=0) > 0
+        if is_wrong or (job.is_owed and not is_misdated):
+            yield Violation("job-follow-up", job)
+
+
+CHECKS = (slots, follow_ups)

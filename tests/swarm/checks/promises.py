@@ -46,6 +46,7 @@ PROMISES = {
     "enqueued-count": "What an application's transaction sends takes effect once if it commits, or else never.",
     "enqueued-order": "Messages to one target keep their order in a transaction, and between consecutive ones.",
     "job-limit": "No more runs have started and not ended than concurrency= allows, in all and in each group.",
+    "job-follow-up": "Each @job succeeds, and only the attempt that is saved as its success enqueues a job.",
     "job-stuck": "Each queued run gets a slot, unless it is cancelled.",
     "money": "Transfers neither make nor destroy money.",
     "shared-commit": "Turns that share a commit give the replies and the state of the same calls one at a time.",
@@ -92,6 +93,9 @@ PROMISES = {
     "fence": "Each holder's fence is higher than every earlier one.",
     "lock-lost": "A holder loses its lock only with its node's lease.",
     "over-the-limit": "A limiter never allows more than its limit in any period.",
+    # isolated objects
+    "isolated-result": "An isolated call gets its own result, even behind a cancelled one, unless its process is lost.",
+    "isolated-overlap": "The process of an isolated object is gone before its actor starts again.",
     # tasks
     "task-result": "A task's result comes from its function, and a map's results are in order.",
     "task-twice": "A task runs again only if a node is lost or leaves, and never with retries=0.",
