@@ -27,6 +27,7 @@ from ringcast.errors import (
     NodeStopped,
     RingcastError,
     StoreError,
+    UnknownRun,
     Unreachable,
     WrongArguments,
 )
@@ -71,6 +72,9 @@ WITH_STATUS = "with status"
 
 FIRST_ANSWER = 5.0
 """Seconds for which ``result(timeout=0)`` waits for the actor to say whether the run has ended."""
+
+DELIVERY_WAIT = 10.0
+"""Seconds for which a handle from ``job_handle`` looks for its run. A sent job has none until it is delivered."""
 
 _AWAY = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
 
@@ -172,7 +176,8 @@ class RunHandle(Generic[Result_co]):
             raise ConfigError(f"result(timeout={timeout!r:.100}): give seconds, a timedelta, or None for no limit")
         # A timeout of 0 asks whether the run has ended by now, and even that answer takes a moment.
         is_poll = seconds == 0
-        scope = asyncio.timeout(None if seconds is None else min(seconds or FIRST_ANSWER, TIMEOUT_MAX))
+        limit = FIRST_ANSWER + self._delivery_wait if is_poll else seconds
+        scope = asyncio.timeout(None if limit is None else min(limit, TIMEOUT_MAX))
         try:
             async with scope, aclosing(self._stream("result", lambda: (None, AT_ONCE) if is_poll else ())) as answers:
                 async for answer in answers:
@@ -287,6 +292,11 @@ class RunHandle(Generic[Result_co]):
     def _name(self) -> str:
         return f"{display(self._ref._type_name, self._ref._key)}.{self._handler}"
 
+    @property
+    def _delivery_wait(self) -> float:
+        """Seconds for which a question is repeated while the run is unknown; see `awaiting_delivery`."""
+        return DELIVERY_WAIT if "_awaits_delivery" in vars(self) else 0.0
+
     def _through(self, ref: ActorRef) -> RunHandle[Result_co]:
         """Return the same handle with another ref to its actor."""
         other = object.__new__(type(self))
@@ -301,6 +311,10 @@ class RunHandle(Generic[Result_co]):
         while True:
             try:
                 return await getattr(ref, operation_name(self._handler, operation))(self._unique_id or self.id, *args)
+            except UnknownRun:
+                if monotonic() >= began + self._delivery_wait:
+                    raise
+                pause = next(pauses)
             except _AWAY as error:
                 limit = given or (BUSY_RETRY_WINDOW if ACTOR_IS_BUSY in vars(error) else RETRY_WINDOW)
                 if not _is_passing(error, ref) or monotonic() + (pause := next(pauses)) >= began + limit:
@@ -311,6 +325,7 @@ class RunHandle(Generic[Result_co]):
         """Yield the items of an operation's stream, and open another whenever that is cut off."""
         ref = _with(self._ref, CallOptions(3 * HEARTBEAT))
         pauses = _pauses()
+        unknown_since = math.inf
         while True:
             method = getattr(ref, operation_name(self._handler, operation))
             began = monotonic()
@@ -318,6 +333,11 @@ class RunHandle(Generic[Result_co]):
                 async with aclosing(method(self._unique_id or self.id, *args())) as items:
                     async for item in items:
                         yield item
+            except UnknownRun:
+                # The wait counts from the first such answer, because no node may have hosted the job until now.
+                unknown_since = min(unknown_since, monotonic())
+                if monotonic() >= unknown_since + self._delivery_wait:
+                    raise
             except _AWAY as error:
                 if not _is_passing(error, ref):
                     raise
@@ -343,6 +363,13 @@ def handle_of(method: Callable[..., Awaitable[R]], id: str, unique_id: str | Non
     """Return a handle that finds its run by the unique id, whoever has chosen `id` as an idempotency key."""
     handle = RunHandle(method, id)
     vars(handle)["_unique_id"] = unique_id
+    return handle
+
+
+def awaiting_delivery(method: Callable[..., Awaitable[R]], id: str) -> RunHandle[R]:
+    """Return a handle that raises `UnknownRun` only after `DELIVERY_WAIT`. Sent or stored copies do not wait."""
+    handle = RunHandle(method, id)
+    vars(handle)["_awaits_delivery"] = True
     return handle
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, ParamSpec, TypeVar, cast
 
 from ...actors.job_target import RefFactory
-from ...actors.run_handle import RunHandle, start
+from ...actors.run_handle import RunHandle, awaiting_delivery, start
 from .definition import JobFunction, require_job
 
 P = ParamSpec("P")
@@ -40,7 +40,9 @@ class JobAccess:
     def job_handle(self, job: JobFunction[..., object, R], id: str, /) -> RunHandle[R]:
         """Return the handle of a job by its id, without checking that it exists.
 
-        The id is that of an earlier handle, or what ``send`` or ``current_job().enqueue`` has returned.
+        The id is that of an earlier handle, or what ``send`` or ``current_job().enqueue`` has returned. Such a
+        job is delivered shortly after its commit. Until then `RunHandle.status` returns None, and the other methods
+        wait for about ten seconds before they raise `UnknownRun`.
         """
         require_job(job, "job_handle")
-        return RunHandle(self._job_ref(job.actor_class, id).run, id)
+        return awaiting_delivery(self._job_ref(job.actor_class, id).run, id)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import NOT_SENT, RunCancelled, UnknownRun
 
+from .....actors.job_target import is_job_class
 from .....actors.messages import Message, run_options
 from .....actors.run_handle import ID_MAX
 from .....security.identity import HTTP_SIGNER
@@ -237,10 +238,16 @@ def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
 
 def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseException:
     """Return the `UnknownRun` for an id that finds nothing. It is marked as final, so a handle does not ask again."""
-    what = (
-        f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is not "
-        f"kept any more. @handler(keep=…) keeps runs for longer"
-    )
+    if is_job_class(cell.actor_class.actor.cls):
+        what = (
+            f"there is no job {cell.name}: it was not enqueued or committed, is still being delivered, or has ended "
+            f"and is not kept any more. @job(keep=…) keeps jobs for longer"
+        )
+    else:
+        what = (
+            f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is "
+            f"not kept any more. @handler(keep=…) keeps runs for longer"
+        )
     return mark_final(cell.error(UnknownRun, handler, what, NOT_SENT))
 
 

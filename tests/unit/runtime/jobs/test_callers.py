@@ -226,3 +226,30 @@ async def test_a_trace_leads_from_the_caller_through_a_job_to_the_next(monkeypat
     of_next_job = [span for span in spans.named() if "jobs.on_loop" in span.name]
     assert {spans.path(span)[0] for span in of_next_job} == {"request"}
     assert all(span.status.is_ok for span in spans.named())
+
+
+@simulated
+async def test_a_handle_waits_for_the_delivery_of_a_sent_job() -> None:
+    async with cluster(2) as c:
+        session = FakeTables[int]()()
+        wanted = c.job_handle(plain, await c.send(session, plain, "wanted"))
+        unwanted = c.job_handle(plain, await c.send(session, plain.using(delay=60), "unwanted"))
+
+        async def emitted() -> list[str]:
+            return [event.item async for event in wanted.follow()]
+
+        answers = asyncio.gather(wanted.result(), emitted(), unwanted.cancel())
+        await asyncio.sleep(2)
+        await session.commit()
+        assert list(await answers) == [wanted.id, ["begun"], True]
+
+
+@simulated
+async def test_a_handle_gives_up_on_a_job_that_was_never_committed() -> None:
+    async with cluster(1) as c:
+        run = c.job_handle(plain, await c.send(FakeTables[int]()(), plain, "not committed"))
+        for ask in (run.result, partial(run.result, 0), run.cancel):
+            began = c.now
+            with pytest.raises(UnknownRun, match=r"@job\(keep="):
+                await ask()
+            assert c.now - began < 15
