@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._timing.delays import delays
-from ringcast.errors import NodeStopped, StoreError
+from ringcast.errors import CodecError, NodeStopped, StoreError
 from ringcast.interpreter.event_loop import running_loop
 
 from ...actors.resumable import emit
@@ -109,6 +109,12 @@ class JobAttempts(StepCall):
         finally:
             self._reservation.release()  # The process is not needed while the outcome is saved.
         return result
+
+    def _judge_failure(self, step: ActiveStep, record: StepRecord, error: Exception) -> tuple[StepRecord, float | None]:
+        """Give up if a value cannot leave the process. For a result, another attempt would only repeat the effects."""
+        if isinstance(error, CodecError) and not self._job._is_async:
+            return self._execution.failed_record(record, error), None
+        return super()._judge_failure(step, record, error)
 
     def _emit_from_any_thread(self, item: object) -> None:
         if running_loop() is self._actor.loop:

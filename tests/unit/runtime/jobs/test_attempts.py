@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from datetime import timedelta
 from typing import Any
@@ -191,3 +192,18 @@ async def test_a_success_with_further_jobs_is_saved_without_another_attempt(trou
 async def test_an_actor_that_a_job_calls_is_outside_the_job() -> None:
     async with cluster(1) as c:
         assert await (await c.enqueue(ask, c.ref(Bystander, 1))).result() == [False] * 3
+
+
+@job(tries=3)
+def return_a_lock() -> object:
+    begin("effect")
+    return threading.Lock()
+
+
+@simulated
+async def test_a_result_that_cannot_be_pickled_does_not_repeat_the_job() -> None:
+    async with cluster(1) as c:
+        run = await c.enqueue(return_a_lock)
+        with pytest.raises(CodecError, match="lock"):
+            await run.result()
+        assert attempts == [("effect", 1)]
