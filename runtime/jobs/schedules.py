@@ -38,7 +38,7 @@ RETRY_INTERVAL = 2.0
 
 async def enqueue_scheduled(actor: JobActor) -> None:
     """In the turn of a tick, enqueue a job unless the previous one has not ended."""
-    job = actor.__ringcast_job__
+    job = _latest_definition(actor)
     context = actor.context
     if job._schedule is None:  # The tick has come before this node's first check.
         await store_schedule(actor)
@@ -50,19 +50,25 @@ async def enqueue_scheduled(actor: JobActor) -> None:
         actor.state = message.id
 
 
+def _latest_definition(actor: JobActor) -> AnyJob:
+    """Return an actor's job. If a notebook has defined that again, the reminder still wakes the earlier class too."""
+    job = actor.__ringcast_job__
+    return defined_jobs.get(job.name, job) if travels_by_value(job.actor_class) else job
+
+
 async def _has_unfinished_job(actor: JobActor) -> bool:
     if actor.state is None:
         return False
     outbox = cast("DurableCell", cell_of(actor)).outbox
     if outbox is not None and outbox.waiting:  # It has not been delivered, so it has no status yet.
         return True
-    previous = actor.__ringcast_job__._to_ask(actor.context.ref, {}, actor.state)
+    previous = _latest_definition(actor)._to_ask(actor.context.ref, {}, actor.state)
     return await RunHandle(previous.method, previous.id).status() not in (None, "done", "failed", "cancelled")
 
 
 async def store_schedule(actor: JobActor) -> None:
     """Make the reminder match this node's code, in the open transaction. An unchanged one needs no write."""
-    schedule = actor.__ringcast_job__._schedule
+    schedule = _latest_definition(actor)._schedule
     if schedule is not None:
         await actor.context.remind(SCHEDULE, schedule, actor.tick)
     elif await _has_unfinished_job(actor):

@@ -84,3 +84,22 @@ async def test_a_job_that_is_sent_by_value_can_have_a_schedule() -> None:
         await asyncio.sleep(10)
         del defined_jobs[local.name]  # or the nodes of later tests would schedule it
         assert attempts == [("local", 1)] * 2
+
+
+@simulated(tls=True)
+async def test_defining_a_job_again_replaces_or_removes_its_schedule() -> None:
+    def run_cell(label: str, schedule: Every | None) -> object:
+        @job(name="jobs.in_notebook", schedule=schedule)
+        async def local() -> None:
+            begin(label)
+
+        return local
+
+    async with cluster(1):
+        definitions: list[object] = []
+        for label, schedule in [("first", Every(4)), ("second", Every(3)), ("third", None)]:
+            definitions.append(run_cell(label, schedule))
+            await asyncio.sleep(5)
+            attempts.clear()
+            await asyncio.sleep(12)
+            assert set(attempts) == ({(label, 1)} if schedule else set())
