@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypedDict, Unpack
 
 from ringcast.errors import CodecError
 
+from .job_target import is_job_class
 from .messages import HOOKS, HandlerOptions, Message, is_timeout
 from .methods import Method, is_sync_descriptor, method_of, refusal, stand_in, words_in
 from .naming import NAME_MAX, NAME_RESERVE, find_class, travels_by_value, wire_name
@@ -137,7 +138,8 @@ def _checked_options(cls: type[Actor], keywords: dict[str, Any]) -> ClassOptions
     options = replace(inherited, **keywords)
 
     def refuse(option: str, what: str) -> TypeError:
-        return TypeError(f"class {cls.__qualname__}: {option}={getattr(options, option)!r}; {what}")
+        subject = "@job" if is_job_class(cls) else f"class {cls.__qualname__}"
+        return TypeError(f"{subject}: {option}={getattr(options, option)!r}; {what}")
 
     if isinstance(options.mailbox, bool) or not isinstance(options.mailbox, int) or options.mailbox < 1:
         raise refuse("mailbox", "the option takes a whole number of messages, at least 1")

@@ -7,7 +7,7 @@ import math
 import random
 from collections.abc import Callable
 from datetime import timedelta
-from typing import NamedTuple, TypeAlias, TypedDict
+from typing import Literal, NamedTuple, TypeAlias, TypedDict
 
 from ringcast.errors import ConfigError, RunCancelled, StepInterrupted
 
@@ -65,21 +65,23 @@ def checked_policy(
     timeout: float | timedelta | None,
     backoff: Backoff | None,
     retry_if: RetryIf | None,
+    given_to: Literal["step", "@job"] = "step",
 ) -> StepPolicy:
     """Return the policy of a step, or raise `ConfigError` if an option has a value that it cannot have."""
     if isinstance(tries, bool) or not isinstance(tries, int) or tries < 1:
-        raise _refusal(name, "tries", tries, "a whole number, at least 1")
+        raise _refusal(given_to, name, "tries", tries, "a whole number, at least 1")
     if tries == 1 and not once and timeout is None and backoff is None and retry_if is None:
         return _PLAIN
     if (seconds := None if timeout is None else in_seconds(timeout)) is not None and not is_timeout(seconds):
-        raise _refusal(name, "timeout", timeout, "a positive number of seconds, a timedelta, or None")
+        raise _refusal(given_to, name, "timeout", timeout, "a positive number of seconds, a timedelta, or None")
     if backoff is not None and not isinstance(backoff, Backoff):
-        raise _refusal(name, "backoff", backoff, "a Backoff(…), or None for that of the class")
+        raise _refusal(given_to, name, "backoff", backoff, "a Backoff(…), or None for the default")
     if retry_if is not None and (not callable(retry_if) or inspect.iscoroutinefunction(retry_if)):
-        raise _refusal(name, "retry_if", retry_if, "a function of the exception that is not async")
+        raise _refusal(given_to, name, "retry_if", retry_if, "a function of the exception that is not async")
     limit = None if seconds is None or seconds == math.inf else min(seconds, TIMEOUT_MAX)
     return StepPolicy(tries, once, limit, backoff, retry_if)
 
 
-def _refusal(name: object, option: str, value: object, takes: str) -> ConfigError:
-    return ConfigError(f"step({name!r:.100}, {option}={value!r:.100}): it takes {takes}")
+def _refusal(given_to: str, name: object, option: str, value: object, takes: str) -> ConfigError:
+    keyword = "name=" if given_to == "@job" else ""
+    return ConfigError(f"{given_to}({keyword}{name!r:.100}, {option}={value!r:.100}): it takes {takes}")

@@ -7,6 +7,7 @@ import hashlib
 import inspect
 import os
 import sys
+import warnings
 import weakref
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
@@ -15,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeA
 from ringcast.errors import NOT_SENT, ConfigError, WrongArguments
 from ringcast.interpreter.frames import importing_module
 
-from ...actors.concurrency import Concurrency
+from ...actors.concurrency import Concurrency, check_parameters
 from ...actors.durable import DurableActor
 from ...actors.job_target import DELAY_KEYWORD, OWNER_KEYWORD, JobMessage, JobTarget, RefFactory
-from ...actors.messages import KEEP_MAX, handler
+from ...actors.messages import KEEP_MAX, handler, is_timeout
 from ...actors.naming import MAIN_MODULES, main_module_name
 from ...actors.placement import Placement, Ring
 from ...actors.reminders import Cron, Every, in_seconds
@@ -251,6 +252,11 @@ def job(
     """
     if not isinstance(schedule, Cron | Every | None):
         raise TypeError(f'@job(schedule={schedule!r:.100}): it takes Cron("0 3 * * *") or Every(seconds)')
+    if keep is not None and not is_timeout(in_seconds(keep)):
+        raise TypeError(f"@job(keep={keep!r:.100}): it takes a positive timedelta or number of seconds, or None")
+    if _is_exception_class(retry_if):  # It is callable, so the mistake would show only at the first failure.
+        example = "lambda error: isinstance(error, ConnectionError)"
+        raise ConfigError(f"@job(retry_if={retry_if!r:.100}): it takes a function, such as {example}")
     limit = concurrency if isinstance(concurrency, Concurrency) else Concurrency(concurrency)
     mark_as_workflow = handler(resumable=True, keep=keep, concurrency=limit)
 
@@ -264,12 +270,15 @@ def job(
             )
         job_name = _default_name(function) if name is None else name
         defined: AnyJob = JobFunction(function, job_name)
-        defined._policy = checked_policy(job_name, tries, False, timeout, backoff, retry_if)
+        defined._policy = checked_policy(job_name, tries, False, timeout, backoff, retry_if, "@job")
         defined._schedule = schedule
         if schedule is not None and (mismatch := why_not_bound(defined._workflow, 0)):
             raise TypeError(f"the job {job_name} has a schedule, so it is called without arguments: {mismatch}")
+        check_parameters(limit, defined._workflow, f"the job {job_name}")
         mark_as_workflow(defined._workflow)
         defined.actor_class = generate_class(defined, module, Ring() if placement is None else placement, expose=expose)
+        if module is not None:
+            _warn_if_name_is_taken(defined)
         defined_jobs[job_name] = defined
         return defined
 
@@ -281,6 +290,22 @@ def _check_function(function: object) -> None:
         raise TypeError(f'@job goes on a function, and takes keywords, as in @job(name="…"); not {function!r:.100}')
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function.__qualname__} yields, but a job has one result: use current_job().emit(item)")
+
+
+def _is_exception_class(value: object) -> bool:
+    return isinstance(value, type) and issubclass(value, BaseException)
+
+
+def _warn_if_name_is_taken(defined: AnyJob) -> None:
+    """Warn of a copied decorator. It is no error, because a reload or a notebook may have renamed the function."""
+    earlier = defined_jobs.get(defined.name)
+    if earlier is not None and earlier.__module__ == defined.__module__ and earlier.__name__ != defined.__name__:
+        warnings.warn(
+            f"{earlier.__name__} and {defined.__name__} both have @job(name={defined.name!r}), so a node may run one "
+            f"in place of the other: give each its own name",
+            RuntimeWarning,
+            stacklevel=3,
+        )
 
 
 def _default_name(function: Callable[..., Any]) -> str:

@@ -55,14 +55,25 @@ def test_a_job_is_still_its_function() -> None:
         {"concurrency": Concurrency(2, group_by="tenant")},
         {"tries": 0},
         {"timeout": -1},
+        {"retry_if": ConnectionError},
         {"schedule": "@daily"},
         {"schedule": Cron("@daily")},
     ],
     ids=str,
 )
 def test_a_wrong_option_fails_at_import(options: dict[str, Any]) -> None:
-    with pytest.raises((TypeError, ConfigError), match=f"(?i){next(iter(options))}"):
+    with pytest.raises((TypeError, ConfigError), match=f"(?i){next(iter(options))}") as raised:
         job(**options)(double)
+    assert not any(internal in str(raised.value) for internal in ("step(", "@handler", "actor_class"))
+
+
+def test_two_functions_with_one_name_get_a_warning() -> None:
+    source = "@job(name='jobs.copied')\ndef {}(): ..."
+    module = dict(globals())
+    exec(source.format("first"), module)
+    exec(source.format("first"), module)  # as in a reload
+    with pytest.warns(RuntimeWarning, match="first and second both have"):
+        exec(source.format("second"), module)
 
 
 @pytest.mark.parametrize("target", ["name", int, counting, bare])
