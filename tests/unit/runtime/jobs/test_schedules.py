@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from ringcast import Cron, Every, job
+from ringcast import Cron, Every, NodeConfig, job
 from ringcast.runtime.jobs.definition import defined_jobs
 from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.check.in_memory import check
@@ -103,3 +103,24 @@ async def test_defining_a_job_again_replaces_or_removes_its_schedule() -> None:
             attempts.clear()
             await asyncio.sleep(12)
             assert set(attempts) == ({(label, 1)} if schedule else set())
+
+
+@simulated
+async def test_a_deleted_job_stops_and_deploying_it_without_a_schedule_clears_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(nightly, "_schedule", Every(4))
+    monkeypatch.setitem(globals(), "seconds", 20)
+    async with cluster(1, config=NodeConfig(drain_timeout=1)) as c:
+        await c.add(hosts=[begin.__module__])
+        await c.until(lambda: bool(attempts), 10, "the first job")
+        await c.leave(0)
+        await asyncio.sleep(30)
+        assert len(attempts) == 1
+
+        monkeypatch.setattr(nightly, "_schedule", None)
+        await c.start(0)
+        await asyncio.sleep(60)
+        assert [found.status async for found in c.node(0).runs(nightly)] == ["done"]
+        assert all(row.due is None for name, row in c.sim.store._rows.items() if nightly.name in name)
+        assert len(attempts) == 2  # The interrupted job has run again.
