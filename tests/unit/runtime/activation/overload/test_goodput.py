@@ -112,6 +112,7 @@ async def test_quick_calls_are_not_judged_by_an_earlier_overload(idle: float) ->
 async def test_the_watchdog_blames_no_handler_for_many_short_turns() -> None:
     async with Node(discovery=[], cluster=f"goodput-{time.time_ns()}") as node:
         with capture_logs() as log:
-            await asyncio.gather(*(using(node.ref(Desk, key), timeout=600).serve(0, 0.01) for key in range(250)))
+            # They all start before the first computes, so the turn queue cannot spread them out.
+            await asyncio.gather(*(using(node.ref(Desk, key), timeout=600).serve(1, 0.01) for key in range(250)))
     (event,) = [entry["event"] for entry in log if "event loop" in entry["event"]]
     assert "no single one blocks it" in event
