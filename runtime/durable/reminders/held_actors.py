@@ -28,6 +28,9 @@ LOOKUP_DELAY = 0.25
 LOOKUP_ROWS = 32
 """The rows that one lookup reads from each end of the queue."""
 
+UNKNOWN_HANDLER = "(unknown)"
+"""Stands for the handlers that a lookup cannot find. They need a share too, as those of others can fill the limit."""
+
 
 class HeldActors:
     """The held actors of one class on one node.
@@ -60,7 +63,7 @@ class HeldActors:
         self._after_due_ticks = after_due_ticks
         self._find_handlers = find_handlers
         self._queues: dict[str | None, OrderedDict[Any, None]] = {}
-        """The keys by handler, or under None if that is unknown. Each queue has one pending request for admission."""
+        """The keys by handler, or under None before the lookup. Each queue has one pending request for admission."""
         self._to_look_up: OrderedDict[Any, None] = OrderedDict()
         self._lookups: asyncio.Task[None] | None = None
 
@@ -126,7 +129,6 @@ class HeldActors:
                 if key not in self._to_look_up:  # It has been activated or forgotten meanwhile.
                     continue
                 del self._to_look_up[key]
-                if key in handlers:
-                    del self._queues[None][key]
-                    self._enqueue(key, handlers[key])
+                del self._queues[None][key]
+                self._enqueue(key, handlers.get(key, UNKNOWN_HANDLER))
             await asyncio.sleep(monotonic() - began)  # The store may be what the backlog waits for.
