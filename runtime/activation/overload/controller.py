@@ -10,6 +10,8 @@ Each of these measures costs more than the one before it, so each needs more evi
 
 A node is *alert* once a call has failed, or it has had to pace. Before that, an excess must rest on enough measured
 turns. The node cannot always wait for a failure: at twice the capacity, seconds of work have started by then.
+
+Only decisions that outlast a round are states. Whether a round hurries or catches up is derived for each round.
 """
 
 from __future__ import annotations

@@ -141,9 +141,10 @@ class TurnLanes(Generic[T]):
         self._lane_of.pop(actor).remove(actor, will_run=will_run)
 
     def promote(self, actor: T, lane: TurnLane[T]) -> None:
-        """If an actor is waiting, move it to the lane of a new message if that is more urgent, or else shorter."""
+        """If an actor is waiting, move it to the lane of a new message if that is more urgent, or far shorter."""
         present = self._lane_of.get(actor)
-        if present is not None and (lane.longest, len(lane.waiting)) < (present.longest, len(present.waiting)):
+        # It loses its place. Between two lanes of about the same length, a busy actor would move for ever.
+        if present is not None and (lane.longest, 2 * len(lane.waiting)) < (present.longest, len(present.waiting)):
             self.leave(actor)
             self.join(actor, lane)
 

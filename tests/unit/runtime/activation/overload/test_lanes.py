@@ -63,6 +63,23 @@ def test_an_actor_moves_only_to_a_better_lane() -> None:
     assert not lanes.is_refusing
 
 
+def test_an_actor_with_messages_for_two_equally_long_lanes_keeps_its_place() -> None:
+    lanes = TurnLanes[str]()
+    orders = lanes.for_new_call("order", math.inf, now=0)
+    refunds = lanes.for_new_call("refund", math.inf, now=0)
+    lanes.join("popular", orders)
+    for number in range(10):
+        lanes.join(f"order {number}", orders)
+        lanes.join(f"refund {number}", refunds)
+    lanes.promote("popular", refunds)
+    lanes.promote("popular", orders)
+    assert lanes.next_actors(1) == ["popular"]
+
+    payments = lanes.for_new_call("pay", math.inf, now=0)
+    lanes.promote("order 9", payments)
+    assert lanes.lane_of("order 9") is payments
+
+
 def test_the_time_in_which_a_lane_is_empty_is_not_taken_for_a_slice() -> None:
     lanes = TurnLanes[int]()
     lane = lanes.for_new_call("show", 1, now=0)
