@@ -50,9 +50,11 @@ def encode_backup(checkpoints: Iterable[SavedCheckpoint]) -> str:
 
 def decode_backup(data: bytes) -> list[SavedCheckpoint]:
     """Return the checkpoints in a backup file. Raise `ValueError` unless all of it is intact."""
-    lines = data.decode("ascii", errors="replace").splitlines()
+    # An editor or a copy through the clipboard may have added a byte order mark or white space.
+    text = data.decode("utf-8-sig", errors="replace")
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
     if lines[:1] != [_HEADER]:
-        raise ValueError("it is not a backup of checkpoints, or a later release of ringcast has written it")
+        raise ValueError("it is not a backup of checkpoints, is damaged, or comes from a later release of ringcast")
     if lines[-1] != _digest_of(lines[:-1]):
         raise ValueError("it is damaged or incomplete")
     return [_decode_line(line) for line in lines[1:-1]]

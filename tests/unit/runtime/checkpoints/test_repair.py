@@ -133,6 +133,7 @@ def test_any_damage_to_a_backup_is_noticed() -> None:
     saved = SavedCheckpoint("0" * 32, "Lamp['ü']", 1, b"value")
     data = encode_backup([saved]).encode()
     assert decode_backup(data) == decode_backup(data.replace(b"\n", b"\r\n")) == [saved]
+    assert decode_backup(b"\xef\xbb\xbf" + data.replace(b"\n", b" \n\n")) == [saved]
     for at in range(len(data) - 1):
         for damaged in (data[:at], data[:at] + bytes([data[at] ^ 0x40]) + data[at + 1 :]):
             with pytest.raises(ValueError, match=r"not a backup|damaged"):
