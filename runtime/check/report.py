@@ -171,7 +171,9 @@ class CheckReport:
 
 
 def _is_step(step: str | None, pattern: str) -> bool:
-    return step is not None and (step == pattern or fnmatchcase(step, pattern))
+    """Only ``*`` is special in a pattern, because names such as ``charge[3]`` are common."""
+    escaped = pattern.replace("[", "[[]").replace("?", "[?]")
+    return step is not None and fnmatchcase(step, escaped)
 
 
 _NOT_CHECKED = (ProblemKind.UNCHECKED, ProblemKind.UNDECIDED)

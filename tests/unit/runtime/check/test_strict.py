@@ -163,5 +163,8 @@ async def test_an_allowed_step_hides_nothing_else(stored: list[Batch]) -> None:
     code, found = await check_as(stored, "v4", "--allow=mail 1")
     assert (code, "'mail 2' skipped" in found["findings"][0]["cause"]) == (1, True)
 
+    code, _ = await check_as(stored, "v4", "--allow=mail [0-9]", "--allow=mail ?", "--allow=wait")
+    assert code == 1
+
     code, _ = await check_as(stored, "v4", "--allow=mail *", "--allow=wait")
     assert code == 0
