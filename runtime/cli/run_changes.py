@@ -49,24 +49,32 @@ class _Matches:
     def __init__(self, file: IO[bytes]) -> None:
         self.counts = Counter[str]()
         self._file = file
-        self._offsets: list[int] = []
+        self._offsets: dict[int, list[int]] = {}
+        """Where the pages begin in the file, by the number of their runs' ancestors."""
 
     def add(self, page: list[Row]) -> None:
         """Append runs of one class, which are older than its earlier ones."""
-        if not page:
-            return
+        by_depth: dict[int, list[Row]] = {}
         for one in page:
             was_received = one["status"] == "failed" and one["ended"] is not None
             status = "failed, and a caller has received the error" if was_received else one["status"]
             self.counts[f"{one['class']}.{one['method']}, {status}"] += 1
-        self._offsets.append(self._file.tell())
-        self._file.write(json.dumps(page).encode() + b"\n")
+            by_depth.setdefault(len(one["ancestors"]), []).append(one)
+        for depth, runs in by_depth.items():
+            self._offsets.setdefault(depth, []).append(self._file.tell())
+            self._file.write(json.dumps(runs).encode() + b"\n")
 
     def pages(self, *, oldest_first: bool) -> Iterator[list[Row]]:
+        """Yield the pages, with parents before their children.
+
+        A child that was cancelled first would make its parent compensate, which the parent's own cancellation would
+        then interrupt.
+        """
         step = -1 if oldest_first else 1
-        for offset in self._offsets[::step]:
-            self._file.seek(offset)
-            yield json.loads(self._file.readline())[::step]
+        for depth in sorted(self._offsets):
+            for offset in self._offsets[depth][::step]:
+                self._file.seek(offset)
+                yield json.loads(self._file.readline())[::step]
 
 
 class RunChange:
@@ -82,6 +90,9 @@ class RunChange:
         self._progress = ProgressLine()
         self._outcomes = Counter[str]()
         self._errors: list[str] = []
+        self._children_left_out = 0
+        self._cancelling_children: set[str] = set()
+        """With ``--children``, the unique ids of the runs that pass this command's cancellation on."""
 
     def carry_out(self, wanted: str | None, *, is_confirmed: bool, id: str | None = None) -> None:
         """Change the matching runs of a class or of all, or the one with an `id`. Exit with code 1 after any error."""
@@ -95,6 +106,7 @@ class RunChange:
             click.echo(counted(total, "run matches", "runs match"), err=self._as_json)
             for kind, count in matches.counts.most_common():
                 click.echo(on_one_line(f"{count:>9,}  {kind}"), err=self._as_json)
+            self._print_omissions()
             if total and not is_confirmed:
                 self._confirm(total)
             try:
@@ -110,7 +122,9 @@ class RunChange:
     async def _select(self, matches: _Matches, wanted: str | None) -> None:
         for name, member in (await self._search.hosts(wanted)).items():
             async for page in self._search.selected(name, member, self._selector):
-                matches.add(page)
+                chosen = [one for one in page if not self._is_repeated_by_parent(one)]
+                self._children_left_out += len(page) - len(chosen)
+                matches.add(chosen)
                 self._progress.show("Counting runs", f"{matches.counts.total():,}")
 
     async def _select_one(self, matches: _Matches, wanted: str | None, id: str) -> None:
@@ -118,7 +132,20 @@ class RunChange:
         status = found["status"]
         if status not in self._selector.statuses:
             raise RefusedError(f"run {id!r:.100} is {status}; to {self._action} it anyway, add --status {status}")
-        matches.add([found])
+        matches.add([found | {"ancestors": []}])
+
+    def _is_repeated_by_parent(self, one: Row) -> bool:
+        """Return whether a retry would duplicate work: the parent of a failed child starts a new one to try again."""
+        return self._action == "retry" and one["ended"] is not None and bool(one["ancestors"])
+
+    def _print_omissions(self) -> None:
+        if self._children_left_out:
+            children = counted(self._children_left_out, "failed child workflow is", "failed child workflows are")
+            advice = "Retry the parent, which starts a new child, or name the child by its id"
+            click.echo(f"{children} left out. {advice}.", err=self._as_json)
+        if self._search.unsearched:
+            nodes = ", ".join(self._search.unsearched)
+            click.echo(f"No answer from {nodes}. Classes that have no other host are left out.", err=self._as_json)
 
     def _confirm(self, total: int) -> None:
         change = f"{self._action} {counted(total, 'run')}"
@@ -135,7 +162,11 @@ class RunChange:
         # cancelled run does not start one that is about to be cancelled too.
         for page in matches.pages(oldest_first=self._action == "retry"):
             self._progress.show("Changing runs", f"{self._outcomes.total():,} of {total:,}")
-            await self._change_page(page)
+            # A child that an ancestor cancels must not be cancelled twice, which would interrupt its compensation.
+            runs = [one for one in page if self._cancelling_children.isdisjoint(one["ancestors"])]
+            self._outcomes["skipped"] += len(page) - len(runs)
+            if runs:
+                await self._change_page(runs)
 
     async def _change_page(self, runs: list[Row]) -> None:
         """Change runs of one class, and follow those whose actors have moved since they were selected."""
@@ -195,6 +226,10 @@ class RunChange:
 
     def _record(self, one: Row, kind: str, detail: str | None) -> None:
         self._outcomes[kind] += 1
+        # Force is not passed on to children, and a blocked run passes nothing on.
+        is_passed_on = self._details.get("children") and not self._details["force"] and one["status"] != "blocked"
+        if kind == "changed" and is_passed_on:
+            self._cancelling_children.add(one["unique_id"])
         if kind == "error" and len(self._errors) < ERRORS_SHOWN:
             self._errors.append(f"run {one['id']!r} of {one['actor']}: {detail}")
 
@@ -208,7 +243,9 @@ class RunChange:
         if total:
             print_line(f"{counted(changed, 'run is', 'runs are')} {_DONE[self._action]}")
         if skipped:
-            reason = "changed meanwhile, or cancelled before" if self._action == "cancel" else "changed meanwhile"
+            reason = "changed meanwhile"
+            if self._action == "cancel":
+                reason += ", or cancelled before or through a parent"
             print_line(f"{counted(skipped, 'run is', 'runs are')} skipped: {reason}")
         for error in self._errors:
             print_line(on_one_line(error), bad=True)

@@ -12,15 +12,23 @@ from typing import Any, get_args
 import click
 
 from ...actors.run_handle import RunStatus
-from ..durable.workflows.history.selector import RunSelector
+from ..durable.workflows.history.selector import AT_START, RunSelector
 
 _AGE = re.compile(r"(\d{1,9}(?:\.\d+)?) ?(s|m|min|h|d)")
 _UNIX_TIME = re.compile(r"\d{9,11}(\.\d+)?")
 _SECONDS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
 
 
-def _parse_time(context: click.Context, option: click.Parameter, text: str | None) -> float | None:
+def _only_once(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> str | None:
+    """Refuse a repeated option. click would keep only its last value, which may select more runs than were meant."""
+    if len(values) > 1:
+        raise click.BadParameter("give it only once")
+    return values[0] if values else None
+
+
+def _parse_time(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> float | None:
     """Return a Unix time. A date without an offset is in UTC, as listings print it."""
+    text = _only_once(context, option, values)
     if text is None:
         return None
     if age := _AGE.fullmatch(text):
@@ -34,16 +42,19 @@ def _parse_time(context: click.Context, option: click.Parameter, text: str | Non
     return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
 
 
-def _not_empty(context: click.Context, option: click.Parameter, text: str | None) -> str | None:
+def _not_empty(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> str | None:
     """Refuse what an unset shell variable gives."""
-    if text == "":
+    text = _only_once(context, option, values)
+    if text is not None and not text.removeprefix(AT_START).strip():
         raise click.BadParameter("it is empty, and so would match every error")
     return text
 
 
 _OPTIONS = (
     click.option("--class", "wanted", metavar="CLASS", help="Only the runs of this class or job."),
-    click.option("--handler", metavar="NAME", help="Only the runs of this handler."),
+    click.option(
+        "--handler", metavar="NAME", multiple=True, callback=_only_once, help="Only the runs of this handler."
+    ),
     click.option(
         "--status",
         "statuses",
@@ -51,20 +62,34 @@ _OPTIONS = (
         multiple=True,
         help="Only the runs with this status. May be repeated.",
     ),
-    click.option("--group", metavar="VALUE", help="Only the runs whose group_by argument has this value."),
+    click.option(
+        "--group",
+        metavar="VALUE",
+        multiple=True,
+        callback=_only_once,
+        help="Only the runs whose group_by argument has this value.",
+    ),
     click.option(
         "--error",
         metavar="TEXT",
+        multiple=True,
         callback=_not_empty,
         help="Only the runs whose error contains TEXT. With ^TEXT, it must begin with it.",
     ),
     click.option(
         "--since",
         metavar="TIME",
+        multiple=True,
         callback=_parse_time,
         help="Only the runs that began at or after this time, such as 8h (ago) or 2026-03-01T22:00 (UTC).",
     ),
-    click.option("--until", metavar="TIME", callback=_parse_time, help="Only the runs that began before this time."),
+    click.option(
+        "--until",
+        metavar="TIME",
+        multiple=True,
+        callback=_parse_time,
+        help="Only the runs that began before this time.",
+    ),
     click.option(
         "--dead-lettered", "is_dead_lettered", is_flag=True, help="Only the failed runs whose error no caller received."
     ),

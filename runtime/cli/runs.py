@@ -28,7 +28,7 @@ PAGE = 200
 
 _OPEN = ("queued", "running", "waiting", "blocked")
 _FAILED = ("failed",)
-_INTERNAL = ("row", "place", "now", "failure")
+_INTERNAL = ("row", "place", "now", "failure", "ancestors")
 
 
 @click.group()

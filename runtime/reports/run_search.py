@@ -27,6 +27,8 @@ class RunSearch:
         self._cluster = cluster
         self.outdated: set[str] = set()
         """The members that have turned out to run release 0.6 or older, which has no selector and no pause."""
+        self.unsearched: list[str] = []
+        """The members that have not answered, and host a class that none of the others does."""
 
     async def _survey(self, **details: object) -> list[tuple[MemberRow, Row]]:
         """Return the members that answer, each with what it hosts. The outdated ones come last."""
@@ -36,6 +38,8 @@ class RunSearch:
         replies = [reply for reply in zip(members, answers, strict=True) if not isinstance(reply[1], BaseException)]
         if not replies:
             raise NoAnswerError(f"no node lists runs; those before release 0.4 cannot: {answers[:1]}")
+        covered = {name for member, _ in replies for name in member["hosts"]}
+        self.unsearched = [member["id"] for member in members if not covered.issuperset(member["hosts"])]
         self.outdated = {member["id"] for member, answer in replies if not answer.get("has_selector")}
         return sorted(replies, key=lambda reply: reply[0]["id"] in self.outdated)
 

@@ -21,6 +21,7 @@ import click
 import pytest
 
 from ringcast import Concurrency, DurableActor, Node, NodeConfig, RunCancelled, Seeds, handler, job, start
+from ringcast.runtime.cli.inquiry import Inquiry
 from ringcast.runtime.cli.run_changes import RunChange
 from ringcast.runtime.durable.inspection import unsent
 from ringcast.runtime.durable.workflows import operator_requests
@@ -65,6 +66,29 @@ class Mail(DurableActor[bool], name="many.Mail"):
             await self.context.until(lambda: self.state, name="allowed")
             await self.context.step("undo", events.append, "undone")
             raise
+
+    @handler(resumable=True)
+    async def order(self, number: int) -> None:
+        await self.context.step("mail", self.context.ref(Mail, number).send, number)
+
+    @handler(resumable=True, keep=timedelta(days=1))
+    async def nest(self, depth: int) -> None:
+        try:
+            if depth:
+                await self.context.step("child", self.context.ref(Mail, depth - 1).nest, depth - 1)
+            await self.context.sleep(3600, name="wait")
+        except RunCancelled:
+            await self.context.until(lambda: self.state, name="allowed")
+            await self.context.step("undo", events.append, "undone")
+            raise
+
+    @handler(resumable=True, strict=True)
+    async def evolve(self, is_affected: bool) -> None:
+        if is_affected and "deployed" in events:
+            await self.context.sleep(1, name="first")
+        else:
+            await self.context.step("first", deliver, 0)
+        await self.context.sleep(3600, name="wait")
 
     async def allow(self) -> None:
         self.state = True
@@ -252,6 +276,67 @@ async def test_a_repeated_cancellation_spares_the_compensation(node: Node) -> No
     assert "undone" in events
 
 
+@pytest.mark.parametrize("option", ["", "--children"])
+async def test_parents_and_children_that_are_cancelled_together_all_compensate(
+    node: Node, option: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listing, "PAGE", 1)  # Each run has time to react before the next is cancelled.
+    await start(node.ref(Mail, 2).nest, 2)
+    await reach(node, waiting=3)
+    result = await answer(node, f"runs cancel --handler nest {option} --yes")
+    for depth in range(3):
+        await node.ref(Mail, depth).allow()
+    await reach(node, cancelled=3)
+    assert events.count("undone") == 3
+    assert result["changed"] == (1 if option else 3)
+
+
+async def test_a_failed_child_is_repeated_only_by_its_parent(node: Node) -> None:
+    errors[1] = ConnectionError()
+    await start(node.ref(Mail, "parent").order, 1)
+    await reach(node, failed=2)
+    errors.clear()
+    result = await command(node, "runs retry --error ConnectionError --yes")
+    assert "1 failed child workflow is left out" in result.stdout
+    await reach(node, done=2, failed=1)
+    assert attempts == [1, 1]
+    assert (await answer(node, "runs drop --error ConnectionError --yes"))["changed"] == 1
+
+
+@pytest.mark.parametrize(("change", "left"), [("drop", {}), ("cancel --force", {"cancelled": 1})])
+async def test_blocked_runs_are_selected_by_their_status(tmp_path: Path, change: str, left: dict[str, int]) -> None:
+    store = f"sqlite:///{tmp_path}/jobs.db"
+    async with new_node(store) as node:
+        affected = await start(node.ref(Mail, 0).evolve, True)
+        await start(node.ref(Mail, 0).evolve, False)
+        await reach(node, waiting=2)
+    events.append("deployed")
+    async with new_node(store) as node:
+        await node.ref(Mail, 0).allow()
+        await reach(node, blocked=1, waiting=1)
+    async with new_node(store) as node:  # So far, only the index knows that the run is blocked.
+        listed = await answer(node, "runs list --status blocked --handler evolve")
+        assert [run["id"] for run in listed["runs"]] == [affected.id]
+        assert (await answer(node, "runs drop --class Mail --yes"))["matched"] == 0
+        assert (await answer(node, f"runs {change} --status blocked --yes"))["changed"] == 1
+        await reach(node, waiting=1, **left)
+
+
+async def test_a_selection_names_the_hosts_that_it_could_not_search(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with new_node("memory:") as stopped:
+        silent = {"id": stopped.id, "address": stopped.address, "hosts": ["many.Invoice"]}
+    roster = Inquiry.roster
+
+    async def with_silent_member(inquiry: Inquiry) -> list[Any]:
+        return [*await roster(inquiry), silent]
+
+    assert (await command(node, "runs cancel --group acme --yes")).stdout == "0 runs match\n"
+    monkeypatch.setattr(Inquiry, "roster", with_silent_member)
+    assert f"No answer from {silent['id']}" in (await command(node, "runs cancel --group acme --yes")).stdout
+
+
 async def test_drop_takes_only_failed_runs_unless_told(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -279,6 +364,11 @@ async def test_drop_takes_only_failed_runs_unless_told(
     [
         "drop",
         "retry --error ''",
+        "drop --error ^",
+        "drop --error ' '",
+        "drop --error address --error ValueError",
+        "drop --until 30d --until 1d",
+        "cancel --group acme --group globex",
         "retry ID --group acme",
         "retry --status done",
         "cancel --status failed",
