@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -135,7 +135,7 @@ class _Batcher(Generic[T, R]):
         if not batch:
             return
         try:
-            self._answer(batch, list(await self._call(list(batch.values()))))
+            self._answer(batch, await self._call(list(batch.values())))
         except Exception as error:
             self._fail(batch, error)
         finally:
@@ -150,7 +150,12 @@ class _Batcher(Generic[T, R]):
                 batch[result] = item
         return batch
 
-    def _answer(self, batch: dict[asyncio.Future[R], T], values: list[R]) -> None:
+    def _answer(self, batch: dict[asyncio.Future[R], T], returned: Iterable[R] | None) -> None:
+        # With a matching length, callers would silently get a key, a character, or the result of another caller.
+        kind = type(returned).__name__
+        if returned is None or isinstance(returned, Mapping | set | frozenset | str):
+            raise TypeError(f"batched({self._name}) got a {kind}: return a list with one result for each item")
+        values = list(returned)
         if len(values) != len(batch):
             raise ValueError(
                 f"batched({self._name}) got {len(values)} results for {len(batch)} items: return one for each item"

@@ -90,6 +90,15 @@ async def test_a_wrong_number_of_results_fails_the_whole_batch(count: int) -> No
     assert all(f"{count} results for 2 items" in str(error) for error in errors)
 
 
+@pytest.mark.parametrize("returned", [{"labels": [0, 1], "scores": [0.5, 0.9]}, {1, 2}, "ab", None])
+async def test_results_that_are_not_listed_by_item_fail_the_batch(returned: Any) -> None:
+    async def predict(numbers: list[int]) -> Any:
+        return returned
+
+    errors = await asyncio.gather(*map(batched(predict), [1, 2]), return_exceptions=True)
+    assert all(isinstance(error, TypeError) and "return a list" in str(error) for error in errors)
+
+
 async def test_a_failed_batch_frees_its_memory_without_the_collector() -> None:
     tensors: list[weakref.ref[set[int]]] = []
 
