@@ -24,10 +24,11 @@ from ....actors.turn import current_turn
 from ...flow.slices import TASK, Job, run_to_end
 from ..messages.delivery import DeliveryAttempt
 from ..messages.envelope import Envelope
-from ..turns.streams import QUIET, warn_of_feeds
+from ..turns.streams import QUIET, is_feed, warn_of_feeds
 from .lingering import long_side_turn
 
 if TYPE_CHECKING:
+    from ....actors.ref import ActorRef
     from ..cell import Cell
     from ..host import Host
     from ..placement.hosted_classes import HostedClass
@@ -80,6 +81,8 @@ class NodeDrain:
         """The asks from outside any turn to each actor since then."""
         self._overfilled: set[tuple[HostedClass, Any]] = set()
         """The actors that take no further asks from outside any turn."""
+        self._began = math.inf
+        """The monotonic time at which the drain began."""
         self._queues_until = math.inf
         """The monotonic time at which `QUEUES_FOR` is over."""
         self._refills_until = math.inf
@@ -105,6 +108,7 @@ class NodeDrain:
         host = self._host
         began = monotonic()
         deadline = began + seconds
+        self._began = began
         self._queues_until = began + QUEUES_FOR
         self._refills_until = deadline - seconds / 2
         # `QUIET` is how long a silent feed may delay an actor that moves.
@@ -145,6 +149,7 @@ class NodeDrain:
         has_application_actors = any(
             actor_class.cells and not actor_class.traits.leaves_last for actor_class in host.classes.by_name.values()
         )
+        held_by_streams = self._held_by_pool_streams()
 
         def may_retire(cell: Cell) -> bool:
             nonlocal must_poll
@@ -152,7 +157,7 @@ class NodeDrain:
                 return False
             if host.classes.pins.is_mine((cell.actor_class.name, cell.key)):
                 return False  # it lingers, and is retired when its long work is done
-            if long_side_turn(cell) is not None:
+            if long_side_turn(cell) is not None or (held_by_streams and cell.me in held_by_streams):
                 must_poll = True
                 return False
             # The last turns may need their locks and topics. A pool must not wait, because it stops its children.
@@ -169,6 +174,24 @@ class NodeDrain:
 
         await run_to_end(host.retire_each(host.walk(), "leaving", may_retire))
         return must_poll
+
+    def _held_by_pool_streams(self) -> set[ActorRef]:
+        """Return the actors of pools that have a stream from before the drain, and their supervisors.
+
+        They must keep answering: a call with an idempotency key has no other actor, and nor has one to a pool of one. A
+        supervisor would retire its actors, and new callers need its roster. Later streams do not count, or a busy pool
+        would never move. Those finish while their actor retires.
+        """
+        held: set[ActorRef] = set()
+        if self.has_ended_feeds or not self._host.supervision.has_successors():
+            return held
+        streaming = {window.cell for windows in self._host.outflows.values() for window in windows.values()}
+        for cell in streaming:
+            pool = None if cell.spawn_state is None else cell.spawn_state.pool
+            earlier_calls = (turn.envelope for turn in cell.side_turns if turn.since <= self._began)
+            if pool is not None and any(call.message.streams and not is_feed(call) for call in earlier_calls):
+                held.update((cell.me, pool))
+        return held
 
     def _cancel_remaining(self) -> Job:
         """Retire the activations that have outlasted the drain, and cancel their turns."""

@@ -209,7 +209,11 @@ class SupervisorSide:
                 supervision.executor.execute(cell, children, children.close(is_final=not keeps_children))
                 await done
         finally:
-            del self._closing[children]
+            # The end of a drain cancels this wait, but the stops continue. Without their reason, they would end the
+            # remaining named children permanently, even those on other nodes.
+            is_cut_short_by_drain = done.cancelled() and reason == "leaving"
+            if not is_cut_short_by_drain:
+                del self._closing[children]
         if not keeps_children:
             cell.children = None
 
@@ -222,7 +226,7 @@ class SupervisorSide:
 
     def finish_closing(self, children: SupervisedChildren) -> None:
         """Let `close` return, because all of these children have stopped."""
-        closing = self._closing.get(children)  # absent if the node is stopping and `close` was cancelled
+        closing = self._closing.get(children)  # may be absent if `close` was cancelled
         if closing is not None and not closing.done.done():
             closing.done.set_result(None)
 

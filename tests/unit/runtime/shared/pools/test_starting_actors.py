@@ -20,6 +20,7 @@ from ringcast import (
     LeastBusy,
     LeastLoaded,
     Node,
+    NodeConfig,
     RoundRobin,
     WrongArguments,
     handler,
@@ -63,6 +64,12 @@ class SlowLoader(Actor, mailbox=4):
         yield name
         await asyncio.sleep(seconds)
         yield name
+
+    @handler(read_only=True)
+    async def ticks(self, count: int) -> AsyncIterator[int]:
+        for number in range(count):
+            yield number
+            await asyncio.sleep(1)
 
     async def crash(self) -> None:
         raise Fatal("out of memory")
@@ -230,6 +237,55 @@ async def test_a_rolling_restart_runs_every_request_once_and_promptly(seed: int)
         is_over = True
         count = await serving
         assert begun == dict.fromkeys(range(count), 1)
+
+
+@pytest.mark.parametrize("machine", [0, 1])  # one of them has the supervisor
+@pytest.mark.parametrize("options", [{"size": 1}, {"per_node": 1}], ids=str)
+@simulated
+async def test_a_pool_answers_while_its_streams_hold_a_leaving_node(options: dict[str, Any], machine: int) -> None:
+    async def read(pool: SlowLoader) -> int:
+        return len([number async for number in pool.ticks(4)])
+
+    async with cluster(2) as c:
+        web = await c.add(hosts=[])
+        new_caller = await c.add(hosts=[])
+        await c.settled()
+        pool = await web.pool(props(SlowLoader), name="models", **options)
+        streams = [asyncio.create_task(read(pool)) for _ in range(2)]
+        await asyncio.sleep(0.5)
+        began = c.now
+        leaving = asyncio.create_task(c.leave(machine))
+        await asyncio.sleep(0.5)
+
+        async with asyncio.timeout(2):
+            await pool.ask()
+            for key in "abcdef":
+                await using(pool, idempotency_key=key).ask()
+            same_pool = await new_caller.pool(props(SlowLoader), name="models", **options)
+            await same_pool.ask()
+
+        await leaving
+        assert c.now - began < 7
+        assert await asyncio.gather(*streams) == [4, 4]
+
+
+@pytest.mark.parametrize("machine", [0, 1])  # one of them has the supervisor
+@simulated
+async def test_streams_that_outlast_the_drain_do_not_end_the_actors_of_other_nodes(machine: int) -> None:
+    async def read(actor: SlowLoader) -> int:
+        return len([number async for number in actor.ticks(7)])
+
+    async with cluster(2, config=NodeConfig(drain_timeout=3)) as c:
+        staying = c.node(1 - machine)
+        pool = await staying.pool(props(SlowLoader), size=4, name="models", route=RoundRobin())
+        actors = [await pool.myself() for _ in range(4)]
+        places = [await actor.place() for actor in actors]
+        streams = asyncio.gather(*map(read, actors), return_exceptions=True)
+        await asyncio.sleep(0.5)
+        await c.leave(machine)
+        assert [outcome == 7 for outcome in await streams] == [node == staying.id for node, _ in places]
+        for actor in actors:
+            assert await actor.place() == (staying.id, None)
 
 
 @simulated
