@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
-from collections.abc import Hashable, Iterator
+from collections import Counter, OrderedDict
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
 LOAD_MAX = 128
 """The load at which a class's work is held. It is enough to fill the store's batches and to keep a pool busy."""
+
+HANDLER_SHARE = 1 / 4
+"""A handler that causes less than this fraction of `LOAD_MAX` is not held with the rest of its class."""
 
 EXTRA_LEAST = 16
 EXTRA_MAX = 1024
@@ -34,7 +37,7 @@ class LoadLimit:
     their steps, but not on the size of the backlog.
 
     Attributes:
-        load: The pieces of work that are waiting for the store or for a connection.
+        load: The pieces of work that are waiting for the store, for a connection or for the event loop.
     """
 
     def __init__(self) -> None:
@@ -44,6 +47,9 @@ class LoadLimit:
         self._left_in_round = LOAD_MAX
         self._load_without_progress = 0
         """The load, plus the work that has left it in this round."""
+        self._ahead = 0
+        self._previously_ahead = 0
+        """The work that has gone ahead in this round, and in the one before."""
         self._may_double = True
         self._load_at_review = 0
         self._has_had_room = False
@@ -60,6 +66,16 @@ class LoadLimit:
         else:
             self._has_had_room = True
         self._load_without_progress += 1
+
+    def admit_ahead(self) -> None:
+        """Count a piece of work that goes ahead without room.
+
+        A new flow of such work adds load, which must not hide the backlog's progress. A steady one finishes as fast as
+        it comes, which must not pass for that progress. So only the increase since the last round counts.
+        """
+        self._ahead += 1
+        if self._ahead > self._previously_ahead:
+            self._load_without_progress += 1
 
     def served(self, *, has_time_to_spare: bool) -> None:
         """Count a turn that has got a connection, and whether it could have waited much longer."""
@@ -88,11 +104,49 @@ class LoadLimit:
     def _begin_round(self) -> None:
         self._left_in_round = max(self.load + self._extra, LOAD_MAX)
         self._load_without_progress = self.load
+        self._previously_ahead = self._ahead
+        self._ahead = 0
         self._may_double = True
 
     def _begin_period(self) -> None:
         self._load_at_review = self.load
         self._has_had_room = False
+
+
+class HandlerLoads:
+    """How much of a class's load each handler causes.
+
+    A message may cause load under another name: an approval needs no connection, but the workflow that it wakes does.
+    If only the workflow counted, any number of approvals would go ahead. So the handler for which a held actor was
+    admitted remains a *cause* of that actor's load, until the actor has had none for a while.
+    """
+
+    def __init__(self) -> None:
+        self._loads: Counter[str | None] = Counter()
+        self._causes: dict[Hashable, str] = {}
+        self._older_causes: dict[Hashable, str] = {}
+
+    def room(self, handler: str) -> int:
+        """Return how much of a handler's work may go ahead. It is negative by the load that is too much for that."""
+        return math.ceil(HANDLER_SHARE * LOAD_MAX) - self._loads[handler]
+
+    def add(self, handlers: Iterable[str | None], amount: int) -> None:
+        """Change the load of some handlers. None stands for an unknown one."""
+        for handler in handlers:
+            self._loads[handler] += amount
+
+    def note_cause(self, key: Hashable, handler: str) -> None:
+        """Have the coming load of the actor with this key count towards a handler."""
+        self._causes[key] = handler
+
+    def cause_of(self, key: Hashable) -> str | None:
+        """Return the handler that was recently noted for an actor, if any."""
+        return self._causes.get(key) or self._older_causes.get(key)
+
+    def forget_old_causes(self) -> None:
+        """Forget the causes that were noted before the previous call."""
+        self._older_causes = self._causes
+        self._causes = {}
 
 
 class ConnectWindow:
@@ -141,6 +195,14 @@ class FairQueue(Generic[T]):
             del self._groups[group][item]
             if not self._groups[group]:
                 del self._groups[group]
+
+    def first_of(self, group: Hashable) -> T | None:
+        """Return the oldest item of a group, or None if it has none."""
+        return next(iter(self._groups.get(group, ())), None)
+
+    def size_of(self, group: Hashable) -> int:
+        """Return the number of a group's items."""
+        return len(self._groups.get(group, ()))
 
     def pop(self) -> T:
         """Remove and return the next item. The queue must not be empty."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 
 import pytest
 
 from benchmarks.overload.goodput import Desk, Trial, Workload, compute
 from ringcast import CallTimeout, Node, using
+from ringcast.runtime.activation.overload.controller import OverloadController
 from ringcast.runtime.activation.overload.demand import LoopDemand
 from ringcast.testing import cluster, run, simulated
 
@@ -97,6 +99,22 @@ def test_other_work_in_each_iteration_causes_no_rejections(workload: Workload, l
     assert run(trial.measure) == (1, 1)
 
 
+@simulated
+async def test_handlers_that_wait_for_most_of_their_timeout_are_not_paced() -> None:
+    async def call(node: Node, key: int) -> float:
+        await asyncio.sleep(key / 45)
+        began = time.monotonic()
+        await using(node.ref(Desk, key), timeout=5).serve(3, 0.3 if key in (0, 100) else 0.019)
+        return time.monotonic() - began
+
+    async def make_calls(node: Node) -> None:
+        assert max(await asyncio.gather(*(call(node, key) for key in range(500)))) < 4.5
+        assert not (await node._instance.reports.report()).get("overload")
+
+    async with cluster(1) as c:
+        await c.node(0).run(make_calls)
+
+
 def test_unused_time_absorbs_a_bunch_of_calls_but_not_a_lasting_excess() -> None:
     demand = LoopDemand(now=0)
     demand.add(1.8, now=100, turn_share=1)
@@ -107,9 +125,10 @@ def test_unused_time_absorbs_a_bunch_of_calls_but_not_a_lasting_excess() -> None
 
 @pytest.mark.parametrize(("turn_share", "is_still_paced"), [(1, False), (0.5, True)])
 def test_pacing_ends_soon_after_a_flood_of_any_size(turn_share: float, is_still_paced: bool) -> None:
-    demand = LoopDemand(now=0)
-    demand.add(1000, now=0, turn_share=1)
-    demand.add(0, now=1.5, turn_share=turn_share)
-    assert demand.is_excessive
-    demand.queue_emptied()
-    assert demand.is_excessive == is_still_paced
+    controller = OverloadController(on_change=lambda: None)
+    controller.on_slow_loop(now=0, since=0)
+    controller.on_work(1000, now=0, turn_share=1)
+    controller.on_work(0, now=1.5, turn_share=turn_share)
+    assert controller.is_pacing
+    controller.on_empty_queue(now=1.5)
+    assert controller.is_pacing == is_still_paced

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from ringcast.runtime.activation.overload.rounds import LONG_ROUND, PAUSE_ITERATIONS, ROUND, WAKE_LEAST, RoundPacing
+from ringcast.runtime.activation.overload.rounds import (
+    LONG_ROUND_SECONDS,
+    PAUSE_ITERATIONS,
+    ROUND_SECONDS,
+    WOKEN_ACTORS_MIN,
+    RoundPacing,
+)
 
 
 class Loop:
@@ -55,7 +61,7 @@ def test_a_round_stays_short_when_quick_turns_are_followed_by_slow_ones() -> Non
         loop.cycle(1e-5)
     assert loop.actors > 1000
     loop.cycle(0.1)
-    assert (loop.actors, loop.pause, loop.pacing.actors_to_wake) == (1, PAUSE_ITERATIONS, WAKE_LEAST)
+    assert (loop.actors, loop.pause, loop.pacing.actors_to_wake) == (1, PAUSE_ITERATIONS, WOKEN_ACTORS_MIN)
 
 
 def test_work_after_an_await_is_paid_for_once_and_is_no_other_work() -> None:
@@ -66,7 +72,7 @@ def test_work_after_an_await_is_paid_for_once_and_is_no_other_work() -> None:
     loop.now += 0.01
     loop.pacing.spent_after_await(0.024, loop.now)  # of which 0.014 were during the wait
     loop.cycle(0.0, after_await=0.006)
-    assert loop.length == ROUND
+    assert loop.length == ROUND_SECONDS
     assert loop.wait == pytest.approx(0.014)
 
 
@@ -84,11 +90,11 @@ def test_neither_one_stall_nor_an_idle_time_makes_a_long_round() -> None:
     loop = Loop()
     loop.now += 2
     loop.cycle(0.005)
-    assert (loop.length, loop.pacing.full_rounds) == (LONG_ROUND, 1)
+    assert (loop.length, loop.pacing.full_rounds) == (LONG_ROUND_SECONDS, 1)
     loop.now += 100
     loop.pacing.resume(loop.now)
     loop.cycle(0.005)
-    assert (loop.length, loop.pacing.full_rounds) == (ROUND, 1)
+    assert (loop.length, loop.pacing.full_rounds) == (ROUND_SECONDS, 1)
 
 
 def test_other_work_that_grows_with_the_rounds_does_not_lengthen_them_for_ever() -> None:
@@ -97,3 +103,20 @@ def test_other_work_that_grows_with_the_rounds_does_not_lengthen_them_for_ever()
         loop.cycle(0.005, other_work=2 * loop.length)
     assert loop.length == pytest.approx(0.2)
     assert loop.pacing.turn_share < 0.3
+
+
+@pytest.mark.parametrize(("other_work", "length"), [(0.0, ROUND_SECONDS), (0.005, 0.15)])
+def test_a_round_hurries_only_if_other_work_recurs_in_each_iteration(other_work: float, length: float) -> None:
+    loop = Loop()
+    loop.cycle(0.005, other_work)
+    loop.pacing.begin_round(loop.now, timeout=30, is_hurried=True)
+    assert loop.pacing.seconds_left(loop.now) == pytest.approx(length)
+
+
+def test_rounds_that_catch_up_do_not_all_start_together() -> None:
+    loop = Loop()
+    loop.cycle(0.0, after_await=0.02)
+    loop.now += 0.08
+    loop.pacing.spent_after_await(0.08, loop.now)
+    loop.cycle(0.0, after_await=0.02)
+    assert loop.wait == pytest.approx(0.005)
