@@ -285,7 +285,8 @@ class Codec(Decoder):
         Raises:
             CodecError: As `pack` does.
         """
-        if not has_large_buffer(frame if values is None else values):
+        # `pack_nested` comes here only after it has found a large buffer.
+        if not self._is_nested and not has_large_buffer(frame if values is None else values):
             self._stops_at_large = True
             try:
                 return self.pack(frame), []
@@ -296,7 +297,9 @@ class Codec(Decoder):
         apart: list[memoryview] = []
         self._out_of_band = apart
         try:
-            return self._pack_plain(self._plain(frame)), apart
+            # `_plain` is slow for many small containers. Arrays are set aside without it.
+            has_only_arrays = self._is_nested and not has_view(frame)
+            return self._pack_plain(frame if has_only_arrays else self._plain(frame)), apart
         except Exception:
             apart.clear()
             return self._pack_or_explain(frame), apart
