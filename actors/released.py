@@ -18,6 +18,7 @@ CURRENT_NAMES = {
     "ringcast.runtime.node:Node": "ringcast.runtime.node.node:Node",
     "ringcast.runtime.register:HasEnded": "ringcast.runtime.registry.registry:HasEnded",
     "ringcast.runtime.supervision:TooManyRestarts": "ringcast.runtime.supervision.errors:TooManyRestarts",
+    "ringcast.runtime.tasks.options:TaskKeywords": "ringcast.actors.task_access:TaskKeywords",
     **{f"ringcast.runtime.stores.port:{name}": f"ringcast.runtime.stores:{name}" for name in _STORE_CLASSES},
 }
 """Where each class that has moved is today, by its released name. `ringcast` itself has few until they are used."""
