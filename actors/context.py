@@ -582,7 +582,7 @@ class Context(LockAccess, TopicAccess, QueueAccess, DictAccess, IndexAccess, Gen
 
         Example:
             ```python
-            self.driver = await self.context.isolate(Driver, "/dev/video0", call_timeout=5)
+            self.driver = await self.context.isolate(Driver, "camera-0", call_timeout=5)
             image = await self.driver.call(Driver.read, exposure=10)
             ```
         """
