@@ -85,7 +85,7 @@ class RunChange:
         self._inquiry = patient_inquiry(options)
         self._search = RunSearch(self._inquiry)
         self._action = action
-        self._selector = selector
+        self._run_selector = selector
         self._details = details
         self._progress = ProgressLine()
         self._outcomes = Counter[str]()
@@ -121,7 +121,7 @@ class RunChange:
 
     async def _select(self, matches: _Matches, wanted: str | None) -> None:
         for name, member in (await self._search.hosts(wanted)).items():
-            async for page in self._search.selected(name, member, self._selector):
+            async for page in self._search.selected(name, member, self._run_selector):
                 chosen = [one for one in page if not self._is_repeated_by_parent(one)]
                 self._children_left_out += len(page) - len(chosen)
                 matches.add(chosen)
@@ -130,7 +130,7 @@ class RunChange:
     async def _select_one(self, matches: _Matches, wanted: str | None, id: str) -> None:
         found = await self._search.with_id(id, wanted)
         status = found["status"]
-        if status not in self._selector.statuses:
+        if status not in self._run_selector.statuses:
             raise RefusedError(f"run {id!r:.100} is {status}; to {self._action} it anyway, add --status {status}")
         matches.add([found | {"ancestors": []}])
 
@@ -198,7 +198,12 @@ class RunChange:
             half = len(runs) // 2
             return await self._send(member, runs[:half]) + await self._send(member, runs[half:])
 
-        request = {"class": runs[0]["class"], "action": self._action, "select": self._selector._asdict(), "runs": names}
+        request = {
+            "class": runs[0]["class"],
+            "action": self._action,
+            "select": self._run_selector._asdict(),
+            "runs": names,
+        }
         try:
             answer = await request_to_end(self._inquiry, member, "change runs", request | self._details)
         except NoAnswerError as error:

@@ -60,7 +60,7 @@ class BulkChange(OperatorRequests):
     ) -> None:
         super().__init__(host, store, node, actor_class)
         self._action: Literal["retry", "cancel", "drop"] = request["action"]
-        self._selector = RunSelector(**request["select"])
+        self._run_selector = RunSelector(**request["select"])
         self._from_step: str | None = request.get("from")
         self._cancellation = Cancellation(children=bool(request.get("children")), force=bool(request.get("force")))
 
@@ -124,11 +124,11 @@ class BulkChange(OperatorRequests):
         # The index lists it as blocked, and the replay that this request has started has not got that far yet.
         if (
             isinstance(run, WorkflowRun)
-            and "blocked" in self._selector.statuses
+            and "blocked" in self._run_selector.statuses
             and status_for_handle(run) == "blocked"
         ):
             status = "blocked"
-        return self._selector.matches_state(status, run.header.error, has_ended=isinstance(run, ArchivedRun))
+        return self._run_selector.matches_state(status, run.header.error, has_ended=isinstance(run, ArchivedRun))
 
     async def _cancel_ahead_of_mailbox(self, key: Any, id: str) -> bool:
         """Cancel a run without waiting behind its actor's messages, if there are any. Return whether that was saved."""

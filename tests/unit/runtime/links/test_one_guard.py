@@ -128,6 +128,7 @@ METHODS = {
     **each("spawn supervise stop", MEMBERS),
     **each("submit map put executor tasks", TASKS),
     "send": DATABASE_ROLE,
+    **each("enqueue job_handle", "the start and the handle of a run: see jobs/test_callers.py"),
 }
 HANDLER_OPTIONS = {"background": "background", "resumable": "run"} | each(
     "timeout read_only reentrant cancellable expose shares_commit overlap keep strict concurrency", "ask"
@@ -137,6 +138,7 @@ COMMANDS = {"show": "read", "find": "find", "export": "keys", "erase": "erase"} 
     "delete unsent retry drop", OPERATORS
 )
 RUN_COMMANDS = each("list show", "runs") | each("cancel retry approve deny", OPERATORS)
+RUN_COMMANDS |= each("drop pause resume", "for operators: see test_cli_control.py and cli/test_many_runs.py")
 RPC_METHODS = {
     "query_for": "find",
     "query": "it names no caller: see durable/test_queries_of_clients.py",
