@@ -53,7 +53,11 @@ async def test_nested_buffers_arrive_writable_and_later_changes_do_not_reach_the
             for block in blocks:
                 for is_told in (True, False):
                     block[-1] = 0
-                    sent = await tell(store.put, wrap(block)) if is_told else submit(store.put, wrap(block))
+                    sent = None
+                    if is_told:
+                        await tell(store.put, wrap(block))
+                    else:
+                        sent = submit(store.put, wrap(block))
                     block[-1] = 7
                     if sent is not None:
                         await sent

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 import pytest
@@ -35,7 +35,7 @@ class Sensor(Actor, name="rules.Sensor"):
         return monotonic() - began
 
 
-def play(program: Callable[[Node], Awaitable[None]]) -> None:
+def play(program: Callable[[Node], Coroutine[Any, Any, None]]) -> None:
     async def main() -> None:
         async with cluster(1) as c:
             await c.node(0).run(program)
