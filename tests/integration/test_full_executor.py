@@ -50,7 +50,7 @@ def run_starved(request: pytest.FixtureRequest) -> Iterator[Run]:
 
 def test_names_a_data_dir_checkpoints_and_sqlite(run_starved: Run, tmp_path: Path) -> None:
     access: dict[str, Any] = {"cluster": new_cluster(), "secret": os.urandom(32)}
-    common = access | {"store": f"sqlite:///{tmp_path}/store.db", "split_brain": "store"}
+    common: dict[str, Any] = access | {"store": f"sqlite:///{tmp_path}/store.db", "split_brain": "store"}
 
     async def scenario() -> None:
         port = free_port()
@@ -116,7 +116,11 @@ def test_the_certificate_of_redis_is_checked_against_its_name(run_starved: Run, 
 def test_each_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
     def connect(*ports: int) -> socket.socket:
         answers = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port)) for port in ports]
-        monkeypatch.setattr(socket, "getaddrinfo", lambda *args, **options: answers)
+
+        def resolve(*args: object, **options: object) -> object:
+            return answers
+
+        monkeypatch.setattr(socket, "getaddrinfo", resolve)
         return asyncio.run(host_names.connect_socket("localhost", 0))
 
     closed = free_port()

@@ -44,6 +44,10 @@ def _ignore_other_clocks(clock: CheckpointClock, time_us: int, uptime_us: int) -
     return time_us
 
 
+def _founded_in_1970(generation: str) -> int:
+    return 0
+
+
 async def _restore_nothing(*args: Any, **options: Any) -> None:
     pass
 
@@ -103,7 +107,7 @@ def test_a_machine_that_starts_alone_overwrites_nothing_that_it_has_missed(seed:
         (LoneStart, "note_read", _do_nothing),
         (LoneStart, "load", _restore_nothing),
         (CheckpointReplica, "require_shared", _do_nothing),
-        (service, "founded_at", lambda generation: 0),
+        (service, "founded_at", _founded_in_1970),
     ],
 )
 def test_a_bug_that_is_planted_in_a_lone_start_is_found(

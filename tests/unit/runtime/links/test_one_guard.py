@@ -137,8 +137,11 @@ HANDLER_OPTIONS["from_sql"] = DATABASE_ROLE
 COMMANDS = {"show": "read", "find": "find", "export": "keys", "erase": "erase"} | each(
     "delete unsent retry drop", OPERATORS
 )
-RUN_COMMANDS = each("list show", "runs") | each("cancel retry approve deny", OPERATORS)
-RUN_COMMANDS |= each("drop pause resume", "for operators: see test_cli_control.py and cli/test_many_runs.py")
+RUN_COMMANDS = {
+    **each("list show", "runs"),
+    **each("cancel retry approve deny", OPERATORS),
+    **each("drop pause resume", "for operators: see test_cli_control.py and cli/test_many_runs.py"),
+}
 RPC_METHODS = {
     "query_for": "find",
     "query": "it names no caller: see durable/test_queries_of_clients.py",
