@@ -89,7 +89,7 @@ class _Batcher(Generic[T, R]):
         self._tasks: set[asyncio.Task[None]] = set()
         """A task for each batch. It takes its items when it begins, so calls of one loop iteration share a batch."""
         self._begun: set[asyncio.Task[Any] | None] = set()
-        """Those tasks that have taken their items."""
+        """The tasks whose batches have begun."""
 
     async def submit(self, item: T) -> R:
         room_in_batches = (self._concurrency - len(self._begun)) * self._size

@@ -154,7 +154,7 @@ class CheckReport:
 
     @property
     def warnings(self) -> list[ProblemGroup]:
-        """What is probably wrong, in the same order. A strict check has none."""
+        """The likely problems, ordered like the findings. A strict check has none."""
         return [group for group in self._reported.in_order() if group.kind is ProblemKind.WARNING]
 
     @property

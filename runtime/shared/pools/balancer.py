@@ -63,6 +63,7 @@ class Balancer:
         self._is_on_leaving_node = is_on_leaving_node
         self._changed = asyncio.Event()
         self.waiting: deque[_Place] = deque()
+        self._waiting_for_start = 0
         self._line: Line | None = None
         self.fetching = asyncio.Lock()
         self._least = 1
@@ -143,13 +144,18 @@ class Balancer:
 
     @property
     def needs_more_actors(self) -> bool:
-        """Whether calls wait, and no actor is about to take them. One whose start has failed may never do so."""
-        return bool(self.waiting) and None not in self.starting.values()
+        """Whether more calls wait than actors are about to take one. An actor whose start has failed may never."""
+        loading = sum(failure is None for failure in self.starting.values())
+        return len(self.waiting) + self._waiting_for_start > loading
 
     async def wait_for_start(self, deadline: float, *, or_failure: bool) -> None:
         """Wait until an actor has started. With `or_failure`, return also when all have failed to."""
-        while not self._candidates and not (or_failure and self.have_all_failed):
-            await self._changed.wait()
+        self._waiting_for_start += 1
+        try:
+            while not self._candidates and not (or_failure and self.have_all_failed):
+                await self._changed.wait()
+        finally:
+            self._waiting_for_start -= 1
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(STRAGGLER_WAIT, (deadline - monotonic()) / 2)):
                 while None in self.starting.values():

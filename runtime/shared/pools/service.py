@@ -28,6 +28,10 @@ class NumberedCall(Protocol):
     def number(self) -> int: ...
 
 
+LOAD_WHILE_STARTING = -1
+"""The load of an actor that callers skip because it is starting. For release 0.6 it is neither idle nor crowded."""
+
+
 class Pools(SharedObjectService):
     """A node's part in the pools of its cluster.
 
@@ -99,8 +103,8 @@ class Pools(SharedObjectService):
 
     def _load_of(self, cell: Cell) -> int:
         start = self.starting.get(cell)
-        if start is not None and start.failure is None:
-            return 1  # neither idle nor crowded, so an elastic pool does not grow for the calls that wait here
+        if start is not None and start.failure is None and not cell.queue:
+            return LOAD_WHILE_STARTING
         return (cell.task is not None) + len(cell.side or ()) + len(cell.queue or ())
 
 

@@ -25,7 +25,7 @@ from ..shared import Shared, shared_of
 from .caller import PoolCaller, pool_ref
 from .per_node import PerNodeActors
 from .placing import knows_per_node, matching_nodes, on_one_of
-from .service import Pools
+from .service import LOAD_WHILE_STARTING, Pools
 
 SIZE_MAX = 100_000
 """The most actors with which a pool can start. An elastic pool's upper bound costs nothing, and may be any number."""
@@ -136,7 +136,9 @@ class PoolSupervisor(Actor, name=POOL, supervision=OneForOne(max_restarts=10_000
             self.context.log.debug("a pool keeps its size for now", error=repr(error))
 
     async def _adjust(self, do_calls_wait: bool, loads: dict[ActorRef, int]) -> None:
-        lowest = min(loads.get(self._actors[number], 1) for number in range(self._size))
+        all_loads = [loads.get(self._actors[number], 1) for number in range(self._size)]
+        # A starting actor gets no calls, so its empty mailbox must not keep a crowded pool from growing.
+        lowest = min((load for load in all_loads if load != LOAD_WHILE_STARTING), default=1)
         self._crowded = self._crowded + 1 if do_calls_wait or lowest > 1 else 0
         self._spare = self._spare + 1 if not do_calls_wait and lowest == 0 else 0
         # The members have had the roster without these since the survey before, so nothing is on its way to them.

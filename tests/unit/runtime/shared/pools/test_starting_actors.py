@@ -179,14 +179,22 @@ async def test_a_wrong_call_and_a_stopped_pool_fail_at_once(node: Node) -> None:
     assert now() - began < 0.5
 
 
-@on_one_node
-async def test_an_elastic_pool_does_not_grow_while_an_actor_loads(node: Node) -> None:
-    pool = await node.pool(props(SlowLoader, 5), size=(1, 8))
-    calls = asyncio.gather(*(pool.ask() for _ in range(160)))
-    for actors in (1, 2):
+@pytest.mark.parametrize("route", [LeastBusy(), RoundRobin()])
+@simulated
+async def test_an_elastic_pool_grows_for_a_burst_while_its_actors_load(route: Any) -> None:
+    async with cluster(1) as c:
+        pool = await c.node(0).pool(props(SlowLoader, 5), size=(1, 8), route=route)
+        calls = asyncio.gather(*(pool.ask() for _ in range(20)))
         await asyncio.sleep(4.9)
-        assert node.stats()["actors"] == actors + 1  # with the supervisor
-    await calls
+        assert c.node(0).stats()["actors"] == 5 + 1  # with the supervisor
+        await calls
+
+
+@on_one_node
+async def test_an_elastic_pool_does_not_grow_for_one_call_that_waits_for_a_start(node: Node) -> None:
+    pool = await node.pool(props(SlowLoader, 5), size=(1, 8))
+    await pool.ask()
+    assert node.stats()["actors"] == 1 + 1  # with the supervisor
 
 
 @simulated
