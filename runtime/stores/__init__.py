@@ -1,6 +1,6 @@
 """Storage for durable state: the `Store` protocol and its memory, SQLite, PostgreSQL and Redis implementations.
 
-* The protocol: `interfaces` (start here). `transactions`, `registers` and `sql_views` have optional parts of it.
+* The protocol: `interfaces` (start here). `transactions`, `registers`, `item_ranges` and `sql_views` are optional.
 * The stores: `sqlite`, `postgresql`, `redis`, and `memory` with `memory_enqueued` and `sorted_items`.
 * Opening one: `address` creates a store from its address, which `url` parses.
 * Using one: `commit` retries a write until its outcome is known, and `versions` notices changed rows.

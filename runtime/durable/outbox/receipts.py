@@ -33,10 +33,15 @@ def is_receipt(key: str) -> bool:
     return _RECEIPT_KEY.fullmatch(key) is not None
 
 
+def may_have_receipts(row: str) -> bool:
+    """Return whether messages can be sent to a row's actor."""
+    # Users choose the keys of a shared dict's items, which may look like receipts.
+    return not row.startswith(OWN_ROWS) or row.startswith(_OWN_TARGETS)
+
+
 async def receipts_of(store: RemovingStore, row: str) -> AsyncIterator[Receipt]:
     """Yield the receipts that are stored in a row."""
-    # Other built-in actors have none. Users choose the keys of a shared dict's items, which may look like receipts.
-    if row.startswith(OWN_ROWS) and not row.startswith(_OWN_TARGETS):
+    if not may_have_receipts(row):
         return
     async for page in scan.items(store, row, RECEIPT):
         for key, value in page:

@@ -15,6 +15,7 @@ from ringcast.errors import NOT_SENT, StoreError
 
 from ...durable.indexes.stamps import is_repair
 from ...stores import Claim, Claimed, Entry, Head, MemoryStore, Outcome, Row, Told, Write, Written
+from ...stores.item_ranges import ItemRange, RangeItems
 from ...stores.registers import RowRegister
 from ...stores.transactions import OpenTransaction, RowVersion
 from ..world import World
@@ -138,6 +139,11 @@ class SimulatedStore(MemoryStore):
         """See `ItemStore`."""
         await self._reach()
         return await super().find_items(id, keys)
+
+    async def small_ranges(self, ranges: Sequence[ItemRange]) -> list[RangeItems]:
+        """See `RangeStore`."""
+        await self._reach()
+        return await super().small_ranges(ranges)
 
     async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
         """See `IndexStore`."""

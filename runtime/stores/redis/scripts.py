@@ -19,6 +19,8 @@ References:
 
 from __future__ import annotations
 
+from ..interfaces import AFTER_ARCHIVE, ARCHIVE
+from ..item_ranges import RANGE_BYTES_MAX, RANGE_ITEMS_MAX
 from ..patched_payloads import PatchedPayload
 
 __all__ = [
@@ -48,6 +50,7 @@ __all__ = [
     "REPLIES",
     "REPLY",
     "ROWS_OF_ENTRIES",
+    "SMALL_RANGES",
     "STATE",
     "SWAP",
     "UNDONE",
@@ -232,12 +235,14 @@ end
 LEFTOVERS = f"""{_SAME}
 local found = {{}}
 for at = 2, #KEYS, 2 do
-  if redis.call('HEXISTS', KEYS[at], 'payload') == 0
+  local is_empty = redis.call('HEXISTS', KEYS[at], 'payload') == 0
+    and not redis.call('ZRANGE', KEYS[at + 1], '[{ARCHIVE}', '({AFTER_ARCHIVE}', 'BYLEX', 'LIMIT', 0, 1)[1]
+  if is_empty
     or redis.call('ZRANGE', KEYS[at + 1], ARGV[3], '+', 'BYLEX', 'LIMIT', 0, 1)[1] then found[#found + 1] = KEYS[at] end
 end
 return found
 """
-"""Return the rows without payload or with late items. `KEYS`: id, each row and its item keys. `ARGV`: …, the bound."""
+"""Return the rows that are empty or have receipts. `KEYS`: id, each row and its item keys. `ARGV`: …, the bound."""
 
 READ_ROWS = f"""{_SAME}
 local found = {{}}
@@ -310,6 +315,26 @@ for at = 3, #ARGV do found[at - 2] = redis.call('HMGET', KEYS[2], ARGV[at])[1] e
 return found
 """
 """Read items by key. `KEYS`: id, items. `ARGV`: store id, highest count seen, and the keys."""
+
+SMALL_RANGES = f"""{_SAME}
+local function read(items, item_keys, low, high)
+  local keys = redis.call('ZRANGE', item_keys, low, high, 'BYLEX', 'LIMIT', 0, {RANGE_ITEMS_MAX + 1})
+  if #keys > {RANGE_ITEMS_MAX} then return false end
+  local range, size = {{}}, 0
+  for at, key in ipairs(keys) do
+    local length = redis.pcall('HSTRLEN', items, key)  -- an ACL may forbid it, and cleanup must work all the same
+    if type(length) ~= 'number' then return false end
+    size = size + length
+    if size > {RANGE_BYTES_MAX} then return false end
+    range[at] = {{key, redis.call('HMGET', items, key)[1]}}
+  end
+  return range
+end
+local found = {{}}
+for at = 2, #KEYS, 2 do found[at / 2] = read(KEYS[at], KEYS[at + 1], ARGV[at + 1], ARGV[at + 2]) end
+return found
+"""
+"""Read ranges of items. `KEYS`: id, each row's items and item keys. `ARGV`: store id, count, each range's bounds."""
 
 WITH_STATE = f"""{_SAME}
 local found = {{}}

@@ -59,6 +59,7 @@ from ..interfaces import (
     require_finished,
     rolled_back_error,
 )
+from ..item_ranges import ItemRange, RangeItems
 from ..patched_payloads import PATCH_FROM_BYTES
 from ..versions import RowVersions
 from . import scripts
@@ -335,6 +336,13 @@ class RedisStore:
         """See `ItemStore`."""
         values = await self._repeatable(*self._script(scripts.FIND_ITEMS, scripts.ID, scripts.ITEMS + id), *keys)
         return {key: value for key, value in zip(keys, values, strict=True) if value is not None}
+
+    async def small_ranges(self, ranges: Sequence[ItemRange]) -> list[RangeItems]:
+        """See `RangeStore`."""
+        keys = (prefix + one.row for one in ranges for prefix in (scripts.ITEMS, scripts.ITEM_KEYS))
+        bounds = (bound for one in ranges for bound in (f"[{one.low}", f"({one.high}"))
+        found = await self._repeatable(*self._script(scripts.SMALL_RANGES, scripts.ID, *keys), *bounds)
+        return [None if items is None else [(key.decode(), value) for key, value in items] for items in found]
 
     async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
         """See `IndexStore`."""

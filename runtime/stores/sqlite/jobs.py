@@ -14,6 +14,8 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, cast
 
 from ..interfaces import (
+    AFTER_ARCHIVE,
+    ARCHIVE,
     COMMITTED,
     FENCED,
     FLOOR,
@@ -30,6 +32,7 @@ from ..interfaces import (
     Written,
     item_changes,
 )
+from ..item_ranges import RANGE_BYTES_MAX, RANGE_ITEMS_MAX, ItemRange, RangeItems
 from .mark import PADDING_TABLE
 
 if TYPE_CHECKING:
@@ -56,6 +59,7 @@ __all__ = [
     "remove_items",
     "remove_rows",
     "reply",
+    "small_ranges",
     "store_id",
     "write_row",
     "writing",
@@ -103,7 +107,8 @@ _REMOVABLE = """SELECT s.id, s.ver, s.lineage, s.view
 _RAISE_FLOOR = f"""INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner) VALUES ('{FLOOR}', ?, ?, ?, '')
     ON CONFLICT (id) DO UPDATE SET ver = max(s.ver, excluded.ver), lineage = excluded.lineage,
     view = CASE WHEN s.lineage = excluded.lineage THEN max(s.view, excluded.view) ELSE excluded.view END"""
-_LEFTOVERS = f"""SELECT id, typeof(payload) = 'null' OR EXISTS (
+_LEFTOVERS = f"""SELECT id, (typeof(payload) = 'null' AND NOT EXISTS (
+    SELECT 1 FROM ringcast_item WHERE id = s.id AND key >= '{ARCHIVE}' AND key < '{AFTER_ARCHIVE}')) OR EXISTS (
     SELECT 1 FROM ringcast_item WHERE id = s.id AND key > '{RECEIPT}') FROM ringcast_state AS s
     WHERE id > ? ORDER BY id LIMIT ?"""
 _CLAIM = """INSERT INTO ringcast_state AS s (id, ver, lineage, view, owner) VALUES {}
@@ -124,6 +129,12 @@ _PRUNE = """DELETE FROM ringcast_reply WHERE (id, key) IN (
 _READ_ROWS = """SELECT s.id, s.ver, s.owner, s.op_id, s.schema, s.payload, s.due, i.value
     FROM (VALUES {}) AS asked CROSS JOIN ringcast_state AS s ON s.id = asked.column1
     LEFT JOIN ringcast_item AS i ON i.id = s.id AND i.key = asked.column2"""
+_IS_IN_RANGE = "id = asked.column2 AND key >= asked.column3 AND key < asked.column4"
+_SMALL_RANGES = f"""SELECT asked.column1 FROM (VALUES {{}}) AS asked WHERE (
+    SELECT count(*) <= {RANGE_ITEMS_MAX} AND total(size) <= {RANGE_BYTES_MAX}
+    FROM (SELECT length(value) AS size FROM ringcast_item WHERE {_IS_IN_RANGE} LIMIT {RANGE_ITEMS_MAX + 1}))"""
+_ITEMS_IN_RANGES = f"""SELECT asked.column1, key, value
+    FROM (VALUES {{}}) AS asked CROSS JOIN ringcast_item ON {_IS_IN_RANGE}"""
 _HEADS = """SELECT id, ver, owner, op_id, coalesce(length(payload), 0) FROM ringcast_state WHERE id >= ? AND id < ?
     ORDER BY id LIMIT ?"""
 _OF_ENTRIES = """FROM ringcast_item AS i CROSS JOIN ringcast_state AS s ON s.id = CAST(i.value AS TEXT)
@@ -224,6 +235,19 @@ def find_items(id: str, keys: Sequence[str], connection: sqlite3.Connection) -> 
         statement = f"SELECT key, value FROM ringcast_item WHERE id = ? AND key IN ({','.join('?' * len(part))})"
         found.update(connection.execute(statement, (id, *part)))
     return found
+
+
+def small_ranges(ranges: Sequence[ItemRange], connection: sqlite3.Connection) -> list[RangeItems]:
+    """Find out which ranges are small, and then read those. One that grows in between is still read whole."""
+    numbered = [(place, *one) for place, one in enumerate(ranges)]
+    small: dict[int, list[tuple[str, bytes]]] = {}
+    for cursor in _in_bulk(connection, _SMALL_RANGES, "(?,?,?,?)", numbered):
+        for (place,) in cursor:
+            small[place] = []
+    for cursor in _in_bulk(connection, _ITEMS_IN_RANGES, "(?,?,?,?)", [numbered[place] for place in small]):
+        for place, key, value in cursor:
+            small[place].append((key, value))
+    return [sorted(small[place]) if place in small else None for place in range(len(ranges))]
 
 
 def ids(first: str, limit: int, connection: sqlite3.Connection) -> list[tuple[str, bool]]:

@@ -28,6 +28,7 @@ from ringcast._timing.cancellation import complete_future
 from ringcast.errors import NOT_SENT, StoreError
 
 from ..interfaces import Claim, Claimed, Entry, Head, Row, Told, Write, Written, require_finished
+from ..item_ranges import ItemRange, RangeItems
 from .file import CHECKPOINT, SQLiteFile
 from .jobs import (
     PRUNE_SLICE,
@@ -49,6 +50,7 @@ from .jobs import (
     remove_items,
     remove_rows,
     reply,
+    small_ranges,
     store_id,
     writing,
 )
@@ -160,6 +162,10 @@ class SQLiteStore:
     async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
         """See `ItemStore`."""
         return await self._do(partial(find_items, id, keys))
+
+    async def small_ranges(self, ranges: Sequence[ItemRange]) -> list[RangeItems]:
+        """See `RangeStore`."""
+        return await self._do(partial(small_ranges, ranges))
 
     async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
         """See `IndexStore`."""

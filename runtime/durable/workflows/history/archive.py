@@ -9,7 +9,7 @@ items without activating the actor.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import ConfigError
@@ -150,10 +150,49 @@ async def _remove_in_pages(store: RemovingStore, removals: list[Removal]) -> Non
         await store.remove_items(removals[start : start + PAGE])
 
 
+class ArchiveRemoval:
+    """Collects the items and index entries of archived runs of one class, and removes them with a few requests.
+
+    It needs no claim, and leaves the versions of the rows alone. The actors may be active on any node meanwhile: a new
+    run has another unique id, and each item is removed only if it still has the value that was read.
+    """
+
+    def __init__(self, index: str) -> None:
+        """`index` is the id of the index that lists the runs of the class."""
+        self._index = index
+        self._first: list[Removal] = []
+        self._last: list[Removal] = []
+        """The summaries and the expiry entries. They go last, so the next sweep finishes an interrupted removal."""
+
+    def add_run(self, row: str, run: ArchivedRun, summary: bytes, parts: Iterable[Item]) -> None:
+        """Add a run, given its summary as it is stored, and all its other items."""
+        status_entry, expiry = run.entries
+        self._first += [(row, key, value) for key, value in parts]
+        # If an idempotency key has been used for a later run, its item has that run's id as its value, and so stays.
+        self._first += [(row, key, run.id.encode()) for key in run.key_items]
+        self._first.append((self._index, status_entry, row.encode()))
+        self._last.append((row, archive_item(run.id), summary))
+        self.add_entry(row, expiry)
+
+    def add_entry(self, row: str, entry: str) -> None:
+        """Add an index entry that leads to `row`."""
+        self._last.append((self._index, entry, row.encode()))
+
+    async def apply(self, store: RemovingStore) -> None:
+        """Remove all that was added."""
+        await _remove_in_pages(store, self._first)
+        await _remove_in_pages(store, self._last)
+
+
+async def stored_parts(store: NodeStore, row: str, id: str) -> list[Item]:
+    """Read all items of an archived run but its summary."""
+    return [item async for item in items_under(store, row, f"{archive_item(id)}:", 8)]
+
+
 async def remove_archived(
     store: NodeStore, removing: RemovingStore, index: str, row: str, ended: ArchivedRun, value: bytes
 ) -> None:
-    """Remove an archived run that has expired.
+    """Remove one archived run.
 
     Args:
         store: Reads the run's items.
@@ -163,13 +202,9 @@ async def remove_archived(
         ended: Its summary.
         value: That summary as it is stored.
     """
-    status_entry, expiry = ended.entries
-    parts = [(row, key, part) async for key, part in items_under(store, row, f"{archive_item(ended.id)}:", 8)]
-    # If an idempotency key has been used for a later run, its item has that run's id as its value, and so stays.
-    pointers = [(row, key, ended.id.encode()) for key in ended.key_items]
-    await _remove_in_pages(removing, [*parts, *pointers, (index, status_entry, row.encode())])
-    # The summary and the expiry entry go last, so that the next sweep finishes a removal that was cut off.
-    await _remove_in_pages(removing, [(row, archive_item(ended.id), value), (index, expiry, row.encode())])
+    removal = ArchiveRemoval(index)
+    removal.add_run(row, ended, value, await stored_parts(store, row, ended.id))
+    await removal.apply(removing)
 
 
 async def remove_all(store: NodeStore, index: str, row: str, header: bytes | None) -> bool:

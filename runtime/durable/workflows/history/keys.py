@@ -24,7 +24,9 @@ import hashlib
 import re
 from typing import NamedTuple
 
-KEPT = "="
+from ....stores.interfaces import ARCHIVE
+
+KEPT = ARCHIVE
 """The prefix of all archived items."""
 
 # The letters of the parts of an archived run.

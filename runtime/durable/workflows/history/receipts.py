@@ -7,9 +7,10 @@ receipt names the asking actor's row, and the key of the step's record there, wh
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from ....stores import ItemStore
+from ....stores.item_ranges import ItemRange, read_small_ranges
 from ...rows.row_items import PAGE, decode
 from .format import decode_record, extras_in, extras_key, round_of
 from .records import StepRecord, StepStatus
@@ -24,17 +25,50 @@ async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[st
     A step is left out of the result if its run has ended, or has continued as new since. One whose record is not saved
     yet, or is damaged, gets None.
     """
-    run_keys = {item: item.rpartition(":")[0] for item in items}
-    extras_keys = {run_key: extras_key(run_key) for run_key in run_keys.values()}
-    keys = list(dict.fromkeys([*extras_keys, *extras_keys.values(), *items]))
+    return _waiting_among(items, await _find_in_row(store, row, _keys_to_read(items)))
+
+
+def _run_key(item: str) -> str:
+    """Return the key of a run's header, given that of one of its records."""
+    return item.rpartition(":")[0]
+
+
+def _keys_to_read(items: list[str]) -> list[str]:
+    """Return the keys of some records, preceded by those of the headers and the extras of their runs."""
+    run_keys = [_run_key(item) for item in items]
+    return list(dict.fromkeys([*run_keys, *map(extras_key, run_keys), *items]))
+
+
+def _waiting_among(items: list[str], found: Mapping[str, bytes]) -> dict[str, StepRecord | None]:
+    """Return the result of `waiting_steps`, given what was `found` under `_keys_to_read`."""
+    return {
+        item: _decode_if_sound(found.get(item))
+        for item in items
+        if _run_key(item) in found and not _is_of_earlier_round(item, found.get(extras_key(_run_key(item))))
+    }
+
+
+async def _find_in_row(store: ItemStore, row: str, keys: list[str]) -> dict[str, bytes]:
+    """Look up any number of items in one row."""
     found: dict[str, bytes] = {}
     for start in range(0, len(keys), PAGE):
         found |= await store.find_items(row, keys[start : start + PAGE])
-    return {
-        item: _decode_if_sound(found.get(item))
-        for item, run_key in run_keys.items()
-        if run_key in found and not _is_of_earlier_round(item, found.get(extras_keys[run_key]))
-    }
+    return found
+
+
+async def _find_in_rows(store: ItemStore, keys_by_row: Mapping[str, list[str]]) -> dict[str, dict[str, bytes]]:
+    """Look up items in many rows, with shared requests as far as the store allows."""
+    ranges = [ItemRange.of_key(row, key) for row, keys in keys_by_row.items() for key in keys]
+    found: dict[str, dict[str, bytes]] = {row: {} for row in keys_by_row}
+    unread: defaultdict[str, list[str]] = defaultdict(list)
+    for (row, key, _), items in zip(ranges, await read_small_ranges(store, ranges), strict=True):
+        if items is None:
+            unread[row].append(key)
+        else:
+            found[row].update(items)
+    for row, keys in unread.items():
+        found[row] |= await _find_in_row(store, row, keys)
+    return found
 
 
 def _is_of_earlier_round(item: str, stored_extras: bytes | None) -> bool:
@@ -66,15 +100,16 @@ async def unneeded(store: ItemStore, receipts: Iterable[tuple[str, str]]) -> lis
     # Read the receipts, and group them by the actor that has asked, so that each of those is read once.
     removable: list[Receipt] = []
     by_asking_row: defaultdict[str, list[tuple[str, Receipt]]] = defaultdict(list)
-    for row, keys in keys_by_row.items():
-        found = await store.find_items(row, keys)
-        removable += [(row, key, b"") for key in keys if key not in found]
+    for row, found in (await _find_in_rows(store, keys_by_row)).items():
+        removable += [(row, key, b"") for key in keys_by_row[row] if key not in found]
         for key, value in found.items():
             asking_row, record_key, *_ = decode(value)
             by_asking_row[asking_row].append((record_key, (row, key, value)))
 
+    record_keys = {row: [record_key for record_key, _ in asks] for row, asks in by_asking_row.items()}
+    histories = await _find_in_rows(store, {row: _keys_to_read(keys) for row, keys in record_keys.items()})
     for asking_row, asks in by_asking_row.items():
-        steps = await waiting_steps(store, asking_row, [record_key for record_key, _ in asks])
+        steps = _waiting_among(record_keys[asking_row], histories[asking_row])
         for record_key, receipt in asks:
             has_run_ended = record_key not in steps
             record = steps.get(record_key)
