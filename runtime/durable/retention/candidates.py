@@ -13,11 +13,11 @@ ATTEMPTS_MAX = 8
 
 
 class Candidate(NamedTuple, Generic[V]):
-    """What is known of a row or a receipt, the monotonic time of the next attempt, and the attempts so far."""
+    """What is known of a row or a receipt, the monotonic time of the next attempt, and the attempts left."""
 
     value: V
     ready_at: float
-    attempts: int
+    attempts_left: int
 
 
 class Candidates(Generic[K, V]):
@@ -34,10 +34,10 @@ class Candidates(Generic[K, V]):
     def __contains__(self, key: K) -> bool:
         return key in self._waiting
 
-    def add(self, key: K, value: V, now: float) -> None:
+    def add(self, key: K, value: V, now: float, attempts: int = ATTEMPTS_MAX) -> None:
         """Add a candidate. If it is already waiting, its delay and its attempts start again."""
         self._waiting.pop(key, None)  # This moves it to the end, which keeps the dict sorted by time.
-        self._waiting[key] = Candidate(value, now + self._delay, 0)
+        self._waiting[key] = Candidate(value, now + self._delay, attempts)
 
     def take_ready(self, now: float) -> dict[K, Candidate[V]]:
         """Remove and return the candidates whose delay has passed."""
@@ -53,7 +53,7 @@ class Candidates(Generic[K, V]):
     def put_back(self, taken: Mapping[K, Candidate[V]], now: float, capacity: int, *, was_attempted: bool) -> None:
         """Let candidates wait for another attempt, if they have one left and fewer than `capacity` are waiting."""
         for key, candidate in taken.items():
-            attempts = candidate.attempts + 1 if was_attempted else candidate.attempts
+            attempts_left = candidate.attempts_left - 1 if was_attempted else candidate.attempts_left
             # A key that was added again in the meantime has a newer value.
-            if key not in self._waiting and attempts < ATTEMPTS_MAX and len(self._waiting) < capacity:
-                self._waiting[key] = Candidate(candidate.value, now + self._delay, attempts)
+            if key not in self._waiting and attempts_left > 0 and len(self._waiting) < capacity:
+                self._waiting[key] = Candidate(candidate.value, now + self._delay, attempts_left)

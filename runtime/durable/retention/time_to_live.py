@@ -1,7 +1,7 @@
-"""`TimeToLive`: makes each save of a class with ``expire_after`` say when the state expires, and heeds that time.
+"""`TimeToLive`: adds the time of expiry to each save of an activation, and checks it before the next message.
 
-An active actor whose state expires is stopped, and the next claim deletes the state. But a stop would wait for streams
-and background calls, and answer nothing meanwhile. So beside those, the state is deleted in a turn instead.
+An active actor whose state expires is stopped, and the next claim deletes the state. But a stop waits for open streams
+and background calls, and the actor answers nothing meanwhile. If it has any, the state is deleted in a turn instead.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from ...activation.cell import UPKEEP
 from ..rows.row_items import RUNS
 from ..turn.participant import TurnParticipant, WriteStage
-from .rules import SPAN
+from .rules import SPAN, encode_span
 
 if TYPE_CHECKING:
     from ...stores import Write
@@ -28,17 +28,19 @@ class TimeToLive(TurnParticipant):
         has_span: Whether this activation has stored its class's ``expire_after``.
     """
 
-    __slots__ = ("_cell", "_due", "_expiry", "_is_deleting", "_planned", "_span", "has_span")
+    __slots__ = ("_cell", "_due", "_expiry", "_is_deleting", "_span", "_staged_due", "has_span")
 
     stage = WriteStage.DERIVED
 
     def __init__(self, expiry: Expiry, cell: TransactionalCell, span: float, due: float | None) -> None:
-        """Start with a state that expires at the Unix time `due`, or with none that does."""
+        """`due` is the Unix time at which the loaded state expires, or None if it does not."""
         self._expiry = expiry
         self._cell = cell
         self._span = span
-        self._due = self._planned = due
-        self.has_span = self._is_deleting = False
+        self._due = due
+        self._staged_due = due
+        self._is_deleting = False
+        self.has_span = False
         cell.guard_start = self.expire_if_due
 
     @property
@@ -47,47 +49,60 @@ class TimeToLive(TurnParticipant):
         return self._due is not None
 
     def add_to(self, write: Write, state: bytes) -> Write:
-        """Give a due time to a row that holds nothing but a state which its owner could find and delete."""
-        cell = self._cell
-        items = self._cell.items
-        self._planned = None
-        has_work = write.due is not None or (items is not None and (items.has_work or RUNS in items.extents))
-        if write.payload is None or has_work or not (self.has_span or cell.store.is_readable(write.id)):
+        """Set the write's `due` to the time of expiry, if it stores a state that can expire."""
+        self._staged_due = None
+        if not self._can_expire(write):
             return write
-        self._planned = self._expiry.agreed_clock.latest() + self._span
-        changes = write.items if self.has_span else (*write.items, (SPAN, repr(self._span).encode()))
-        return write._replace(due=self._planned, items=changes)
+        self._staged_due = self._expiry.agreed_clock.latest() + self._span
+        items = write.items if self.has_span else (*write.items, (SPAN, encode_span(self._span)))
+        return write._replace(due=self._staged_due, items=items)
+
+    def _can_expire(self, write: Write) -> bool:
+        items = self._cell.items
+        # Reminders, undelivered messages and runs keep a state from expiring, and need the row's `due` themselves.
+        has_work = write.due is not None or (items is not None and (items.has_work or RUNS in items.extents))
+        if write.payload is None or has_work:
+            return False
+        # A poll finds the actor by its row's name, which lacks the key if that is very long. One check is enough.
+        return self.has_span or self._cell.store.is_readable(write.id)
 
     def commit(self) -> None:
-        """Note when the state expires. A short span would end between two polls."""
-        self._due = due = self._planned
-        if due is not None:
+        """Record when the saved state expires. Also set an alarm, because a short span could end between two polls."""
+        self._due = self._staged_due
+        if self._due is not None:
             self.has_span = True
-            self._expiry.alarms.expect(self._cell.actor_class, self._cell.key, due)
+            self._expiry.alarms.expect(self._cell.actor_class, self._cell.key, self._due)
 
     def expire_if_due(self) -> bool:
-        """Have a state that has expired deleted before the actor's next message, and return whether it has."""
+        """If the state has expired, have it deleted before the actor's next message, and return True."""
         cell = self._cell
         due = self._due
-        if due is None or due > time.time() or due > self._expiry.agreed_clock.earliest() or cell.actor is None:
+        # This runs before messages, so the cheap comparison with the local clock comes first.
+        if due is None or due > time.time():
             return False
-        if not (self._is_deleting or cell.life.is_ending):
-            self._is_deleting = True
-            if cell.side:
-                cell.maintenance.post(partial(self._delete, due))
-                cell.promote(UPKEEP)
-            else:
-                cell.retire("idle")
+        if due > self._expiry.agreed_clock.earliest() or cell.actor is None:
+            return False
+        if self._is_deleting or cell.life.is_ending:
+            return True
+        self._is_deleting = True
+        if cell.side:  # It has open streams or background calls.
+            cell.maintenance.post(partial(self._delete_in_turn, due))
+            cell.promote(UPKEEP)  # The deletion goes ahead of the waiting messages.
+        else:
+            cell.retire("idle")
         return True
 
-    async def _delete(self, due: float) -> None:
+    async def _delete_in_turn(self, due: float) -> None:
+        cell = self._cell
         try:
-            if self._due == due and await self._expiry.agreed_clock.has_passed(due):  # a turn may have saved meanwhile
-                context = self._cell.create_context()
-                await context.delete_state()
-                await context.save()
-                self._expiry.note_deletion(self._cell.actor_class)
-                if self._cell.side is not None and self._cell.side.background:
-                    self._expiry.warn_of_background_call(self._cell.actor_class)
+            was_saved_meanwhile = self._due != due
+            if was_saved_meanwhile or not await self._expiry.agreed_clock.has_passed(due):
+                return
+            context = cell.create_context()
+            await context.delete_state()
+            await context.save()
+            self._expiry.count_deletion(cell.actor_class)
+            if cell.side is not None and cell.side.background:
+                self._expiry.warn_of_background_call(cell.actor_class)
         finally:
             self._is_deleting = False
