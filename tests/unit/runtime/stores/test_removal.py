@@ -6,6 +6,13 @@ import asyncio
 import os
 import time
 
+from ringcast.runtime.stores.item_ranges import (
+    RANGE_BYTES_MAX,
+    RANGE_ITEMS_MAX,
+    RANGES_MAX,
+    ItemRange,
+    read_small_ranges,
+)
 from ringcast.stores import Claim, Outcome, Reply, Store, Write, with_removal
 
 
@@ -66,3 +73,40 @@ async def test_claims_that_race_with_removals_never_see_a_version_again(store: S
             last = ver
 
     await asyncio.gather(*(churn(f"row {number}") for number in range(4)))
+
+
+async def store_items(store: Store, row: str, items: dict[str, bytes]) -> None:
+    await store.write(Write(row, await claimed(store, row), os.urandom(16), 1, None, items=tuple(items.items())))
+
+
+async def test_a_row_with_an_archived_run_is_a_leftover_only_if_it_has_a_receipt(store: Store) -> None:
+    removing = with_removal(store)
+    await store_items(store, "archived", {"=run": b"1"})
+    await store_items(store, "receipt", {"=run": b"1", "~a": b"1"})
+    await store_items(store, "span", {"<": b"1", ">": b"1", "@expiry": b"1"})
+    assert sorted((await removing.leftovers(None))[0]) == ["receipt", "span"]
+    await removing.remove_items([("archived", "=run", b"1")])
+    assert sorted((await removing.leftovers(None))[0]) == ["archived", "receipt", "span"]
+
+
+async def test_ranges_have_exactly_their_own_items(store: Store) -> None:
+    await store_items(store, "one", {"=b": b"3", "=a:é": b"2", "=a": b"", "=A": b"0", "~~": b"4"})
+    await store_items(store, "two", {"=a": b"5"})
+    expected = {
+        ItemRange.of_prefix("one", "=a"): [("=a", b""), ("=a:é", b"2")],
+        ItemRange.of_key("one", "=a"): [("=a", b"")],
+        ItemRange.of_prefix("missing", "=a"): [],
+        ItemRange.of_prefix("one", "~"): [("~~", b"4")],
+        ItemRange.of_prefix("two", "="): [("=a", b"5")],
+    }
+    repeats = RANGES_MAX // len(expected) + 2
+    assert await read_small_ranges(store, [*expected] * repeats) == [*expected.values()] * repeats
+
+
+async def test_a_range_is_returned_whole_or_not_at_all(store: Store) -> None:
+    many = {f"a{number:03}": b"1" for number in range(RANGE_ITEMS_MAX)}
+    large = {"a0": bytes(RANGE_BYTES_MAX - 1), "a1": b"1"}
+    for row, items in {"many": many, "large": large}.items():
+        await store_items(store, row, items | {"b": b"1"})
+        found = await read_small_ranges(store, [ItemRange(row, "a", "c"), ItemRange(row, "a", "b")])
+        assert found == [None, list(items.items())]
