@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What .ci/run and .ci/full share: running named stages, and getting what a stage needs.
+# What the scripts in this folder share: running named stages, and getting what a stage needs.
 #
 # A script lists its stages in `stages`, and defines a function `stage_NAME` for each. The stage `quick-3.12` is the
 # call `stage_quick 3.12`. A stage asks for its own tools, so that it can run alone in a clean clone.
@@ -15,7 +15,8 @@ unset PYTHONDONTWRITEBYTECODE
 versions=(3.11 3.12 3.13 3.14 3.15)
 stages=()
 scratch=$(mktemp -d)
-NOT_HERE=77 # the exit status of a stage whose Python cannot be had
+results=$scratch # the folder with each stage's commit, output, times and exit status; see keep_results_in
+NOT_HERE=77 # the exit status of a stage whose Python or server cannot be had
 
 clean_up() {
   local group
@@ -44,8 +45,10 @@ installed_python() {
 conda_forge() {
   [ -e "$1/complete" ] && return
   command -v micromamba >/dev/null || return
-  rm -rf "$1"
-  timeout 300 micromamba create --quiet --yes --prefix "$PWD/$1" --override-channels --channel conda-forge "${@:2}" >&2 &&
+  local prefix=$1
+  [[ $prefix == /* ]] || prefix=$PWD/$prefix
+  rm -rf "$prefix"
+  timeout 300 micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "${@:2}" >&2 &&
     touch "$1/complete"
 }
 
@@ -95,18 +98,23 @@ need_programs() {
 
 say() { printf '\n== [%d:%02d] %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$*"; }
 
-# Runs a stage up to its first error, and keeps its output, its times and its exit status. Never call it in a condition:
-# bash would then ignore the stage's errors.
+# Prints the commit of the checkout, with a plus sign if files have been changed since.
+current_commit() { git describe --always --abbrev=8 --exclude='*' --dirty=+ 2>/dev/null || echo unknown; }
+
+# Runs a stage up to its first error, and records its result. Never call it in a condition: bash would then ignore the
+# stage's errors.
 run_stage() {
   local words TIMEFORMAT='%R %U %S' LC_NUMERIC=C
   IFS=- read -ra words <<<"stage_$1"
+  rm -f "$results/$1.status" # so that an interrupted stage does not count as passed
+  current_commit >"$results/$1.commit"
   set +e
-  { time (set -e; "${words[@]}") 2>&1 | tee "$scratch/$1.log"; } 2>"$scratch/$1.times"
-  echo $? >"$scratch/$1.status"
+  { time (set -e; "${words[@]}") 2>&1 | tee "$results/$1.log"; } 2>"$results/$1.times"
+  echo $? >"$results/$1.status"
   set -e
 }
 
-status_of() { cat "$scratch/$1.status" 2>/dev/null || echo 1; }
+status_of() { cat "$results/$1.status" 2>/dev/null || echo 1; }
 
 in_turn() {
   local stage
@@ -119,6 +127,7 @@ in_turn() {
 # Runs stages in turn, in the background. They get only the processor time that the foreground leaves idle, so they must
 # not depend on real time.
 meanwhile() {
+  [ $# -gt 0 ] || return 0
   set -m # a process group of its own, for clean_up
   (
     pid=$(exec sh -c 'echo $PPID')
@@ -131,27 +140,27 @@ meanwhile() {
 # Waits for the stages in the background, and prints their output.
 catch_up() {
   wait
-  cat "$scratch"/*.meanwhile
+  find "$scratch" -maxdepth 1 -name '*.meanwhile' -exec cat {} +
 }
 
-# Prints the minutes of the given stages, and exits with 1 if one of them failed.
+# Prints the commits, minutes and results of the given stages, and exits with 1 if one of them failed.
 report() {
   local stage result failed=()
   say "minutes"
-  printf '%-14s %8s %10s\n' stage elapsed processor
+  printf '%-14s %-10s %8s %10s\n' stage commit elapsed processor
   for stage in "$@"; do
     case $(status_of "$stage") in
       0) result=passed ;;
-      "$NOT_HERE") result="not run: this Python cannot be had" ;;
+      "$NOT_HERE") result="not run: this version cannot be had" ;;
       *) result=FAILED failed+=("$stage") ;;
     esac
-    tail -n 1 "$scratch/$stage.times" | awk -v stage="$stage" -v result="$result" \
-      '{ printf "%-14s %8.1f %10.1f  %s\n", stage, $1 / 60, ($2 + $3) / 60, result }'
+    tail -n 1 "$results/$stage.times" | awk -v stage="$stage" -v commit="$(<"$results/$stage.commit")" -v result="$result" \
+      '{ printf "%-14s %-10s %8.1f %10.1f  %s\n", stage, commit, $1 / 60, ($2 + $3) / 60, result }'
   done
   [ ${#failed[@]} -eq 0 ] && return
   for stage in "${failed[@]}"; do
     say "$stage failed; run it again with: $0 $stage"
-    tail -n 40 "$scratch/$stage.log"
+    tail -n 40 "$results/$stage.log"
   done
   exit 1
 }
@@ -173,4 +182,41 @@ run_named() {
   in_turn "$@"
   report "$@"
   exit
+}
+
+# --- Resuming
+
+# Keeps the results in the folder $1, where the next run finds them.
+keep_results_in() {
+  results=$1
+  mkdir -p "$results"
+}
+
+# Succeeds if the stage $1 has passed on this commit or on an ancestor: a late fix must not outdate hours of checks.
+has_passed() {
+  [ "$(status_of "$1")" = 0 ] || return
+  git merge-base --is-ancestor "$(tr -d + <"$results/$1.commit")" HEAD 2>/dev/null
+}
+
+# Runs each stage that has not passed yet, those named in $@ in the background, and reports on all stages.
+resume() {
+  local stage foreground=() background=()
+  # A check that has ended well is not resumed. Otherwise, the next release would skip every stage.
+  if [ -e "$results/complete" ]; then
+    rm "$results"/*.status "$results/complete"
+  fi
+  for stage in "${stages[@]}"; do
+    if has_passed "$stage"; then
+      echo "$stage has passed on $(<"$results/$stage.commit"). To start over, delete $results."
+    elif [[ " $* " == *" $stage "* ]]; then
+      background+=("$stage")
+    else
+      foreground+=("$stage")
+    fi
+  done
+  meanwhile "${background[@]}"
+  in_turn "${foreground[@]}"
+  catch_up
+  report "${stages[@]}" | tee "$results/report.txt"
+  touch "$results/complete"
 }

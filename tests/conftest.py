@@ -21,7 +21,8 @@ from ringcast.actors import actor as actors
 from ringcast.logger import load
 from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
-from tests.halves import is_in_half
+from tests import seeds
+from tests.halves import is_in_half, runs_on_every_python
 from tests.servers import turn
 
 # The time that an example takes depends on the machine's load.
@@ -52,8 +53,10 @@ class _OnUvloop:
         items[:] = [item for item in items if is_async_test(item) and not item.nodeid.startswith(others)]
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add ``--half`` and ``--uvloop``."""
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    """Add the options with which the scripts in .ci/ select tests."""
+    pluginmanager.register(seeds)
+    parser.addoption("--every-python", action="store_true", help="run only the tests that every Python version gets")
     parser.addoption("--half", type=int, choices=(1, 2), help="run about half of the tests; see tests/halves.py")
     parser.addoption("--uvloop", action="store_true", help="run only the async tests, on uvloop")
 
@@ -67,8 +70,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not import a wholly slow file in a quick run: its imports may be heavy, or not installed."""
-    if config.getoption("markexpr") != "not slow" or not collection_path.match("test_*.py"):
+    """Apply ``--every-python``. In a quick run, skip wholly slow files, whose imports may be heavy or missing."""
+    if not collection_path.match("test_*.py"):
+        return None
+    if config.getoption("--every-python") and not runs_on_every_python(collection_path):
+        return True
+    if config.getoption("markexpr") != "not slow":
         return None
     source = collection_path.read_bytes()
     return b"\npytestmark = pytest.mark.slow" in source or b"\npytestmark = [pytest.mark.slow" in source or None

@@ -1,10 +1,12 @@
 """Divides tests between two Python versions for `.ci/full`. Those whose subject differs between versions run on both.
 
 Most slow tests repeat code that the quick tests cover, with more seeds, faults, stores or processes, so the oldest and
-the newest version share them. All quick tests run on 3.11, 3.14 and 3.15, so 3.12 and 3.13 share those.
+the newest version share them. All quick tests run on 3.11, 3.14 and 3.15, so 3.12 and 3.13 get only
+`ON_EVERY_PYTHON`.
 """
 
 import zlib
+from pathlib import Path
 
 IN_BOTH_HALVES = (
     "tests/faults/fuzz/",  # the fuzzer has no wheel for the newest Python
@@ -31,6 +33,19 @@ IN_BOTH_HALVES = (
     "tests/unit/system/",
 )
 """Tests of bytecode, frames, pickles, forks, signals, TLS and other things that depend on the interpreter."""
+
+ON_EVERY_PYTHON = (
+    *IN_BOTH_HALVES,
+    # These two drive coroutines and tasks by hand, and asyncio changes with each version.
+    "tests/unit/runtime/activation/",
+    "tests/unit/runtime/durable/workflows/replay/",
+)
+
+
+def runs_on_every_python(file: Path) -> bool:
+    """Return whether ``pytest --every-python`` runs the tests of this file."""
+    root = Path(__file__).parents[1]
+    return any(file.is_relative_to(root / path) for path in ON_EVERY_PYTHON)
 
 
 def is_in_half(test: str, half: int) -> bool:

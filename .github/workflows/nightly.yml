@@ -1,4 +1,4 @@
-# Runs each stage of .ci/full on a machine of its own.
+# Searches with fresh seeds, and runs each stage of .ci/full on a machine of its own.
 name: Nightly
 
 on:
@@ -10,6 +10,11 @@ permissions:
   contents: read
 
 jobs:
+  search:
+    uses: ./.github/workflows/stages.yml
+    with:
+      command: .ci/search 90
+
   list:
     runs-on: ubuntu-latest
     outputs:

@@ -115,6 +115,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="make chaos", description=__doc__)
     names = "; ".join(f"{name}: {scenario.what}" for name, scenario in SCENARIOS.items())
     parser.add_argument("scenarios", nargs="*", metavar="NAME", help=f"default all. {names}")
+    parser.add_argument("--without", nargs="+", default=[], choices=SCENARIOS, metavar="NAME", help="leave these out")
     parser.add_argument("--rounds", type=int, help="repetitions, or seconds, of each scenario")
     parser.add_argument("--quick", action="store_true", help="run a short version of each scenario")
     parser.add_argument("--markdown", action="store_true", help="print a Markdown table")
@@ -133,6 +134,8 @@ def main() -> int:
         print(f"{figure.what}: {figure.measured} [{figure.verdict}]".removesuffix(" []"), file=sys.stderr, flush=True)
 
     for name in given.scenarios or SCENARIOS:
+        if name in given.without:
+            continue
         began, scenario = time.monotonic(), SCENARIOS[name]
         print(f"{name}. {scenario.what}", file=sys.stderr, flush=True)
         size = given.rounds or (scenario.quick_size if given.quick else scenario.size)

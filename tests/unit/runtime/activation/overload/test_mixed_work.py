@@ -198,10 +198,10 @@ def draw_bulk(rng: random.Random) -> list[Flow]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", range(SEEDS))
+@pytest.mark.parametrize("seed", range(SEEDS))
 @simulated
-async def test_nothing_starves_in_a_generated_mixture(number: int) -> None:
-    rng = random.Random(number)
+async def test_nothing_starves_in_a_generated_mixture(seed: int) -> None:
+    rng = random.Random(seed)
     flows = [VISITORS, *draw_bulk(rng)]
     visitors, *_ = await check_mixture(flows, is_remote=rng.random() < 0.3)
     assert visitors >= 0.9, flows

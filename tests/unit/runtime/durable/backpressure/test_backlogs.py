@@ -321,11 +321,11 @@ async def test_another_handler_goes_ahead_of_a_backlog(source: str, shape: str, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", range(SEEDS))
+@pytest.mark.parametrize("seed", range(SEEDS))
 @simulated
-async def test_another_handler_goes_ahead_of_a_generated_backlog(number: int) -> None:
-    source, shape = draw_work(random.Random(number))
-    await check_going_ahead(source, shape, "pay", nodes=1 + number % 2)
+async def test_another_handler_goes_ahead_of_a_generated_backlog(seed: int) -> None:
+    source, shape = draw_work(random.Random(seed))
+    await check_going_ahead(source, shape, "pay", nodes=1 + seed % 2)
 
 
 @pytest.mark.parametrize("source", ["send", "context.send"])
@@ -372,20 +372,20 @@ def draw_work(rng: random.Random) -> tuple[str, str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", range(SEEDS))
+@pytest.mark.parametrize("seed", range(SEEDS))
 @simulated
-async def test_a_generated_backlog_keeps_the_promise(number: int) -> None:
-    rng = random.Random(number)
+async def test_a_generated_backlog_keeps_the_promise(seed: int) -> None:
+    rng = random.Random(seed)
     source, shape = draw_work(rng)
     nodes = rng.choice([1, 1, 2])
     await check_promise(source, shape, nodes=nodes, size=nodes * rng.randint(100, 200), senders=rng.choice([1, 5, 100]))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("number", range(SEEDS))
+@pytest.mark.parametrize("seed", range(SEEDS))
 @simulated
-async def test_a_generated_backlog_finishes_once_through_faults(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    rng = random.Random(number)
+async def test_a_generated_backlog_finishes_once_through_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = random.Random(seed)
     source, shape = draw_work(rng)
     if rng.random() < 0.25:  # The senders cannot pause, like those of release 0.5.
         monkeypatch.setattr("ringcast.runtime.node.features.HOLDS", "unknown")

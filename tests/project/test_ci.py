@@ -1,0 +1,163 @@
+"""`.ci/full` resumes without skipping a stage that has not passed, and `.ci/search` reports what its seeds find."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.search import Generator, all_generators, search
+from tests.swarm.switches import SWITCHES, drawn
+
+ROOT = Path(__file__).parents[2]
+
+SCRIPT = """
+source .ci/stages.sh
+stages=(step-a step-b step-c)
+keep_results_in results
+stage_step() {
+  echo "$1" >>ran
+  if [ -e "kill-$1" ]; then kill -KILL $$; fi
+  [ ! -e "fail-$1" ]
+  echo "This line must not hide the failure."
+}
+run_named "$@"
+resume step-c
+"""
+
+SEEDED_TESTS = """
+import pytest
+seeds = lambda *values: pytest.mark.parametrize("seed", values)
+
+@seeds(0, *(pytest.param(seed) for seed in range(1, 9)), 77)
+def test_generated(seed): ...
+
+@seeds(1, 5, 6, 7)
+def test_chosen(seed): ...
+
+def test_plain(): ...
+"""
+
+
+class Checkout:
+    """A repository with three small stages, which files in it can make fail."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        shutil.copytree(ROOT / ".ci", root / ".ci")
+        self.git("init")
+        self.first_commit = self.commit("first")
+
+    def git(self, *words: str) -> str:
+        settings = ["-c", "user.name=Test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]
+        return subprocess.check_output(["git", *settings, *words], cwd=self.root, text=True)
+
+    def commit(self, *words: str) -> str:
+        self.git("commit", "--allow-empty", "--message", *words)
+        return self.git("rev-parse", "HEAD")[:8]
+
+    def run(self, *stages: str, fault: str = "none") -> str:
+        """Return the letters of the stages that ran."""
+        (self.root / "ran").write_text("")
+        (self.root / fault).touch()
+        # At idle priority, the background stage would starve on a busy machine.
+        script = "chrt() { :; }" + SCRIPT
+        done = subprocess.run(["bash", "-c", script, "full", *stages], cwd=self.root, capture_output=True, text=True)
+        (self.root / fault).unlink()
+        assert (done.returncode == 0) == (fault == "none"), done.stdout + done.stderr
+        return "".join(sorted((self.root / "ran").read_text().split()))
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Checkout:
+    if sys.platform != "linux":
+        pytest.skip("the scripts in .ci/ are for Debian")
+    return Checkout(tmp_path)
+
+
+@pytest.mark.parametrize("failing", "abc")
+def test_after_a_fix_only_the_failed_stage_runs(checkout: Checkout, failing: str) -> None:
+    assert checkout.run(fault=f"fail-{failing}") == "abc"
+    fix = checkout.commit("fix")
+    assert checkout.run() == failing
+    report = (checkout.root / "results/report.txt").read_text()
+    commits = dict(re.findall(r"step-(\w) +(\w+) .* passed", report))
+    assert commits == dict.fromkeys("abc", checkout.first_commit) | {failing: fix}
+
+
+def test_a_named_stage_counts_unless_it_was_interrupted(checkout: Checkout) -> None:
+    assert checkout.run("step-a", "step-b") == "ab"
+    assert checkout.run("step-b", fault="kill-b") == "b"
+    assert checkout.run() == "bc"
+
+
+def test_a_complete_check_is_not_resumed(checkout: Checkout) -> None:
+    assert checkout.run() == "abc"
+    assert checkout.run() == "abc"
+
+
+def test_results_from_another_branch_do_not_count(checkout: Checkout) -> None:
+    assert checkout.run("step-a") == "a"
+    checkout.commit("another", "--amend")
+    assert checkout.run() == "abc"
+
+
+def test_the_fixed_swarm_seeds_turn_each_switch_on_and_off() -> None:
+    [(first, count)] = re.findall(r"make swarm SEED=(\d+) SEEDS=(\d+)", (ROOT / ".ci/full").read_text("utf-8"))
+    mixtures = [drawn(int(first) + offset) for offset in range(int(count))]
+    for switch in SWITCHES:
+        assert {switch in mixture for mixture in mixtures} == {True, False}, switch
+
+
+def test_the_search_has_every_program_that_takes_seeds() -> None:
+    searched = {generator.arguments.split()[0] for generator in all_generators()}
+    programs: set[str] = set()
+    for file in ROOT.glob("tests/*/**/*.py"):
+        if re.search(r'add_argument\("--first"|seed_runs\simport', file.read_text("utf-8")):
+            module = ".".join(file.relative_to(ROOT).with_suffix("").parts)
+            programs.add(module.removesuffix(".__main__"))
+    assert "tests.swarm" in programs
+    assert programs <= searched
+
+
+def test_a_search_prints_a_failing_seed_and_continues(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    generators = [
+        Generator("bad", "timeit -n 1 'raise ValueError({seed})'", weight=0),
+        Generator("good", "timeit -n 1 {seed}", weight=0),
+    ]
+    assert search(generators, 100, 1, tmp_path) == 1
+    output = capsys.readouterr().out
+    [log] = tmp_path.iterdir()
+    [seed] = re.findall(r"FAILED after .*ValueError\((\d+)\)", output)
+    assert f"ValueError: {seed}" in log.read_text()
+    assert "good: 1 passed" in output
+
+
+@pytest.mark.slow
+def test_a_search_ends_when_its_time_is_up(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    generators = [
+        Generator("endless", "timeit 'import time; time.sleep(9999)'"),
+        Generator("last", "timeit", weight=0),
+    ]
+    assert search(generators, 2, 1, tmp_path, grace=0) == 0
+    output = capsys.readouterr().out
+    assert "endless: 1 unfinished" in output
+    assert "last: not reached" in output
+
+
+@pytest.mark.slow
+def test_only_ranges_of_seeds_are_replaced(tmp_path: Path) -> None:
+    (tmp_path / "test_seeded.py").write_text(SEEDED_TESTS)
+
+    def collect(*options: str) -> list[str]:
+        command = [sys.executable, "-m", "pytest", "-p", "tests.seeds", "--collect-only", "-q", str(tmp_path)]
+        output = subprocess.check_output([*command, *options], cwd=ROOT, text=True)
+        return re.findall(r"::test_(\S+)", output)
+
+    others = [*(f"chosen[{seed}]" for seed in (1, 5, 6, 7)), "plain"]
+    assert collect("--few-seeds") == [*(f"generated[{seed}]" for seed in (0, 1, 2, 77)), *others]
+    assert collect("--first-seed=500", "--seed-count=2") == ["generated[500]", "generated[501]"]
