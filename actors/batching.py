@@ -95,8 +95,8 @@ class _Batcher(Generic[T, R]):
         room_in_batches = (self._concurrency - len(self._begun)) * self._size
         if len(self._waiting) >= self._max_waiting + room_in_batches:
             raise MailboxFull(
-                f"batched({self._name}) is overloaded: {self._max_waiting} items already wait for a batch; send less, "
-                f"add actors and raise concurrency=, or raise max_waiting=",
+                f"batched({self._name}) is overloaded: {self._max_waiting} items already wait for a batch; "
+                "reduce the load, add actors and raise concurrency=, or raise max_waiting=",
                 certainty=NOT_SENT,
             )
         result: asyncio.Future[R] = self._loop.create_future()

@@ -145,7 +145,9 @@ def _check(cls: type[DurableActor[Any]]) -> None:
     name = cls.__qualname__
     for attribute in _PLAIN:
         if inspect.iscoroutinefunction(function := getattr(cls, attribute)) or not callable(function):
-            raise TypeError(f"{name}.{attribute} is a plain method: `def {attribute}(self, …)`")
+            raise TypeError(
+                f"{name}.{attribute} is a plain method, and cannot be async: define it as `def {attribute}(self, …)`"
+            )
     if isinstance(cls.schema, bool) or not isinstance(cls.schema, int) or not 0 < cls.schema < 1 << 31:
         raise TypeError(f"{name}.schema = {cls.schema!r}: it takes a whole number, at least 1")
     for base in cls.__mro__:
@@ -178,13 +180,13 @@ def _check_handler(where: str, method: Method) -> None:
     options = method.options
     if options.reentrant:
         raise TypeError(
-            f"{where} is reentrant, and a turn of a durable actor is a transaction, which cannot be interleaved: "
-            f"leave out reentrant=True, or make the handler read_only"
+            f"{where} is reentrant, but a turn of a durable actor is a transaction, which cannot be interleaved: "
+            "leave out reentrant=True, or make the handler read_only"
         )
     if method.streams and not (options.read_only or options.background):
         raise TypeError(
-            f"{where} streams, and would hold its transaction open for as long as its reader likes: "
-            f"mark it @handler(read_only=True), or @handler(background=True) to change the state in context.turn()"
+            f"{where} streams, and would hold its transaction open until the caller stops reading: "
+            "mark it @handler(read_only=True), or @handler(background=True) to change the state in context.turn()"
         )
 
 

@@ -79,7 +79,7 @@ class DeclaredIndex(Generic[V]):
         if expose is not None and type(expose) is not bool:
             raise TypeError(f"index(…, expose={expose!r:.100}): it takes True, for clients to use the index, or False")
         if type(many) is not bool:
-            raise TypeError(f"index(…, many={many!r:.100}): it takes True, if the function gives several values")
+            raise TypeError(f"index(…, many={many!r:.100}): it takes True, if the function returns several values")
         self.name = ""
         self.function = function
         self.version = version
@@ -139,10 +139,12 @@ def values_of(index: Index[Any, Any] | DeclaredIndex[Any], state: object) -> lis
     if (found := cast("Any", index).function(state)) is None or not index.many:
         return [] if found is None else [found]
     if isinstance(found, str | bytes):
-        raise TypeError("with many=True the function gives a list or a set of values, and not one text")
+        raise TypeError("with many=True the function must return a list or a set of values, not one text string")
     values: list[object] = list(islice(found, VALUES_MAX + 1))
     if len(values) > VALUES_MAX:
-        raise ValueError(f"it has more than {VALUES_MAX} values, which is the most with many=True")
+        raise ValueError(
+            f"the index function returned more than {VALUES_MAX} values, which is the limit with many=True"
+        )
     return [value for value in values if value is not None]
 
 
@@ -158,7 +160,7 @@ def indexes_in(cls: type) -> tuple[DeclaredIndex[Any], ...]:
     found: dict[str, DeclaredIndex[Any]] = {}
     for value in attributes.values():
         if type(cast("object", value)) is DeclaredIndex and found.setdefault(value.name, value) is not value:
-            raise TypeError(f"class {cls.__qualname__} has two indexes named {value.name!r}")
+            raise TypeError(f"class {cls.__qualname__} has two indexes named {value.name!r}: rename one of them")
     return tuple(found[name] for name in sorted(found))
 
 

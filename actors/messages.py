@@ -272,7 +272,10 @@ def handler(
     if shares_commit not in (None, True, False):
         raise TypeError(f"@handler(shares_commit={shares_commit!r}): give True or False, or leave it to the class")
     if shares_commit and (read_only or background or resumable):
-        raise TypeError("@handler(shares_commit=True) is for a turn that saves: remove it, or the other option")
+        raise TypeError(
+            "@handler(shares_commit=True) is only for a turn that saves state, "
+            "so it cannot be combined with read_only, background or resumable: remove one of them"
+        )
     limit = None if timeout is None else min(timeout, TIMEOUT_MAX)
     kind = {None: HandlerOptions, True: SharingOptions, False: UnsharingOptions}[shares_commit]
     kind = ResumableOptions if resumable else BackgroundOptions if background else kind
@@ -291,7 +294,7 @@ def handler(
 
     def mark(function: F) -> F:
         if not (callable(function) or hasattr(function, "__get__")) or isinstance(function, (type, property)):
-            raise TypeError(f"@handler goes on an `async def` method of an actor class, not on {function!r}")
+            raise TypeError(f"@handler must decorate an `async def` method of an actor class, not {function!r}")
         function.__handler_options__ = options  # type: ignore[attr-defined]
         if from_sql:  # not among the options, whose pickles earlier releases load
             function.__handler_from_sql__ = True  # type: ignore[attr-defined]
@@ -302,7 +305,7 @@ def handler(
 
 def _with_run_options(options: HandlerOptions, overlap: Overlap, keep: float | None, *, is_strict: bool) -> RunOptions:
     if not options.resumable:
-        raise TypeError("@handler(overlap=…, keep=…) is for runs: add resumable=True, or remove the option")
+        raise TypeError("@handler(overlap=…, keep=…) is for workflows: add resumable=True, or remove the option")
     if overlap not in get_args(Overlap):
         raise TypeError(f"@handler(overlap={overlap!r}): give one of {', '.join(map(repr, get_args(Overlap)))}")
     if keep is not None and not is_timeout(keep):

@@ -58,7 +58,7 @@ class _Names:
         for name in self._names:
             other = named_classes.get(name, owner)
             if definition(other) != definition(owner):
-                raise TypeError(f"{owner!r} cannot be named {name!r}: {other!r} has that name")
+                raise TypeError(f"{owner!r} cannot be named {name!r}: {other!r} has that name already; choose another")
         named_classes.update(dict.fromkeys(self._names, owner))
         given_names[owner] = self._names[0]
 

@@ -142,7 +142,7 @@ def class_blob(cls: type) -> bytes:
             blob = stamped(dumps(cls))
         except Exception as error:
             raise CodecError(
-                f"class {cls.__qualname__} cannot travel by value ({error}); "
+                f"class {cls.__qualname__} cannot travel by value, because serializing its code failed ({error}); "
                 "define it in a module that every node can import"
             ) from error
         _remember(cls, blob)
@@ -165,17 +165,26 @@ def class_from_blob(name: str, blob: bytes) -> type:
     if known is not None:
         return known
     if name.rpartition("@")[2] != _digest(blob):
-        raise CodecError(f"the code received for class {name!r} does not match the digest in its name")
+        raise CodecError(
+            f"the code received for class {name!r} does not match the digest in its name; "
+            "define the class in a module that every node can import"
+        )
     try:
         cls: object = RenamingUnpickler(io.BytesIO(unstamped(blob))).load()
     except CodecError as error:
         raise CodecError(f"class {name!r} cannot run here: {error}") from None
     except Exception as error:
-        raise CodecError(f"the code of class {name!r} does not load here: {error!r}") from error
+        raise CodecError(
+            f"the code of class {name!r} does not load here: {error!r}; "
+            "define the class in a module that every node can import"
+        ) from error
     module, _, rest = name.partition(":")
     qualname = rest.rpartition("@")[0]
     if not isinstance(cls, type) or (cls.__module__, cls.__name__) != (module, qualname.rpartition(".")[2]):
-        raise CodecError(f"the code received for class {name!r} defines something else: {cls!r}")
+        raise CodecError(
+            f"the code received for class {name!r} defines something else: {cls!r}; "
+            "define the class in a module that every node can import"
+        )
     cls.__qualname__ = qualname  # cloudpickle keeps the bare name only
     if cls not in _blobs:
         received_classes.add(cls)

@@ -270,7 +270,9 @@ class UnknownRef(ActorRef):
     def __getattr__(self, name: str) -> Any:
         """Return a bound method that asks the message `name`."""
         if name.startswith("_"):
-            raise NotAMessage(f"{name!r} is private, and not a message of {self._type_name}")
+            raise NotAMessage(
+                f"{name!r} is private, and not a message of {self._type_name}: call a public handler instead"
+            )
         return _unknown_method(self._type_name, name).__get__(self)
 
 

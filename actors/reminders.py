@@ -174,7 +174,7 @@ def next_match(pattern: str, zone: str, after: float) -> float:
                 return match.timestamp()
     except CronSimError as error:
         raise TypeError(f'Cron({pattern!r}): {str(error).lower()}; it takes "minute hour day month weekday"') from None
-    raise TypeError(f"Cron({pattern!r}) matches no date")
+    raise TypeError(f"Cron({pattern!r}) matches no date: check the day and the month")
 
 
 def is_far_ahead(pattern: str, zone: str, due: float, now: float) -> bool:

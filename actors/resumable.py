@@ -114,7 +114,10 @@ class CurrentRun:
 def running_workflow(what: str) -> Any:
     """Between steps, return the engine's `WorkflowApi`. Anywhere else, raise a `RuntimeError` that names `what`."""
     if type(turn := running_turn()) is not BetweenSteps:
-        raise RuntimeError(f"current_run().{what} is for the code between the steps of a run, and this is none")
+        raise RuntimeError(
+            f"current_run().{what} can be used only in the body of a workflow, between the steps; "
+            "it was used inside a step or outside a workflow"
+        )
     return turn.steps
 
 
@@ -148,7 +151,10 @@ class GuardedState:
         try:
             return actor.__dict__["state"]
         except KeyError:
-            raise AttributeError(f"this {type(actor).__qualname__} has no state: no node has started it") from None
+            raise AttributeError(
+                f"this {type(actor).__qualname__} has no state: no node has started it. "
+                "Get the actor with node.ref(…) instead of calling its class"
+            ) from None
 
     def __set__(self, actor: Any, state: Any) -> None:
         """Replace the state."""
@@ -182,11 +188,13 @@ def prepare_resumable(cls: type[Any]) -> None:
         if not cls.__is_durable__:
             raise TypeError(f"{where}, and its steps are saved with a state: make the class a DurableActor[…]")
         if name.startswith("_") or name in HOOKS:
-            raise TypeError(f"{where}, but it is no message: make it a public `async def`, and tell or send that")
+            raise TypeError(
+                f"{where}, but it is no message handler: make it a public `async def`, and tell or send that"
+            )
         if method.streams:
             raise TypeError(
-                f"{where} and streams, but a run outlives its reader: save what it makes, and let a second handler "
-                f"stream that with context.until()"
+                f"{where} and streams, but a run outlives its reader: "
+                "save its output in the state, and let a second handler stream that with context.until()"
             )
         if isinstance(method.options, LimitedRunOptions):
             check_parameters(method.options.concurrency, method.function, f"{cls.__qualname__}.{name}")

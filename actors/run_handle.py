@@ -188,7 +188,10 @@ class RunHandle(Generic[Result_co]):
         except TimeoutError:
             if not scope.expired():
                 raise
-        what = f"the run {self.id!r} of {self._name} has not ended within {seconds} s. It goes on: ask again later"
+        what = (
+            f"the run {self.id!r} of {self._name} has not ended within {seconds} s. It goes on running; "
+            "call result() again to keep waiting"
+        )
         raise CallTimeout(what, certainty=MAYBE_EXECUTED)
 
     async def follow(self, after: str | None = None) -> AsyncGenerator[RunEvent, None]:
@@ -388,7 +391,10 @@ async def cancel_child(method: Callable[..., Any], key: str, token: str) -> None
 def _resumable(method: object, function_name: str) -> tuple[ActorRef, Message]:
     ref, message = message_parts(method, function_name)
     if ref._actor_type is not None and not message.options.resumable:
-        raise TypeError(f"{function_name} takes a handler with @handler(resumable=True), and {message.name} is none")
+        raise TypeError(
+            f"{function_name} takes a handler with @handler(resumable=True), "
+            f"and {message.name} is none of the class's workflows"
+        )
     return ref, message
 
 

@@ -51,7 +51,7 @@ class StepPolicy(NamedTuple):
             return (self.backoff or usual).delay(tries, rng) if verdict else None
         seconds = in_seconds(verdict) if isinstance(verdict, timedelta) else verdict
         if not isinstance(seconds, int | float) or math.isnan(seconds):
-            raise TypeError(f"retry_if has returned {verdict!r:.100}: it returns False, True or the seconds to wait")
+            raise TypeError(f"retry_if has returned {verdict!r:.100}, but must return a bool or a delay in seconds")
         return min(max(seconds, 0.0), TIMEOUT_MAX)
 
 

@@ -197,5 +197,8 @@ def declared_in(cls: type) -> dict[str, Stored[Any]]:
         if Stored in type(cast(object, value)).__mro__:
             declared = cast("Stored[Any]", value)
             if found.setdefault(declared.name, declared) is not declared:
-                raise TypeError(f"class {cls.__qualname__} has two stored collections named {declared.name!r}")
+                raise TypeError(
+                    f"class {cls.__qualname__} has two stored collections named {declared.name!r}: "
+                    "give each its own name="
+                )
     return found

@@ -54,7 +54,9 @@ class ChildSpec:
             raise TypeError(f"ChildSpec(restart={self.restart!r}): it takes PERMANENT, TRANSIENT or TEMPORARY")
         check_on(self.on)
         if self.shutdown is not None and not (are_numbers(self.shutdown) and self.shutdown >= 0):
-            raise TypeError(f"ChildSpec(shutdown={self.shutdown!r}): it takes seconds from 0 on, or None")
+            raise TypeError(
+                f"ChildSpec(shutdown={self.shutdown!r}): it takes a non-negative number of seconds, or None"
+            )
         if not self.name:
             object.__setattr__(self, "name", self.props.cls.__name__)
 
@@ -75,8 +77,8 @@ class Supervisor(Actor, ABC):
         super().__init_subclass__(**keywords)
         if inspect.iscoroutinefunction(cls.children) or inspect.isasyncgenfunction(cls.children):
             raise TypeError(
-                f"{cls.__qualname__}.children is a plain method: `def children(self)`. Children that are known only "
-                f"after waiting for something are added in `on_start`, by `await self.add_child(spec)`"
+                f"{cls.__qualname__}.children must be a plain method: `def children(self)`. Children that are known "
+                "only after waiting for something are added in `on_start`, by `await self.add_child(spec)`"
             )
 
     @abstractmethod

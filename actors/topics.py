@@ -170,7 +170,10 @@ class Topic(ABC, Generic[T]):
         raise self._has_no_cursors()
 
     def _has_no_cursors(self) -> ValueError:
-        return ValueError(f"cursors are managed on a node, with node.topic({self.name!r}, …, keep=seconds)")
+        return ValueError(
+            "only a kept topic that is opened on a node can manage cursors: "
+            f"use node.topic({self.name!r}, …, keep=seconds)"
+        )
 
     def __reduce__(self) -> NoReturn:
         """Raise `TypeError`: a topic is bound to its node."""
@@ -278,5 +281,5 @@ class TopicAccess(SharedAccess):
         if unknown := options.keys() - {"schema", "migrate"}:
             raise TypeError(f"a topic has no option {min(unknown)!r}")
         if options and keep is None:
-            raise ValueError(f"{min(options)}= is for stored messages: give keep=seconds too")
+            raise ValueError(f"{min(options)}= applies only to a kept topic: also pass keep=seconds")
         return cast("Topic[Any]", self._open("topic", checked_name("topic", name), of, keep, expose, **options))

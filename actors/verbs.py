@@ -42,7 +42,8 @@ def message_parts(method: object, function_name: str) -> tuple[ActorRef, Message
         name: str = getattr(method, "__name__", "…")
         if name.startswith("_") or name in HOOKS:
             raise TypeError(
-                f"{function_name} takes a message, and {name} is none: give it a public `async def` that calls it"
+                f"{function_name} takes a message, and {name} is none of the actor's handlers: "
+                "add a public `async def` that calls it"
             )
         raise TypeError(f"{function_name} takes a message of a ref; inside an actor use self.context.me.{name}")
     if asyncio.iscoroutine(method):

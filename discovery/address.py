@@ -76,7 +76,7 @@ def split_address(text: str) -> tuple[str, int]:
         why = f"{shown_address(text)!r} is not of the form 'host:port': it has no port"
         if ":" in host:
             first, _, last = host.rpartition(":")
-            why += f"; an IPv6 address with one stands in brackets, as in '[{host}]:7400'"
+            why += f"; an IPv6 address with a port needs brackets, as in '[{host}]:7400'"
             if _is_ipv6(first) and last.isdecimal():
                 why += f" or '[{first}]:{last}'"
         raise ValueError(why)

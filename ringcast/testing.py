@@ -406,7 +406,9 @@ class Cluster(IndexAccess, JobAccess):
         for node in self.nodes:
             if node.is_running and node.id == owner:
                 return node
-        raise LookupError(f"{ref!r} belongs to node {owner}, which does not run any more: wait with settled()")
+        raise LookupError(
+            f"{ref!r} belongs to node {owner}, which is no longer running: await the cluster's settled() first"
+        )
 
     async def add(self, **options: Any) -> ClusterNode:
         """Start one more node on a new machine, and return it once it is a member.
@@ -623,7 +625,7 @@ class Cluster(IndexAccess, JobAccess):
 
     def _any(self) -> ClusterNode:
         if not self.running:
-            raise ProcessGone("no node of the cluster runs")
+            raise ProcessGone("no node of the simulated cluster is running: start one first")
         return self.running[0]
 
     def _named(self, party: Party) -> str:
@@ -645,8 +647,8 @@ async def cluster(count: int, *, replay: bool = False, **options: Any) -> AsyncI
     """
     if not _running:
         raise RuntimeError(
-            "cluster(…) lives in virtual time: decorate the test with @ringcast.testing.simulated, or call it by "
-            "ringcast.testing.run(main)"
+            "cluster(…) works only in a simulation: "
+            "decorate the test with @ringcast.testing.simulated, or run it with ringcast.testing.run(main)"
         )
     made = Cluster(_running[-1], count, options, replay=replay)
     for node in made.nodes:

@@ -42,7 +42,10 @@ class OwnKey:
         """Load the key from `pem`, or generate a new key."""
         key = Ed25519PrivateKey.generate() if pem is None else load_pem_private_key(pem, None)
         if not isinstance(key, Ed25519PrivateKey):
-            raise ConfigError("the private key is not of the kind that ringcast issues (Ed25519)")
+            raise ConfigError(
+                "the private key is not of the kind that ringcast issues (Ed25519): "
+                "create a new credential with `ringcast secret issue`"
+            )
         self.private = key
 
     def pem(self) -> bytes:

@@ -243,7 +243,7 @@ class Certificates:
         if first is None:  # outside the handler to avoid chaining: the parser's error may quote the private key
             raise ConfigError(f"{self}: the files do not hold PEM certificates and a private key")
         if len(keys) > 1:
-            raise ConfigError(f"{self}: the key is not the certificate's")
+            raise ConfigError(f"{self}: the key is not the certificate's private key; give a matching pair")
         try:
             identity = identity_of(first.public_bytes(Encoding.DER))
         except HandshakeRefused as error:
@@ -272,11 +272,14 @@ class FromCertificates:
         authorities, leaf, identity = self.certificates.read()
         if identity.cluster != cluster:
             raise ConfigError(
-                f"{self.certificates}: the certificate is for cluster {identity.cluster!r}, and this node's is "
-                f"{cluster!r}"
+                f"{self.certificates}: the certificate is for cluster {identity.cluster!r}, "
+                f"and this node's is {cluster!r}: use a certificate for this cluster, or change Node(cluster=…)"
             )
         if not identity.speaks_for(name):
-            raise ConfigError(f"{self.certificates}: the certificate is {identity}'s, and this node is {name}")
+            raise ConfigError(
+                f"{self.certificates}: the certificate was issued for {identity}, but this node is {name}: "
+                "use a certificate with this node's name"
+            )
         keys = self.secret.secret().accepted
         return Material(
             leaf=leaf,

@@ -179,7 +179,7 @@ class Secret:
         if len(keys) > KEYS_MAX:
             raise ConfigError(f"{what} holds {len(keys)} keys; the maximum is {KEYS_MAX}, and two are enough")
         if len({key.material for key in keys}) < len(keys):
-            raise ConfigError(f"{what} holds a key twice")
+            raise ConfigError(f"{what} holds a key twice: remove the duplicate line")
         return keys
 
     @classmethod
@@ -219,7 +219,7 @@ def _key_of(line: bytes, what: str) -> Key:
     try:
         material = base64.urlsafe_b64decode(encoded + b"=" * (-len(encoded) % 4))
     except binascii.Error as error:
-        raise ConfigError(f"{what} has a key that was cut off: {error}") from error
+        raise ConfigError(f"{what} has a key that was cut off: {error}; copy the whole secret again") from error
     return Key(_check_entropy(material, what), int(match[1]))
 
 

@@ -170,7 +170,7 @@ class Trust:
         origin: Origin
         if is_credential(data):
             if path is None:
-                raise ConfigError("a credential is given as a file: Node(secret='path')")
+                raise ConfigError("a credential must be given as a file: Node(secret='path')")
             if isinstance(tls, Certificates):
                 raise ConfigError(f"{path} is a credential with a certificate of its own: remove tls=…")
             origin = FromCredential(path)
@@ -300,7 +300,7 @@ class Trust:
             raise HandshakeRefused(f"the TLS handshake negotiated {agreed!r}, but this connection is {ALPN[channel]!r}")
         der = connection.getpeercert(True)
         if der is None:
-            raise HandshakeRefused("the peer presented no certificate")
+            raise HandshakeRefused("the peer presented no certificate: give it the cluster's secret or a credential")
         identity = admitted(der, channel, self.cluster, expected)
         if identity.role == NODE and self.was_issued(identity):  # client connections track their own expiry
             self._expiries.add(identity.until + LEEWAY)
@@ -401,7 +401,10 @@ def admitted(der: bytes, channel: bytes, cluster: str, expected: str | None = No
             f"the peer is {identity}, and this is cluster {cluster!r}: give both the same name, or keep them apart"
         )
     if expected is not None and not identity.speaks_for(expected):
-        raise HandshakeRefused(f"node {expected} was dialled, and {identity} answered: its address was reused")
+        raise HandshakeRefused(
+            f"node {expected} was dialled, and {identity} answered: its address was reused by a new process. "
+            "If this persists, check advertise= on the nodes"
+        )
     return identity
 
 

@@ -394,7 +394,7 @@ class Arbiter:
             return self._follow_own(standing, row, now)
         if self._must_yield(standing, row, now):
             self._left = standing.view.lineage
-            standing.ending = "the store names another lineage of this cluster"
+            standing.ending = "the store names another lineage (generation) of this cluster"
             standing.may_rejoin = False
         return [*self._dials(row, standing.me, now), *self._warn(row, now)]
 
@@ -404,7 +404,7 @@ class Arbiter:
         if is_ahead(row, view):
             is_out = state.me.address not in row.addresses or (state.has_lease(now) and self.watch.is_stale(now))
             if is_out and state.is_member:
-                state.ending = "the store names a later view, which this node has not got"
+                state.ending = "the store names a later view, which this node has not received"
             return []
         effects: list[Effect] = []
         if is_guarded(view):

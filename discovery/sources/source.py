@@ -93,7 +93,7 @@ class Seeds:
             except (ValueError, TypeError, AttributeError) as error:
                 raise ConfigError(f"{takes}: {error}") from error
             if port == 0:
-                raise ConfigError(f"{takes}: {shown_address(address)!r} has no port to dial")
+                raise ConfigError(f"{takes}: {shown_address(address)!r} has no port to connect to")
             read.append(join_address(host, port))
         self._addresses = tuple(read)
 

@@ -147,10 +147,13 @@ class Archive:
             replace_file(self._disk, _NODE, self.node_id.encode("ascii"))
         else:
             if found != self.node_id.encode("ascii"):
-                raise OSError(f"{self._disk} is the folder of node {found!r:.50} by now, and not of {self.node_id}")
+                raise OSError(
+                    f"{self._disk} is now the folder of node {found!r:.50}, not of {self.node_id}: "
+                    "give each node its own data_dir"
+                )
 
     def _unwritable(self, error: OSError) -> ConfigError:
         return ConfigError(
             f"data_dir {self._disk} cannot be written ({error.strerror or error}), and a node must record its start "
-            f"before it contacts others: make room there, or make it writable, and start the node again"
+            "before it contacts others: free disk space there, or make it writable, and start the node again"
         )

@@ -302,7 +302,9 @@ class MembershipLink(asyncio.Protocol):
         """Close the link after invalid framing, and report a TLS mismatch if that is the cause."""
         assert self._transport is not None
         if self._frames.starts_with(_TLS_ALERT):
-            self.objection = HandshakeRefused("the peer speaks TLS, and this node was started with tls=False")
+            self.objection = HandshakeRefused(
+                "the peer speaks TLS, and this node was started with tls=False: use the same tls= setting on all nodes"
+            )
         elif self._frames.starts_with(_TLS_HELLO):
             self._transport.write(_NO_TLS)
         self._owner.broken += 1

@@ -221,7 +221,10 @@ class Links:
         """
         identity = self.trust.peer(connection, MEMBERSHIP)
         if not self.trust.accepts(identity):  # its key was dropped during the handshake
-            raise HandshakeRefused(f"{identity} presented a certificate signed by a key that was dropped")
+            raise HandshakeRefused(
+                f"{identity} presented a certificate signed by a key that was dropped from the secret: "
+                "give it the current secret or a new credential"
+            )
         return identity
 
     def proved(self, link: MembershipLink) -> None:

@@ -132,7 +132,7 @@ class Seal:
         """
         counter = self._counter
         if counter >= _COUNTERS:
-            raise OverflowError("this node has sent 2^64 datagrams; it must be started anew to send more")
+            raise OverflowError("this node has sent 2^64 datagrams; it must be started anew (restarted) to send more")
         self._counter = counter + 1
         header = _HEADER.pack(VERSION, self._sealing_id, self._start, counter)
         return header + self._sealing.encrypt(

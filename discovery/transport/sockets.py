@@ -103,7 +103,9 @@ def bind(listen: str, *, may_add_ipv6: bool = False) -> Bound:
     try:
         found = socket.getaddrinfo(where.host, None, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
     except OSError as error:
-        raise ConfigError(f"listen={listen!r}: the host cannot be resolved ({error})") from error
+        raise ConfigError(
+            f"listen={listen!r}: the host cannot be resolved ({error}); check the host name, or use an IP address"
+        ) from error
     family = found[0][0]
     host = str(found[0][4][0])
     is_dual = may_add_ipv6 and host == "0.0.0.0" and any(":" in one for one in private_hosts())
@@ -118,7 +120,9 @@ def bind(listen: str, *, may_add_ipv6: bool = False) -> Bound:
             return replace(bound, host=host, has_first_port=port == where.first_port != 0)
         except OSError as error:
             if error.errno not in (errno.EADDRINUSE, errno.EACCES):
-                raise ConfigError(f"listen={listen!r}: cannot listen there ({error})") from error
+                raise ConfigError(
+                    f"listen={listen!r}: cannot listen there ({error}); use an address of this machine and a free port"
+                ) from error
             reason = str(error.strerror)
     wider = f"{join_address(where.host, where.first_port)}-{min(where.last_port + _SPARE_PORTS, 65535)}"
     raise ConfigError(

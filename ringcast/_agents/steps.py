@@ -74,7 +74,7 @@ async def erase_actor(node: Refs | None, ref: object, owner: str) -> bool:
     """Erase an actor of an adapter. `owner` is the class that was given `node`."""
     erase = getattr(node, "erase", None)
     if erase is None:
-        raise RuntimeError(f"only a {owner} that was given a node can erase")
+        raise RuntimeError(f"only a {owner} that was given a node can erase data: pass the node to its constructor")
     return bool(await erase(ref))
 
 

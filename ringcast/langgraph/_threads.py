@@ -26,8 +26,8 @@ CANCELLED = "The tool call was cancelled before it had a result."
 def lost_node_reason(graph: str, node: str) -> str:
     """Return why a run is blocked whose thread is about to run a node that the graph lacks."""
     return (
-        f"its graph {graph!r} is about to run the node {node!r}, and the deployed graph has no such node, so that work "
-        f"would be dropped. Keep a node of that name until the threads that wait at it have gone on"
+        f"its graph {graph!r} is about to run the node {node!r}, and the deployed graph has no such node, "
+        "so that work would be dropped. Keep a node of that name until the threads that wait at it have continued"
     )
 
 
@@ -90,8 +90,8 @@ def lost_work_reason(graph: Any, checkpoint: Checkpoint) -> str | None:
             sources, _, node = name.removeprefix("join:").rpartition(":")
             return (
                 f"its graph {graph.get_name()!r} waits for {sources!r} to run the node {node!r}, and the deployed "
-                f"graph has no such edge, so that work would be dropped. Keep the edge until the threads that wait "
-                f"at it have gone on"
+                "graph has no such edge, so that work would be dropped. "
+                "Keep the edge until the threads that wait at it have continued"
             )
     return None
 

@@ -141,8 +141,8 @@ def _check_answer(token: str, payload: object) -> None:
     answered = [*results.approvals, *results.calls]
     if _digest(answered) != expected:
         raise exceptions.UserError(
-            f"a token takes one answer for exactly the tool calls that it was given with, and {answered!r:.300} are "
-            f"not those. The run still waits. To answer calls one by one, use RingcastDurability(approvals=…)"
+            "the results must answer exactly the tool calls for which this token was issued, but they answer "
+            f"{answered!r:.300}. The run still waits. To answer calls one by one, use RingcastDurability(approvals=…)"
         )
 
 

@@ -110,6 +110,6 @@ def local_datagrams() -> socket.socket:
 
 def _local(kind: socket.SocketKind) -> socket.socket:
     if sys.platform == "win32":
-        raise OSError("Windows has no Unix sockets")
+        raise OSError("Windows has no Unix sockets: use a TCP address")
     else:
         return socket.socket(socket.AF_UNIX, kind)

@@ -332,7 +332,9 @@ class DeploymentChecker:
         actor_class = self._class_named(class_name)
         if message.error is not None:
             remedy = "`ringcast state unsent` lists such messages."
-            problems = [CheckProblem(ProblemKind.UNCHECKED, "a message has already been put aside", remedy)]
+            problems = [
+                CheckProblem(ProblemKind.UNCHECKED, "a message has already been put aside (dead-lettered)", remedy)
+            ]
         elif isinstance(actor_class, CheckProblem):
             problems = [actor_class._replace(cause=f"a message waits, but {actor_class.cause}")]
         else:

@@ -84,7 +84,11 @@ class CheckpointHolders:
                     outcome = await self.call(holder, request)
                 if self._fences != fences:
                     node = self._host.node_id
-                    raise Unreachable(f"node {node} was declared lost while it waited for other members", node=node)
+                    raise Unreachable(
+                        f"node {node} was declared lost while it waited for other members; "
+                        "retry after it has rejoined the cluster",
+                        node=node,
+                    )
                 if outcome is None or not self._is_holder(holder):
                     continue
                 if isinstance(outcome, CallError):

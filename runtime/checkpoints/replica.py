@@ -71,7 +71,9 @@ class CheckpointReplica:
         """Refuse another member's call while the table is withheld, with an error after which it calls again."""
         if not self.is_shared.is_set():
             node = self._host.node_id
-            what = f"node {node} has started alone, and is still comparing its checkpoints"
+            what = (
+                f"node {node} has started alone, and is still comparing its checkpoints with other nodes; retry shortly"
+            )
             raise Unreachable(what, certainty=NOT_SENT, node=node)
 
     def uptime_us(self) -> int:
@@ -112,7 +114,7 @@ class CheckpointReplica:
         if why is None:
             return None
         node = self._host.node_id
-        return CallError(f"node {node} {why}: make room there, or make it writable", node=node)
+        return CallError(f"node {node} {why}: free disk space there, or make it writable", node=node)
 
     def _expire(self, now_us: int) -> None:
         for name in self.table.expire(now_us):

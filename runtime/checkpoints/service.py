@@ -110,8 +110,8 @@ class CheckpointService:
         if entry is None and use.damaged_file is not None:
             raise _store_error(
                 cell,
-                f"cannot be read: the file {use.damaged_file} is damaged, and no member has a copy. Start a node that "
-                f"has one. To give the value up, delete the file and restart its node",
+                f"cannot be read: the file {use.damaged_file} is damaged, and no member has a copy. "
+                "Start a node that has one. To discard the value, delete the file and restart its node",
             )
         try:
             return use.values.decode(None if entry is None else entry.value, default)
@@ -158,7 +158,10 @@ class CheckpointService:
         if self._calls.peers.is_limited(node):
             raise NotAllowed(f"{what}, because the credential of node {node} is limited: run it on another node")
         if not self._holders.includes_me:
-            raise ConfigError(f"{what}, because node {node} has hosts=[] or the maximum number of labels")
+            raise ConfigError(
+                f"{what}, because node {node} has hosts=[] or the maximum number of labels: "
+                "give the node classes to host, or remove a label"
+            )
 
     async def _term_of(self, use: _CheckpointUse) -> CheckpointTerm:
         """Return an activation's term, which is claimed on first use. Raise unless it may use its checkpoint now."""

@@ -172,7 +172,10 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, JobAccess, TaskMethods
             HandshakeRefused: If the handshake is refused, by either side, with every node that answers.
         """
         if self._state != "new":
-            raise ConfigError(f"client {self.name} is {self._state}: a client starts once, make a new one")
+            raise ConfigError(
+                f"client {self.name} is {self._state}: "
+                "a client starts once and cannot be reused, so create a new Client"
+            )
         self._state = "running"
         router = self._router
         uplink = self._uplink

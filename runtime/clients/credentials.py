@@ -139,9 +139,15 @@ class ClientCredentials:
         self._context: ssl.SSLContext | None = None
         identity = self.credential().identity
         if identity.role != CLIENT:
-            raise ConfigError(f"the credential is that of {identity}: `ringcast secret issue --role client` makes one")
+            raise ConfigError(
+                f"the credential was issued for {identity}, not for a client: "
+                "`ringcast secret issue --role client` makes one"
+            )
         if cluster is not None and identity.cluster != cluster:
-            raise ConfigError(f"the credential is for cluster {identity.cluster!r}, and cluster={cluster!r} was given")
+            raise ConfigError(
+                f"the credential is for cluster {identity.cluster!r}, and cluster={cluster!r} was given: "
+                "remove cluster=, or use a credential for that cluster"
+            )
         self.cluster = identity.cluster
 
     def credential(self) -> Credential:

@@ -95,7 +95,10 @@ def put_together_adapted(cls: type, plain: object) -> object:
     """Rebuild a value of `cls` from plain data."""
     adapter = adapter_of(cls)
     if adapter is None:
-        raise CodecError(f"{cls!r} cannot be read from plain data here")
+        raise CodecError(
+            f"{cls!r} cannot be read from plain data here because this process has no serializer for it: "
+            "use the same version of the class on both sides"
+        )
     return adapter.load(plain)
 
 
@@ -157,7 +160,9 @@ def load_field(cls: Any, name: str, plain: object) -> object:
         for field in msgspec.structs.fields(cls):
             if field.name == name:
                 return msgspec.convert(plain, field.type)
-        raise CodecError(f"{cls.__qualname__} has no field {name!r:.100} here")
+        raise CodecError(
+            f"{cls.__qualname__} has no field {name!r:.100} here: use the same version of the class on both sides"
+        )
     return _field_library(cls, name, "SchemaValidator").validate_python(plain, strict=False)
 
 
@@ -166,6 +171,8 @@ def _field_library(cls: type[Any], name: str, kind: str) -> Any:
     """Return pydantic's validator or serializer for one field, with the functions that the class declares for it."""
     fields, definitions, config = field_schemas(cls)
     if name not in fields:
-        raise CodecError(f"{cls.__qualname__} has no field {name!r:.100} here")
+        raise CodecError(
+            f"{cls.__qualname__} has no field {name!r:.100} here: use the same version of the class on both sides"
+        )
     whole = {"type": "definitions", "schema": fields[name], "definitions": definitions}
     return getattr(sys.modules["pydantic_core"], kind)(whole, config)

@@ -160,8 +160,9 @@ def call_class(cls: type[Any], values: Values, positional: int = 0) -> Any:
             named |= {} if args else values
         elif name not in values and parameter.default is parameter.empty:
             raise CodecError(
-                f"a {wire_name(cls)} cannot be made of what a client has sent: its constructor takes {name!r}, which "
-                f"is missing: {'have clients send plain values' if issubclass(cls, BaseException) else TRUST_WHOLE}"
+                f"a {wire_name(cls)} cannot be built out of what a client has sent: its constructor takes {name!r}, "
+                "which is missing: "
+                f"{'have clients send plain values' if issubclass(cls, BaseException) else TRUST_WHOLE}"
             )
         elif kind is inspect.Parameter.POSITIONAL_ONLY:
             args.append(values.pop(name, parameter.default))

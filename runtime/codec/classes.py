@@ -54,8 +54,9 @@ class ClassResolver:
                 )
             if self._own_only and not _is_own(found):
                 raise CodecError(
-                    f"a value of class {name!r} came from a client: it may send records and exceptions of the packages "
-                    "whose actors run here, Python's own exceptions, and what the hints of an exposed handler name. "
+                    f"a value of class {name!r} came from a client, and is not allowed. A client may send records and "
+                    "exceptions of the packages whose actors run here, Python's own exceptions, and the classes in "
+                    "the type hints of exposed handlers. "
                     "Name the class in such a hint, and do not import it only for type checkers"
                 )
             self._classes[name] = found

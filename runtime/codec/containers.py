@@ -41,7 +41,7 @@ def put_together_container(parts: list[Any]) -> object:
     """Rebuild a container from its type's name, its items, and its maximum length or factory."""
     name, items, option = parts
     if not isinstance(parts[1], list if name == "deque" else dict):  # a range could stand for any number of items
-        raise CodecError("a received container is malformed")
+        raise CodecError("a received container is malformed; check the sender's version of ringcast")
     match name:
         case "deque":
             return deque(items, option)

@@ -93,7 +93,10 @@ class EnumKind(RecordKind):
         known = cached_members(cls)
         if len(known) > COMBINATIONS_MAX and value not in known:
             # Python caches combinations permanently; newer versions cache even those with unknown bits.
-            raise CodecError(f"more than {COMBINATIONS_MAX} combinations of {wire_name(cls)} have come")
+            raise CodecError(
+                f"received more than {COMBINATIONS_MAX} combinations of the flag {wire_name(cls)}, "
+                "which is the limit: send the flags as an int"
+            )
         return cls(value)
 
     def builder(self, general: Build) -> Build:

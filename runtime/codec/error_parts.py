@@ -89,7 +89,7 @@ def reduce_error(error: BaseException) -> Any:
 def put_together_error(cls: type, content: Any) -> BaseException:
     """Rebuild an exception of `cls` from the result of `content_of_error`."""
     if not issubclass(cls, BaseException):
-        raise CodecError(f"{cls!r} is not an exception class here")
+        raise CodecError(f"{cls!r} is not an exception class here: run the same code on both sides")
     args: list[Any]
     attributes: dict[str, Any]
     args, attributes, *maker = content
@@ -122,9 +122,9 @@ def check_fields(cls: type[BaseException], attributes: dict[str, Any]) -> None:
     if issubclass(cls, CallError) and not all(
         isinstance(attributes[name], kind) for name, kind in _FIELD_TYPES.items()
     ):
-        raise CodecError("a received CallError has fields of the wrong type")
+        raise CodecError("a received CallError has fields of the wrong type; check the sender's version of ringcast")
     if issubclass(cls, StoreError) and not isinstance(attributes["certainty"], Certainty):
-        raise CodecError("a received StoreError has an invalid certainty")
+        raise CodecError("a received StoreError has an invalid certainty; check the sender's version of ringcast")
 
 
 def content_of_error(error: BaseException) -> list[Any]:
@@ -135,7 +135,10 @@ def content_of_error(error: BaseException) -> list[Any]:
         return [[what], fields]
     maker: list[object] = [] if make is type(error) else [_FROM_DATA]
     if maker and make != getattr(type(error), _FROM_DATA, None):
-        raise NeedsPickle(f"a {type(error).__qualname__} cannot travel without pickle: {make!r} rebuilds it")
+        raise NeedsPickle(
+            f"a {type(error).__qualname__} cannot travel without pickle, because only a pickle can call {make!r}, "
+            "which rebuilds it"
+        )
     attributes = {} if has_custom_reduce(type(error)) else slot_values(error, slot_names(type(error)))
     attributes.update(state[0] if state and state[0] else {})
     if "__notes__" in vars(error):  # even if a custom `__reduce__` omits them

@@ -19,7 +19,7 @@ from .local_objects import local_reason
 from .record_kind import slot_names, slot_values
 
 TOO_DEEP = "the value is nested too deeply, or contains itself"
-ACTOR_REFUSED = "an actor cannot travel, only references to it: pass `self.context.me` instead of `self`"
+ACTOR_REFUSED = "an actor cannot be serialized, but its ref can: pass `self.context.me` instead of `self`"
 
 _STEPS_TO_A_CYCLE = 16
 """Levels to descend into a too deeply nested value in search of a cycle."""
@@ -42,14 +42,17 @@ def explain(
         written: Returns the steps to those fields of a record that cannot be packed alone, but with the record.
     """
     path = root
-    reason = refusal(value) or "it was changed while it was packed"
+    reason = refusal(value) or "it was changed while it was being serialized"
     above: set[int] = set()
     while reason != TOO_DEEP or len(above) < _STEPS_TO_A_CYCLE:
         above.add(id(value))
         skipped = () if reason == TOO_DEEP else written(value)
         for step, part in parts_of(value):
             if id(part) in above:
-                return CodecError(f"{path}{step} cannot travel: the value contains itself", f"{path}{step}")
+                return CodecError(
+                    f"{path}{step} cannot travel: the value contains itself, so it cannot be serialized",
+                    f"{path}{step}",
+                )
             refused = None if step in skipped else refusal(part)
             if refused is not None:
                 path = path + step

@@ -49,7 +49,7 @@ def local_reason(cls: type) -> str | None:
     if not issubclass(cls, _CLASSES) or issubclass(cls, (io.BytesIO, io.StringIO)):
         return None
     what, advice = next((what, advice) for classes, what, advice in _KINDS if issubclass(cls, classes))
-    return f"{what} cannot travel, as it works only where it was created: {advice}"
+    return f"{what} cannot travel (be serialized), because it works only where it was created: {advice}"
 
 
 @dataclass(frozen=True, slots=True)

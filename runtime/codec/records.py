@@ -64,7 +64,9 @@ def kind_sent_as(code: int, cls: type) -> RecordKind:
     """Return the description of a class whose record came with this code; raise `CodecError` if it has another."""
     kind = kind_of(cls)
     if kind is None or kind.code != code:
-        raise CodecError(f"{cls!r} is not {_TITLES[code]} here")
+        raise CodecError(
+            f"{cls!r} is not {_TITLES[code]} here: the value was written with another definition of the class"
+        )
     return kind
 
 

@@ -60,9 +60,9 @@ def register(cls: type[T], *, name: str, dump: Callable[[T], Any], load: Callabl
     if not callable(dump) or not callable(load):
         raise TypeError(f"{what}: dump= and load= take functions, as in dump=str, load={cls.__name__}")
     if (other := _by_name.get(name)) is not None and definition(other.cls) != definition(cls):
-        raise TypeError(f"{what}: {other.cls!r} has that name")
+        raise TypeError(f"{what}: {other.cls!r} has that name already; choose another")
     if (other := _by_class.get(cls)) is not None and other.name != name:
-        raise TypeError(f"{what}: the class is registered as {other.name!r}")
+        raise TypeError(f"{what}: the class is registered as {other.name!r} already; register it only once")
     _by_class[cls] = _by_name[name] = Registration(cls, name, dump, load)
 
 

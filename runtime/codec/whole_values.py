@@ -42,7 +42,7 @@ class WholeValueCheck:
             return data
         if not is_whole:
             self._reused_reader = _reader(_REUSED_BYTES)  # it has stopped in the middle of these bytes
-            raise CodecError("a thread has changed a list while it was encoded")
+            raise CodecError("a thread has changed a list while it was being serialized: pass a copy")
         return data
 
 

@@ -52,7 +52,9 @@ class BufferedInbox(Inbox[T]):
     async def __aenter__(self) -> Self:
         """Subscribe."""
         if self._was_entered:
-            raise RuntimeError(f"an inbox of topic {self.topic.name!r} is entered once: call subscribe() again")
+            raise RuntimeError(
+                f"an inbox of topic {self.topic.name!r} can be entered only once: call subscribe() again"
+            )
         self._was_entered = self.is_open = True
         try:
             await self._attach()

@@ -74,7 +74,7 @@ class LoopBridge:
             return {
                 **last,
                 "cluster": vitals.reports.node.cluster,
-                "summary": f"the event loop of node {error.node} stands still",
+                "summary": f"the event loop of node {error.node} stands still (it is blocked)",
                 "attention": [blocked(error)],
                 "omitted": {**last["omitted"], "attention": 0},
                 "blocked": error.stall,

@@ -63,7 +63,11 @@ def import_function(module: str, name: str, wrappers: int) -> object:
     """In a worker, return the function at a `JobAddress`."""
     found = _attribute(importlib.import_module(module), name)
     if found is None:
-        raise ImportError(f"importing {module} in a worker process does not define the job {name}", name=module)
+        raise ImportError(
+            f"importing {module} in a worker process does not define the job {name}: "
+            "define it at the top level of that module",
+            name=module,
+        )
     for _ in range(wrappers):
         found = found.__wrapped__
     return found

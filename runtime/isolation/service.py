@@ -114,7 +114,10 @@ class IsolationService:
         """Raise unless the activation to which a turn belongs can still own a process."""
         self._links.check_open()
         if cell.actor is None or not cell.is_registered or turn_number < cell.first_turn:
-            raise RuntimeError(f"context.isolate came too late: this activation of {cell.name} has ended")
+            raise RuntimeError(
+                f"context.isolate came too late: this activation of {cell.name} has ended. "
+                "Call it from a handler or from on_start"
+            )
 
     def _uncount(self, _: object = None) -> None:
         self._isolated_count -= 1

@@ -93,7 +93,9 @@ class JobFunction(JobTarget, Generic[P, Returned_co, Result_co]):
         if delay is not None:
             seconds = in_seconds(delay)
             if not is_delay(seconds):
-                raise ConfigError(f"{self.name}.using(delay={delay!r:.60}): give seconds or a timedelta, to 100 years")
+                raise ConfigError(
+                    f"{self.name}.using(delay={delay!r:.60}): give seconds or a timedelta, up to 100 years"
+                )
             copy._delay = max(float(seconds), 0.0)
         if idempotency_key is not None:
             if not isinstance(idempotency_key, str) or len(idempotency_key) > ID_MAX:
@@ -265,8 +267,8 @@ def job(
         module = importing_module()
         if name is None and module is not None and "<" in function.__qualname__:
             raise TypeError(
-                f"@job has got {function.__qualname__}, a name that other jobs may share: give it name=, or use "
-                f"@functools.wraps in the decorator below it"
+                f"@job was applied to {function.__qualname__}, which has a name that other jobs may share: "
+                "give it name=, or use @functools.wraps in the decorator below it"
             )
         job_name = _default_name(function) if name is None else name
         defined: AnyJob = JobFunction(function, job_name)

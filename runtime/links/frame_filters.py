@@ -185,7 +185,10 @@ class LimitedFilter(HookFilter):
         if code == wire.SYSTEM:
             return self._is_rpc_allowed(frame)
         if code == wire.DEFINE and frame[5] is not None:  # the class's code
-            raise CodecError(f"{self._credential_name} is limited, and sent a class by value")
+            raise CodecError(
+                f"{self._credential_name} is limited, and sent a class by value: "
+                "define the class in a module that both nodes import"
+            )
         if code == wire.FOR_CLIENT:  # it could name any client
             why = f"{self._credential_name} is limited: it may not {_CALL_FOR_CLIENTS}"
             self._refuse(frame, self._peer, link, NotAllowed(why))
@@ -216,7 +219,8 @@ class LimitedFilter(HookFilter):
         """Raise `NotAllowed` unless the peer's patterns and the hook allow a message. Built-in actors are closed."""
         if class_name.startswith(BUILT_IN):
             raise NotAllowed(
-                f"{self._credential_name} is limited: it may not use locks, topics or other shared objects"
+                f"{self._credential_name} is limited: it may not use locks, topics or other shared objects. "
+                "Call an actor on a full member that uses them"
             )
         handler, _ = split_operation(method)  # an operation of a run's handle counts as a call of its handler
         check_allowed(self._peer, class_name, handler)

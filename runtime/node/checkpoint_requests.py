@@ -56,7 +56,10 @@ class CheckpointRequests:
                         self._restarts.begin(actor, is_forced=False)
                 return {}
             case _ if not (self._reports.node.ready and self._repair.is_available):
-                raise RingcastError(f"node {self._reports.node.id} holds no checkpoints, or is not ready")
+                raise RingcastError(
+                    f"node {self._reports.node.id} holds no checkpoints, or is not ready: "
+                    "retry, or send the request to another node"
+                )
             case "probe":
                 return {}
             case "list":
@@ -170,7 +173,9 @@ class CheckpointRequests:
     def _upload_of(self, token: str) -> bytearray:
         upload = self._uploads.get(token)
         if upload is None:
-            raise RingcastError("nothing was restored, because another restore has begun or the node has restarted")
+            raise RingcastError(
+                "nothing was restored, because another restore has begun or the node has restarted: repeat the command"
+            )
         if len(upload) > BACKUP_BYTES_MAX:
             self._uploads.clear()
             raise RingcastError(f"nothing was restored, because a backup has at most {BACKUP_BYTES_MAX >> 20} MiB")

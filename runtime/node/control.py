@@ -110,8 +110,8 @@ class Control:
                     who = self._trust.peer(writer.get_extra_info("ssl_object"), CONTROL)
                 if self._answering > self._config.control_connections:
                     raise HandshakeRefused(
-                        f"node {self._trust.node_id} is asked {self._answering} things at a time, and "
-                        f"NodeConfig(control_connections={self._config.control_connections}) allows no more: ask again"
+                        f"node {self._trust.node_id} is already handling {self._answering} control requests, and the "
+                        f"limit is NodeConfig(control_connections={self._config.control_connections}): try again"
                     )
 
                 (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))

@@ -44,7 +44,8 @@ def hosted(modules: Sequence[str] | None, labels: Mapping[str, str], provided: C
     names = frozenset(actor.name for actor in imported if _is_eligible(actor, labels, provided))
     if len(names) > HOSTS_MAX:
         raise ConfigError(
-            f"{len(names)} actor classes are imported, and a node hosts at most {HOSTS_MAX}: Node(hosts=…)"
+            f"{len(names)} actor classes are imported, but a node can host at most {HOSTS_MAX}: "
+            "select modules with Node(hosts=…)"
         )
     return names
 

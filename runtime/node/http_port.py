@@ -35,7 +35,13 @@ def vitals_of(instance: NodeInstance) -> Vitals:
     state = instance.state
     is_alive = instance.has_membership and not instance.watchdog.has_given_up
 
-    reasons = [] if is_alive else ["the node has given itself up"]
+    reasons = (
+        []
+        if is_alive
+        else [
+            "the node has given itself up (ended its membership after a failure): see its log, and restart the process"
+        ]
+    )
     if state != "running":
         reasons.append(_NOT_RUNNING[state])
     elif (loss := instance.parts.durable.store_loss) is not None:

@@ -188,7 +188,10 @@ class NodeInstance:
     async def start(self) -> None:
         """See `Node.start`."""
         if self.state != "new":
-            raise NodeStopped(f"node {self.id} is {self.state}: a node starts once, make a new one", certainty=NOT_SENT)
+            raise NodeStopped(
+                f"node {self.id} is {self.state}: a node starts once and cannot be reused, so create a new Node",
+                certainty=NOT_SENT,
+            )
 
         self.state = "starting"
         self.loop = asyncio.get_running_loop()
@@ -465,7 +468,12 @@ class NodeInstance:
             self._joining.cancel()
         elif self.state == "running":
             self.log.critical("a provider has ended while its value was in use, so this node stops")
-            self._fail(RuntimeError("a provider has ended while its value was in use"))
+            self._fail(
+                RuntimeError(
+                    "a provider has ended while its value was in use, so the node has stopped: "
+                    "see the log for the provider's error, and restart the process"
+                )
+            )
 
     def _store_lost(self, loss: Loss, error: StoreError) -> None:
         if loss == "replaced":  # after a restart, all nodes would serve an empty store as if nothing had happened

@@ -101,7 +101,7 @@ class NodeRequests:
         match request.get("what"):
             case what if _is_limited(who) and what in _NEED_THE_SECRET:
                 self.record_refusal(asker, who, f"a limited node may not request {what}")
-                raise NotAllowed("a limited node may not ask for actors, nor steer nodes; use the cluster's secret")
+                raise NotAllowed("a limited node may not ask for actors, or control nodes; use the cluster's secret")
 
             case "run" if request.get("values"):
                 fields = {"by": request.get("by"), "row": request.get("row"), "run": request.get("unique_id")}
@@ -134,7 +134,7 @@ class NodeRequests:
                 return {}
             case "dissolve":
                 audit("node dissolved", node=self._node.id, who=who, address=asker, by=request.get("by"))
-                self._membership.dissolve("an operator dissolved the lineage")
+                self._membership.dissolve("an operator dissolved the cluster's generation")
                 return {}
 
             case "status":

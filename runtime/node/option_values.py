@@ -57,7 +57,7 @@ def checked_bootstrap(given: str | None) -> str:
     if given is None:
         return "auto"
     if given not in ("auto", "join"):
-        raise ConfigError(f'bootstrap={given!r}: it takes "auto", or "join" for a node that never begins a cluster')
+        raise ConfigError(f'bootstrap={given!r}: it takes "auto", or "join" for a node that never founds a cluster')
     return given
 
 
@@ -135,9 +135,9 @@ def checked_split_brain(given: object) -> str:
         if kind == "static" and number.isdecimal() and int(number) > 0:
             return f"static:{int(number)}"
     raise ConfigError(
-        f'split_brain={given!r}: it takes "majority"; "store", with which any node that reaches the store goes on; '
-        f'"continue", with which both sides of a split go on; or '
-        f'"static:3" for a cluster that does nothing with fewer than 3 members'
+        f'split_brain={given!r}: it takes "majority"; "store", with which any node that reaches the store keeps '
+        'serving; "continue", with which both sides of a partition keep serving; '
+        'or "static:3" for a cluster that does nothing with fewer than 3 members'
     )
 
 
@@ -161,7 +161,7 @@ def certificates_in(environment: Mapping[str, str]) -> Certificates | None:
         return Certificates(ca=ca, cert=cert, key=key)
     if ca or cert or key:
         missing = ", ".join(name for name in names if variable(name, environment) is None)
-        raise ConfigError(f"{', '.join(names)} go together, and {missing} is not set")
+        raise ConfigError(f"{', '.join(names)} must be set together, but {missing} is not set")
     return None
 
 

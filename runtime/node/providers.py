@@ -116,7 +116,9 @@ class Providers:
                 attempt.result()
 
         if self._is_closing:
-            raise NodeStopped(f"{name} is not opened again, because node {self._node_id} stops", certainty=NOT_SENT)
+            raise NodeStopped(
+                f"{name} is not opened again, because node {self._node_id} is stopping", certainty=NOT_SENT
+            )
         return self.values[name]
 
     async def close(self, max_wait: float) -> None:

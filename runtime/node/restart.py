@@ -48,7 +48,10 @@ class Restarts:
         actor_class = self._reports.actor_class(wanted)
         cell = actor_class.cells.get(key)
         if cell is None:
-            raise RingcastError(f"{display(actor_class.name, key)} is not active on node {self._host.node_id} any more")
+            raise RingcastError(
+                f"{display(actor_class.name, key)} is not active on node {self._host.node_id} any more: "
+                "it has stopped or moved; see `ringcast why`"
+            )
 
         oldest = list(self._latest)[:-OUTCOMES_KEPT]
         outdated = [other for other in oldest if self._latest[other].done()]

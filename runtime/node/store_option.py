@@ -58,15 +58,15 @@ def refuse_shared_store(store: object, cluster: str) -> None:
     if make_register is not None and not isinstance(store, type) and make_register(cluster).is_on_server:
         raise ConfigError(
             'split_brain="continue" lets both sides of a split serve, so it cannot be used with a store that machines '
-            'share: set split_brain="store", with which any node that reaches the store goes on'
+            'share: set split_brain="store", with which any node that reaches the store keeps serving'
         )
 
 
 def _default_store(cluster: str, is_local: bool) -> Store:
     if not is_local:
         raise ConfigError(
-            "a durable actor needs a store, and a node that listens beyond the loopback has no default: give all nodes "
-            "the same one with Node(store=…) or RINGCAST_STORE. Several machines can share postgresql://… and "
+            "a durable actor needs a store, and a node that listens on a network address has no default: give all "
+            "nodes the same one with Node(store=…) or RINGCAST_STORE. Several machines can share postgresql://… and "
             "redis://… (which may lose acknowledged state in a crash); nodes of one machine sqlite:///path"
         )
 

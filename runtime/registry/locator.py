@@ -184,8 +184,8 @@ class Locator:
                 self._host.classes.blob,
             )
             self._nowhere.down_reason = (
-                "no node has it now. It is being started, or its class was imported just now, or it waits for a node "
-                "that fits: `ringcast actors` says so and which labels it wants"
+                "no node has it now. It is being started, or its class was imported just now, "
+                "or it waits for a node that fits: `ringcast actors` shows whether it waits, and for which labels"
             )
         return self._nowhere
 

@@ -257,14 +257,14 @@ class DeadlineSweeper:
         is_disconnected = call.link is not None and not call.link.is_up
         if number in self._asked or is_disconnected:
             del self._calls[number]
-            call.fail(self._timeout_error(call, "its place is unknown: the owner did not say"))
+            call.fail(self._timeout_error(call, "its progress is unknown: the owner did not report it"))
             return
 
         # The owner's report fails the call. If none comes, a later sweep takes the branch above.
         self._asked.add(number)
         call.deadline = now + REPORT
         if not self._ask_where(call):
-            call.fail(self._timeout_error(call, "its place is unknown"))
+            call.fail(self._timeout_error(call, "its progress is unknown"))
         if call.link is None:
             self._calls.pop(number, None)  # a local actor has reported at once
 
@@ -281,8 +281,8 @@ class DeadlineSweeper:
         if self._lease_watch.is_overdue:
             return self._lease_watch.timed_out(call.route.name, call.message.name, certainty)
         return CallTimeout(
-            f"{call.route.name}.{call.message.name} did not answer within its time limit; give it more with "
-            f"using(ref, timeout=…), or see with `ringcast doctor` whether its node is healthy",
+            f"{call.route.name}.{call.message.name} did not answer within its time limit; "
+            "raise the timeout with using(ref, timeout=…), or see with `ringcast doctor` whether its node is healthy",
             certainty=certainty,
             actor=call.route.name,
             method=call.message.name,

@@ -107,7 +107,7 @@ class Forwarder:
 
     def _too_many_hops(self, actor: str, method: str, hops: int) -> Unreachable:
         return Unreachable(
-            f"{actor}.{method} was sent on {hops} times while its route changed: ask again",
+            f"{actor}.{method} was sent on {hops} times from node to node while its actor was moving: retry the call",
             certainty=NOT_SENT,
             actor=actor,
             method=method,

@@ -106,8 +106,8 @@ class CallRecovery:
         """Fail a call that was sent to `node`, and may or may not have run."""
         del self._calls[call.number]
         error = Unreachable(
-            f"{call.route.name}.{call.message.name}: the connection to node {node} ended before the answer came "
-            f"({why}); ask again if the call may run twice",
+            f"{call.route.name}.{call.message.name}: the connection to node {node} ended before the reply arrived "
+            f"({why}); retry the call if it is safe to run twice",
             certainty=MAYBE_EXECUTED,
             actor=call.route.name,
             method=call.message.name,
@@ -202,8 +202,8 @@ class CallRecovery:
         method = call.message.name
         node = self._host.node_id
         why = (
-            f"{actor}.{method} may have been lost while its actor moved: no member has the message, and no answer came "
-            f"to node {node}; send it again if it may run twice"
+            f"{actor}.{method} may have been lost while its actor moved: "
+            f"no member has the message, and no answer came to node {node}; send it again if it is safe to run twice"
         )
         del self._calls[call.number]
         call.fail(Unreachable(why, certainty=MAYBE_EXECUTED, actor=actor, method=method, node=node))

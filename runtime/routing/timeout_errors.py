@@ -32,8 +32,8 @@ def expired_in_queue(route: Route, message: Message, node_id: str) -> CallError:
         return mailbox_full(route.name, message.name, owner, "waiting for room in the mailbox")
     node = None if link.peer in (NO_NODE, GATEWAY) else link.peer
     return Unreachable(
-        f"{route.name}.{message.name} was not sent: {_why_unreachable(link, node)}; the message waited for its whole "
-        f"time limit: `ringcast doctor` says more",
+        f"{route.name}.{message.name} was not sent: {_why_unreachable(link, node)}; "
+        "the message waited for its whole time limit: run `ringcast doctor` to check the connection",
         certainty=NOT_SENT,
         actor=route.name,
         method=message.name,
@@ -57,10 +57,10 @@ def actor_overloaded(
 ) -> MailboxFull:
     """Return the error for an ask that node `node_id` refuses, because the calls `ahead` of it would take too long."""
     return MailboxFull(
-        f"{route.name} is overloaded: {message.name} was not sent, because calls like it have just been late or "
-        f"refused, and the {ahead} that this node has pending take about {expected_wait:.3g} s, "
-        f"over {WAIT_FRACTION:.0%} of the "
-        f"{max(seconds_left, 0.0):.3g} s that it has left; send less, give it more time, or split the actor",
+        f"{route.name} is overloaded: {message.name} was not sent, because similar calls have recently timed out or "
+        f"been rejected, and the {ahead} that this node has pending take about {expected_wait:.3g} s, over "
+        f"{WAIT_FRACTION:.0%} of the {max(seconds_left, 0.0):.3g} s that it has left; "
+        "reduce the load, raise the timeout, or split the actor",
         certainty=NOT_SENT,
         actor=route.name,
         method=message.name,
@@ -75,9 +75,8 @@ def no_room_in_time(
     """Return the error for a tell that node `node_id` refuses, because too many already wait for mailbox space."""
     return MailboxFull(
         f"{route.name} has a full mailbox: {message.name} was not sent because {ahead} messages of this node wait for "
-        f"room there, which takes about {expected_wait:.3g} s, "
-        f"over {WAIT_FRACTION:.0%} of its limit of {timeout:.3g} s; send "
-        f"less, give it more time, or split the actor",
+        f"room there, which takes about {expected_wait:.3g} s, over {WAIT_FRACTION:.0%} of its limit of {timeout:.3g} "
+        "s; reduce the load, raise the timeout, or split the actor",
         certainty=NOT_SENT,
         actor=route.name,
         method=message.name,
@@ -89,8 +88,8 @@ def no_room_in_time(
 def turn_out_of_time(route: Route, message: Message, node_id: str) -> CallTimeout:
     """Return the error for a call that a handler makes after its own deadline."""
     return CallTimeout(
-        f"{route.name}.{message.name} was not sent: the time limit of the running turn is over; use "
-        f"using(ref, detached=True) for a call that outlives its caller's limit",
+        f"{route.name}.{message.name} was not sent: the deadline of the calling turn has passed; "
+        "use using(ref, detached=True) for a call that outlives its caller's limit",
         certainty=NOT_SENT,
         actor=route.name,
         method=message.name,

@@ -202,7 +202,10 @@ class Shared:
         reply: R = await self.node_calls.call(node, rpc.SHARED(service.name, request.method, *request.args))
         if link is not None and link.identity is not None and link.identity.allow is not None:
             self._limited.add(node)
-            raise NotAllowed(f"node {node} is limited, and may not take part in shared objects")
+            raise NotAllowed(
+                f"node {node} is limited, and may not take part in shared objects: "
+                "use them from a node that has the cluster's secret"
+            )
         return reply
 
     def post(self, node: str, service: type[SharedObjectService], request: RpcRequest[R]) -> None:
@@ -213,7 +216,8 @@ class Shared:
         run = self.service(load(SERVICES[service])).rpc_handlers.get(method) if service in SERVICES else None
         if run is None:
             raise CallError(
-                f"node {self.host.node_id} does not support the operation {service!r:.50} {method!r:.50}",
+                f"node {self.host.node_id} does not support the operation {service!r:.50} {method!r:.50}: "
+                "check that it runs the same version of ringcast",
                 certainty=NOT_SENT,
             )
         return await run(*args)

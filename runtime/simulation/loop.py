@@ -309,7 +309,9 @@ class VirtualLoop(RefusingLoop):
     ) -> tuple[Transport, asyncio.Protocol]:
         """Connect, and give the connection to a protocol."""
         if options:
-            raise NotImplementedError(f"create_connection with {sorted(options)} is not simulated")
+            raise NotImplementedError(
+                f"create_connection with {sorted(options)} is not simulated: test this code with a real Node"
+            )
         error: OSError | None = None
         for family, kind, _, _, where in await self.getaddrinfo(host, port, type=socket.SOCK_STREAM):
             sock = cast(StreamSocket, self.process.open_socket(family, kind))
@@ -330,7 +332,9 @@ class VirtualLoop(RefusingLoop):
     ) -> tuple[Transport, asyncio.Protocol]:
         """Give a connection that was accepted to a protocol."""
         if options:
-            raise NotImplementedError(f"connect_accepted_socket with {sorted(options)} is not simulated")
+            raise NotImplementedError(
+                f"connect_accepted_socket with {sorted(options)} is not simulated: test this code with a real Node"
+            )
         return await self._transport(protocol_factory, cast(StreamSocket, sock))
 
     async def _transport(

@@ -239,7 +239,9 @@ class Process:
             return DatagramSocket(self, family, kind)
         if kind == socket.SOCK_STREAM:
             return StreamSocket(self, family, kind)
-        raise OSError(errno.EPROTONOSUPPORT, f"sockets of type {kind} are not simulated")
+        raise OSError(
+            errno.EPROTONOSUPPORT, f"sockets of type {kind} are not simulated: test this code with a real Node"
+        )
 
     def take_descriptor(self, sock: VirtualSocket) -> int:
         """Register a socket and return its file descriptor."""

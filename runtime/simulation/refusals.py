@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 def _refused(name: str) -> Callable[..., Any]:
     def refuse(self: object, *args: Any, **options: Any) -> NoReturn:
-        raise NotImplementedError(f"{name} is not simulated")
+        raise NotImplementedError(f"{name} is not simulated: replace it with a fake, or test with a real Node")
 
     return refuse
 

@@ -438,7 +438,7 @@ class Simulation:
         """
         process = self.machine(name).process
         if process is None:
-            raise ProcessGone(f"no process runs on {name}")
+            raise ProcessGone(f"no process runs on {name}: start a node there first")
         return process
 
     def name_of(self, node_id: str) -> str:

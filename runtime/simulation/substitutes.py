@@ -358,7 +358,7 @@ def claim() -> None:
         RuntimeError: If a simulation is already running.
     """
     if not _running.acquire(blocking=False):
-        raise RuntimeError("a simulation runs already in this process: one at a time")
+        raise RuntimeError("a simulation is already running in this process: run one at a time")
 
 
 def release() -> None:

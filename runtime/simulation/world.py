@@ -162,10 +162,16 @@ class World:
                 elif due:
                     when = due[0][0]
                     if when > self.limit:
-                        raise Stalled(f"the simulation is still running after {limit} virtual seconds")
+                        raise Stalled(
+                            f"the simulation is still running after {limit} virtual seconds: "
+                            "look for a wait that never ends, or raise limit="
+                        )
                     self.now = when
                 else:
-                    raise Stalled(f"deadlock: no callback or timer is left after {self.now} virtual seconds")
+                    raise Stalled(
+                        f"deadlock: no callback or timer is left after {self.now} virtual seconds; "
+                        "the test awaits something that nothing will complete"
+                    )
         finally:
             self.enter(None)
             sys.set_asyncgen_hooks(*hooks)

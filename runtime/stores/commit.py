@@ -57,12 +57,12 @@ async def commit(store: Store, write: Write, patience: float, first: Awaitable[W
         if written.outcome is Outcome.FENCED:
             raise VersionConflict(
                 f"{write.id} was claimed by a newer activation while it was unknown whether version {write.ver + 1} "
-                f"had been written ({why}): look at its state before you try again",
+                f"had been written ({why}): check the actor's state before you retry",
                 certainty=MAYBE_EXECUTED,
             )
         why = written.why
     raise StoreError(
         f"{store.name} has not said for {patience:.1f} s whether version {write.ver + 1} of {write.id} was written, "
-        f"and it may still be: {why}. Look at its state before you try again, or use an idempotency key",
+        f"and it may still be: {why}. Check the actor's state before you retry, or use an idempotency key",
         certainty=MAYBE_EXECUTED,
     )

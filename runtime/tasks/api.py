@@ -244,7 +244,9 @@ class TaskMethods:
         """Return the dispatcher, or raise `RuntimeError` if the caller is not on its event loop."""
         dispatcher = self._task_dispatcher()
         if running_loop() is not dispatcher.loop:
-            raise RuntimeError("tasks are submitted on the node's event loop; other threads use node.executor()")
+            raise RuntimeError(
+                "tasks must be submitted on the node's event loop; in other threads, use node.executor()"
+            )
         return dispatcher
 
 

@@ -207,7 +207,10 @@ class ActivationContext:
             )
         check_not_fenced(cell)
         if not cell.is_registered:
-            raise RuntimeError(f"context.keep_running came too late: this activation of {cell.name} has ended")
+            raise RuntimeError(
+                f"context.keep_running came too late: this activation of {cell.name} has ended. "
+                "Call it from a handler or from on_start"
+            )
         await self._keep_running(is_wanted)
 
     async def _keep_running(self, is_wanted: bool) -> None:
@@ -291,7 +294,9 @@ class ActivationContext:
         if message.options.resumable:
             return self._cancel_runs(message, children)
         if children:
-            raise TypeError(f"context.cancel(…, children=True) is for runs, and {message.name} is not resumable")
+            raise TypeError(
+                f"context.cancel(…, children=True) is only for workflows, and {message.name} is not resumable"
+            )
         return cancel_calls_of_handler(cell, message, spared=self._running_envelope())
 
     async def enter(self, manager: Any) -> Any:
@@ -302,7 +307,10 @@ class ActivationContext:
                 manager.close()  # or Python would also warn that it was never awaited
             raise TypeError(f"context.enter takes a context manager, as `with` or `async with` would, not {manager!r}")
         if cell.actor is None:
-            raise RuntimeError(f"context.enter came too late: this activation of {cell.name} has ended")
+            raise RuntimeError(
+                f"context.enter came too late: this activation of {cell.name} has ended. "
+                "Call it from a handler or from on_start"
+            )
         return await lifespan_of(cell).enter(cast("AnyContextManager", manager))
 
     async def isolate(

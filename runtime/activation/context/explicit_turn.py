@@ -113,7 +113,9 @@ class ExplicitTurn:
         """Wait until no other turn runs, and make the block the actor's current turn."""
         cell = self._cell
         if self._granted.done():
-            raise RuntimeError(f"a block of {cell.name} was entered twice: call context.turn() for each `async with`")
+            raise RuntimeError(
+                f"a context.turn() block of {cell.name} was entered twice: call context.turn() for each `async with`"
+            )
         self.task = asyncio.current_task()
         self._outer = running_turn()
         origin = self._origin()
@@ -344,5 +346,8 @@ class ExplicitTurn:
 
     def _too_late_error(self) -> ActorStopped:
         name = self._cell.name
-        what = f"context.turn() came too late: the activation of {name} on node {self.peer} has ended or was replaced"
+        what = (
+            f"context.turn() came too late: the activation of {name} on node {self.peer} has ended or was replaced. "
+            "Start background tasks with context.create_task, so that they end with the activation"
+        )
         return ActorStopped(what, certainty=NOT_SENT, actor=name, node=self.peer)

@@ -204,7 +204,9 @@ class Lifespan:
             cell.cancel_turns()
 
     def _cancellation_error(self) -> RuntimeError:
-        return RuntimeError(f"a task group or cancel scope that {self._cell.name} holds was cancelled")
+        return RuntimeError(
+            f"a task group or cancel scope that {self._cell.name} has entered with context.enter was cancelled"
+        )
 
 
 async def _enter(stack: AsyncExitStack, manager: AnyContextManager) -> Any:

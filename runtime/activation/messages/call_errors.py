@@ -68,7 +68,7 @@ def describe_wait(cell: Cell, state: str) -> str:
     waits_for = cell.host.lease_watch.waits_for()
     if waits_for:
         return f"{state} on node {node}, which waits for {waits_for}"
-    until = "until the actor may run there: its partition is handed over, or the node has no lease,"
+    until = "until the actor can start (its key is moving, or the node has no lease)"
     return f"{state} {until} on node {node}"
 
 
@@ -77,7 +77,7 @@ def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) ->
     lease_watch = cell.host.lease_watch
     if lease_watch.is_overdue:
         return lease_watch.timed_out(cell.name, message.name, certainty)
-    advice = "give it more with using(ref, timeout=…), or look at what the actor does"
+    advice = "raise the timeout with using(ref, timeout=…), or see what the actor does with `ringcast why`"
     what = f"{cell.name}.{message.name} did not answer within its time limit; {advice}"
     error = cell.error(CallTimeout, message, what, certainty, place)
     assert isinstance(error, CallTimeout)
@@ -91,8 +91,8 @@ def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) ->
 def dropped_from_mailbox(cell: Cell, message: Message, waiting: int) -> CallError:
     """Return the error for a message dropped from a mailbox where it would have timed out, ahead of `waiting` more."""
     what = (
-        f"{cell.name} is overloaded: {message.name} was taken out of its mailbox, with {waiting} more waiting there "
-        f"and little of its time limit left; send less, give it more time, or split the actor"
+        f"{cell.name} is overloaded: {message.name} was removed from its mailbox because it was about to time out, "
+        f"with {waiting} more messages waiting; reduce the load, raise the timeout, or split the actor"
     )
     return _overloaded(cell, message, what)
 
@@ -100,8 +100,8 @@ def dropped_from_mailbox(cell: Cell, message: Message, waiting: int) -> CallErro
 def not_queued(cell: Cell, message: Message, waiting: int, seconds: float) -> CallError:
     """Return the error for an ask that is refused because the `waiting` messages ahead of it would take `seconds`."""
     what = (
-        f"{cell.name} is overloaded: {message.name} was not queued, because the {waiting} messages in its mailbox take "
-        f"about {seconds:.2g} s; send less, give it more time, or split the actor"
+        f"{cell.name} is overloaded: {message.name} was not queued, because the {waiting} messages in its mailbox "
+        f"take about {seconds:.2g} s; reduce the load, raise the timeout, or split the actor"
     )
     return _overloaded(cell, message, what)
 
@@ -110,7 +110,7 @@ def node_is_overloaded(cell: Cell, message: Message, waiting: int) -> CallError:
     """Return the error for an ask that is refused because `waiting` actors wait for the event loop."""
     what = (
         f"{cell.name}.{message.name} was not begun: node {cell.host.node_id} is overloaded, and {waiting} of its "
-        f"actors wait for its event loop; send less, add nodes, or move long computations to tasks"
+        "actors wait for its event loop; reduce the load, add nodes, or move long computations to tasks"
     )
     return _overloaded(cell, message, what)
 
@@ -130,8 +130,8 @@ def not_loaded(cell: Cell, waiting: int, envelope: Envelope) -> CallError:
 def not_saved_in_time(cell: Cell, message: Message, pending: int) -> CallError:
     """Return the error for an ask whose turn would be saved too late, behind `pending` other saves."""
     what = (
-        f"{cell.name}.{message.name} was not begun: the store is overloaded, and {pending} saves of node "
-        f"{cell.host.node_id} wait for it; send less, or give the call more time"
+        f"{cell.name}.{message.name} was not begun: the store is overloaded, "
+        f"and {pending} saves of node {cell.host.node_id} wait for it; reduce the load, or raise the timeout"
     )
     return _overloaded(cell, message, what)
 

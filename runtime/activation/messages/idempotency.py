@@ -262,7 +262,13 @@ class IdempotentCall:
         elif isinstance(reply_to, ClientReplyTarget):
             reply_to.inner.reply(number, bytes(value))
         else:  # a member used a key with the prefix of client keys
-            reply_to.fail(number, CallError("this idempotency key is a client's; take another one", certainty=NOT_SENT))
+            reply_to.fail(
+                number,
+                CallError(
+                    "this idempotency key is a client's, and a member cannot reuse it: choose another key",
+                    certainty=NOT_SENT,
+                ),
+            )
 
     def fail(self, number: int, error: BaseException) -> None:
         """Send the error to all waiting callers, and free the key, so that a retry runs the handler again."""

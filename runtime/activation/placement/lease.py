@@ -205,7 +205,7 @@ class LeaseWatch:
 
     def refusal(self, actor: str, method: str) -> Unreachable:
         """Return the error for a message that is refused because the lease is lost."""
-        what = f"{actor}.{method} was not sent: {self._explanation()}; call through another node, or again later"
+        what = f"{actor}.{method} was not sent: {self._explanation()}; call through another node, or retry later"
         return Unreachable(what, certainty=NOT_SENT, actor=actor, method=method, node=self._node_id)
 
     def timed_out(self, actor: str, method: str, certainty: Certainty) -> Unreachable:
@@ -219,8 +219,8 @@ class LeaseWatch:
         """Count a reply or another effect that is dropped for want of a lease. Return the error that replaces it."""
         self.gate.suppressed += 1
         what = (
-            f"the output of a turn on node {self._node_id} was held back: {self._explanation()}; another node may have "
-            f"taken its actors over"
+            f"the output (a reply or a message) of a turn on node {self._node_id} was held back: "
+            f"{self._explanation()}; another node may have taken its actors over"
         )
         return Unreachable(what, certainty=certainty, node=self._node_id)
 
@@ -231,7 +231,10 @@ class LeaseWatch:
         since = "" if self._closed_at is None else f" for {monotonic() - self._closed_at:.1f} s"
         waits_for = self.waits_for()
         if waits_for:
-            return f"node {self._node_id} has not served{since}, and goes on by itself: it waits for {waits_for}"
+            return (
+                f"node {self._node_id} has not served calls{since}, and will resume automatically: "
+                f"it waits for {waits_for}"
+            )
         continues_after = self.continues_after()
         if continues_after is not None:
             return (
@@ -239,8 +242,8 @@ class LeaseWatch:
                 f"continues with the nodes that it reaches once that has lasted {continues_after:g} s"
             )
         return (
-            f"node {self._node_id} has had no lease{since}: it is cut off from the majority of its cluster, serves "
-            f"nothing until it reaches it, and then goes on by itself"
+            f"node {self._node_id} has had no lease{since}: it is cut off from the majority of its cluster, "
+            "serves nothing until it reaches it, and then resumes automatically"
         )
 
     # ---- the timer -------------------------------------------------------------------------------

@@ -36,7 +36,10 @@ def create_supervised(cell: Cell, coroutine: Coroutine[Any, Any, T], name: str |
     is_deactivated = cell.actor is None and cell.current is None  # during `__init__` there is a turn, but no actor yet
     if is_from_earlier_activation or not cell.is_registered or is_deactivated:
         coroutine.close()
-        raise RuntimeError(f"context.create_task came too late: this activation of {cell.name} has ended")
+        raise RuntimeError(
+            f"context.create_task came too late: this activation of {cell.name} has ended. "
+            "Call it from a handler or from on_start"
+        )
 
     # Called from other code than the actor's own, the task must not inherit that code's turn.
     context = Context() if turn is None else None

@@ -110,7 +110,9 @@ class CarriedVariables:
         try:
             packed = self._codec.pack(values)
         except CodecError:
-            raise CodecError(f"a carried variable cannot travel: {self._codec.explain(values, 'carry')}") from None
+            raise CodecError(
+                f"a carried variable cannot be serialized: {self._codec.explain(values, 'carry')}"
+            ) from None
         if len(packed) > CARRIED_MAX:
             raise CodecError(
                 f"the carried variables ({', '.join(values)}) take {len(packed)} bytes; the most is {CARRIED_MAX}: "

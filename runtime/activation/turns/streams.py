@@ -122,7 +122,10 @@ async def serve_stream(cell: Cell, envelope: Envelope, items: AsyncGenerator[obj
         async for item in items:
             if not await window.take():
                 method = envelope.message.name
-                what = f"{cell.name}.{method}: the reader took no item for {window.limit:.1f} s, so it was ended"
+                what = (
+                    f"{cell.name}.{method}: the reader took no item for {window.limit:.1f} s, "
+                    "so the stream was closed; read faster, or raise the timeout with using(ref, timeout=…)"
+                )
                 reply_to.fail(number, CallTimeout(what, actor=cell.name, method=method, certainty=MAYBE_EXECUTED))
                 return
             if window.has_gap:

@@ -62,7 +62,7 @@ class _SlotFile:
         end = monotonic() + _LOCK_TIMEOUT
         while not self._lock(0):
             if monotonic() > end:
-                raise OSError(f"{self.path} is locked by a stalled process")
+                raise OSError(f"{self.path} is locked by a stalled process: resume or stop that process")
             time.sleep(0.001)
 
     def unlock_all(self) -> None:

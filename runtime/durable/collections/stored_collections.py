@@ -270,7 +270,7 @@ class _Dict(_Collection, StoredDict[K, V]):
         try:
             position = position_of(plain_key(key))
             if len(position.encode()) > KEY_BYTES_MAX:
-                raise ValueError(f"it takes more than {KEY_BYTES_MAX} bytes; use a digest of it")
+                raise ValueError(f"it takes more than {KEY_BYTES_MAX} bytes; use a hash of it")
         except TypeError as error:
             raise TypeError(f"{where}: {error}") from None
         except ValueError as error:  # also a lone surrogate

@@ -227,7 +227,10 @@ class EnqueuedBacklog:
         clock = await self._row.items.microseconds() if chosen else 0
         for offset, (key, message) in enumerate(chosen.items()):
             if message is None or not is_readable(message):
-                raise StoreError(f"this release cannot read the message {id_in(key)}", certainty=NOT_SENT)
+                raise StoreError(
+                    f"this release cannot read the message {id_in(key)}: upgrade ringcast on this node",
+                    certainty=NOT_SENT,
+                )
             new_key = waiting_key(prefix_for(message.target), clock + offset, message.id)
             changes += [(key, None), (new_key, message._replace(error=None).to_value(self._row.store.codec))]
         return changes

@@ -49,8 +49,8 @@ def encode(
     packed = pack_call(ref, message, args, kwargs, codec, refusal)
     if len(packed) > max_bytes:
         raise StoreError(
-            f"{refusal}: its arguments take {len(packed)} bytes, and max_state_bytes={max_bytes} is the most; send "
-            "the id of a row instead",
+            f"{refusal}: its arguments take {len(packed)} bytes, but the limit is max_state_bytes={max_bytes}; "
+            "send the id of a row instead",
             certainty=NOT_SENT,
         )
     sent = OutboxMessage(

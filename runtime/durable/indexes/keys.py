@@ -69,7 +69,7 @@ _WHOLE = "|".join(f"[{chr(ord('a') + size)}{chr(ord('Z') - size)}].{{{size}}}" f
 _TOKEN = re.compile(f"[sb][^{END}]*{END}|u.{{32}}|o[^!]*!|m[^~]*~|[c-h](?:{_WHOLE})|.", re.DOTALL)
 """Matches a part that is no tuple, or the beginning or the end of one that is."""
 
-_TOO_LONG = f"the value takes more than {VALUE_BYTES_MAX} bytes, which is the most: use a part or a digest"
+_TOO_LONG = f"the value takes more than {VALUE_BYTES_MAX} bytes, which is the limit: index a part of it, or a hash"
 
 _BRIEF = reprlib.Repr()
 _BRIEF.maxlevel = 3
@@ -120,7 +120,9 @@ def bounds(equal: object, start: object, stop: object) -> KeyBounds:
     high = prefix + ABOVE
     for bound in (start, stop):
         if bound is not None and (why := why_incomparable(_parts(bound), [prefix], "equal")):
-            raise TypeError(f"{why}. A bound is a whole value, so it begins with the parts of equal")
+            raise TypeError(
+                f"{why}. start= and stop= are complete index values, so they must begin with the parts given in equal="
+            )
     return KeyBounds(
         low if start is None else max(low, _parts(start)), high if stop is None else min(high, _parts(stop))
     )
@@ -200,7 +202,10 @@ def brief(value: object) -> str:
 
 def _parts(value: object) -> str:
     if value is None:
-        raise TypeError("None has no order by itself: it leaves an actor out. As a part of a tuple it sorts first")
+        raise TypeError(
+            "None has no order by itself: an actor whose value is None is not in the index. "
+            "As a part of a tuple it sorts first"
+        )
     text = _part(cast("object", value) if isinstance(value, tuple) else (value,), VALUE_BYTES_MAX + 2)[1:-1]
     if len(text.encode()) > VALUE_BYTES_MAX:
         raise ValueError(_TOO_LONG)
@@ -257,12 +262,12 @@ def _number(value: Any) -> str:
     """Encode the sign, the exponent and the digits, the last two complemented below zero."""
     if isinstance(value, int):
         if value.bit_length() > 2 * VALUE_BYTES_MAX:  # converting it would take long
-            raise ValueError(f"a number of {value.bit_length()} bits is too long")
+            raise ValueError(f"a number of {value.bit_length()} bits is too long for an index value")
         digits = int.__repr__(abs(value))
         return _signed(value < 0, len(digits) - 1, digits) if value else "n"
     number = Decimal.from_float(value) if isinstance(value, float) else Decimal(value)
     if number.is_nan():
-        raise ValueError("NaN has no order")
+        raise ValueError("NaN has no order, so it cannot be an index value")
     if number.is_infinite():
         return "l" if number < 0 else "p"
     if not number:

@@ -105,7 +105,8 @@ class OwnEntries(TurnParticipant):
         entries = self._entries
         if self._end is None:
             raise cell.failure(
-                f"{cell.name:.200} is not saved: its key is too long for a class with an index or a view"
+                f"{cell.name:.200} is not saved: its key is too long for a class with an index or a view; "
+                "use a shorter key, such as a hash"
             )
         try:
             state = self._copy_of(packed, needs_json=needs_json)

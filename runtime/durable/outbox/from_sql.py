@@ -49,7 +49,7 @@ def checked_call(
         raise RejectedError(f"{actor_class.name} has no handler {handler!r}")
     if not message.is_from_sql or message.streams:
         raise RejectedError(
-            f"ringcast_send may not reach {actor_class.name}.{handler}: that takes @handler(from_sql=True)"
+            f"ringcast_send may not call {actor_class.name}.{handler}: mark the handler @handler(from_sql=True)"
         )
     if actor_class.actor.required:
         raise RejectedError(f"{actor_class.name} cannot be reached by a key, because its constructor needs arguments")

@@ -151,8 +151,8 @@ class Outbox(TurnParticipant):
             self._planned[message.number] = message
         if len(self._planned) != key_range.size:
             raise self._cell.failure(
-                f"its row has {key_range.size} unsent messages, but its items hold {len(self._planned)}. Unless "
-                f"another activation was changing them, restore the store"
+                f"its row has {key_range.size} unsent messages, but {len(self._planned)} are stored. "
+                "Unless another activation was changing them, restore the store"
             )
         self._last_loaded = max(self._planned)
         await self.crash_counts.load(self._items, key_range.largest, self._planned.keys())
@@ -198,21 +198,25 @@ class Outbox(TurnParticipant):
         # After a crash, a node must get the sender's key back from the row's name to activate it. A long key is hashed
         # there. If the outbox has a message, this check has been passed before.
         if not (self._stored or self._staged or store.is_readable(cell.row.name)):
-            raise TypeError(f"{cannot_send}: the sender's key is too long for that; use a digest of it")
+            raise TypeError(
+                f"{cannot_send}: the sender's key is too long for context.send; use a shorter key, such as a hash"
+            )
 
         # Encode the arguments, and check the limits.
         packed = pack_call(ref, handler, args, kwargs, store.codec, cannot_send)
         if len(packed) > store.max_state_bytes:
             raise cell.failure(
-                f"{cannot_send}: its arguments take {len(packed)} bytes, and "
-                f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most; send their location instead, or "
-                f"raise it"
+                f"{cannot_send}: its arguments take {len(packed)} bytes, but the limit is "
+                f"NodeConfig(max_state_bytes={store.max_state_bytes}); "
+                "store the data elsewhere and send a reference, or raise the limit"
             )
         class_name = self._relay.target_classes.stored_name(ref)
         key = plain_key(ref._key)
         why_full = self._why_full((class_name, key), len(packed))
         if why_full is not None:
-            what = f"{cannot_send}: {why_full}. `ringcast state unsent` shows what holds them up; try again later"
+            what = (
+                f"{cannot_send}: {why_full}. `ringcast state unsent` shows why they are not delivered; try again later"
+            )
             raise MailboxFull(what, certainty=NOT_SENT, actor=cell.name, node=host.node_id)
 
         self._last_id += 1

@@ -106,8 +106,8 @@ class ReminderPages:
         if len(table) != count:
             raise StoreError(
                 f"row {row} has {count} reminders, but its items hold {len(table)}. Unless another activation was "
-                f"changing them, restore the items. The row may be the only copy of its state, so run `ringcast store "
-                f"backup` before you give it up with `ringcast state delete`",
+                "changing them, restore the items. The row may be the only copy of its state, "
+                "so run `ringcast store backup` before you delete it with `ringcast state delete`",
                 certainty=NOT_SENT,
             )
         return table

@@ -248,10 +248,13 @@ class Reminders(TurnParticipant):
                 f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
             )
         if message.options.background:
-            raise TypeError(f"a reminder's tick is a transaction, so give it a handler that tells {message.name}")
+            raise TypeError(
+                "a reminder runs as one transaction, so it cannot call a background handler: "
+                f"give it an ordinary handler that calls {message.name} with tell()"
+            )
         require_arguments(cell, message, args)
         if not cell.store.is_readable(cell.row.name):
-            raise TypeError(f"the key of {cell.name} is too long for reminders: use a digest of it")
+            raise TypeError(f"the key of {cell.name} is too long for reminders: use a shorter key, such as a hash")
         codec = cell.store.codec  # the store's codec never pickles
         try:
             args = cast("tuple[Any, ...]", codec.copy(args))

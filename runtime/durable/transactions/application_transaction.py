@@ -297,7 +297,7 @@ class ApplicationTransaction(WriteCarrier):
         if fate is Fate.UNKNOWN:
             raise VersionConflict(
                 f"{write.id} was claimed by a newer activation while it was unknown whether version {write.ver + 1} "
-                f"had been committed with its rows ({_describe(error)}): look at its state before you try again",
+                f"had been committed with its rows ({_describe(error)}): check the actor's state before you retry",
                 certainty=MAYBE_EXECUTED,
             )
         what = "the commit of a turn's transaction has raised an error, but has taken effect"
@@ -315,8 +315,8 @@ class ApplicationTransaction(WriteCarrier):
                 if monotonic() >= end:
                     raise StoreError(
                         f"{self._store.name} has not said for {timeout:.1f} s whether version {write.ver + 1} of "
-                        f"{write.id} was committed with its rows ({_describe(error)}): {outage.args[0]}. Look at its "
-                        f"state before you try again, or use an idempotency key",
+                        f"{write.id} was committed with its rows ({_describe(error)}): {outage.args[0]}. "
+                        "Check the actor's state before you retry, or use an idempotency key",
                         certainty=MAYBE_EXECUTED,
                     ) from outage
             await asyncio.sleep(next(pauses))

@@ -26,8 +26,8 @@ def driver_for_sessionmaker(sessions: async_sessionmaker[Any], *, needs_sql: boo
     for option in ("binds", "twophase"):
         if sessions.kw.get(option):
             raise ConfigError(
-                f"context.transaction() takes no async_sessionmaker with {option}=, because one commit on one "
-                f"connection must hold everything. Make one for the actors: async_sessionmaker(engine)"
+                f"context.transaction() does not accept an async_sessionmaker with {option}=, because one commit on "
+                "one connection must hold everything. Make one for the actors: async_sessionmaker(engine)"
             )
     engine = sessions.kw.get("bind")
     if isinstance(engine, AsyncEngine) and engine.name == "postgresql" and engine.driver in ("asyncpg", "psycopg"):
@@ -76,8 +76,8 @@ class SQLAlchemyDriver(TransactionDriver):
         # There are several ways to turn autocommit on, so look at its effect.
         if self.has_left_transaction:
             raise ConfigError(
-                "context.transaction() takes no engine with isolation_level='AUTOCOMMIT', whose rows could not be "
-                "rolled back with a turn. Give the actors an engine of their own"
+                "context.transaction() does not accept an engine with isolation_level='AUTOCOMMIT', "
+                "whose rows could not be rolled back with a turn. Give the actors an engine of their own"
             )
 
     def _after_begin(

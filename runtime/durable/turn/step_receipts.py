@@ -126,7 +126,8 @@ async def reply_in_receipt(cell: TransactionalCell, envelope: Envelope, key: str
     if reply is None:
         what = (
             f"{cell.name}.{envelope.message.name} was cut off by a crash, a move or an outage, and may have taken "
-            f"effect. Its step has once=True, so it does not run again: find out what happened, in a further step"
+            "effect. Its step has once=True, so it does not run again: "
+            "catch StepInterrupted, and check the outcome in another step"
         )
         raise mark_final(cell.error(StepInterrupted, envelope.message, what, MAYBE_EXECUTED))
     return reply

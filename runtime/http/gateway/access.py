@@ -54,7 +54,11 @@ class GatewayAccess:
     async def identify(self, request: Request, headers: Mapping[str, str]) -> tuple[Any, str]:
         """Return the result of `authenticate` and the user's name, or raise a 401 or 403 `Problem`."""
         if self._is_local and not (is_local(request) or _is_test_request(request)):
-            raise Problem(403, "Without `authenticate`, this gateway serves only direct requests on the loopback.")
+            raise Problem(
+                403,
+                "Without `authenticate`, this gateway serves only direct requests on the loopback. "
+                "Pass `authenticate=` to the gateway to serve other hosts.",
+            )
         if "origin" in headers and request.method == "POST" and _may_be_forged(headers):
             raise Problem(403, "A POST from another origin needs Content-Type: application/json.")
         if self._authenticate is None:

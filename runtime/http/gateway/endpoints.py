@@ -172,11 +172,11 @@ def read_endpoints(classes: Iterable[type[Actor]], keys: Mapping[type[Actor], An
             except Exception as error:
                 why = str(error).partition("\n")[0].partition(". Set ")[0]
                 raise ConfigError(
-                    f"{actor.name}.{message.name} cannot be served over HTTP: {why}. Change its signature, or close "
-                    f"it with @handler(expose=False)"
+                    f"{actor.name}.{message.name} cannot be served over HTTP: {why}. "
+                    "Change its signature, or hide it with @handler(expose=False)"
                 ) from error
     if not endpoints:
-        raise ConfigError("the gateway has nothing to serve: open a class or a handler with expose=True")
+        raise ConfigError("the gateway has nothing to serve: mark a class or a handler with expose=True")
     return endpoints
 
 
@@ -201,7 +201,11 @@ def _parsed(text: str) -> Any:
 
 def _invalid(error: ValidationError, whole: str) -> Problem:
     if error.error_count() > _ERRORS_READ:
-        return Problem(422, f"{whole}: {error.error_count()} errors. Send less to see them.", name="WrongArguments")
+        return Problem(
+            422,
+            f"{whole}: {error.error_count()} errors. Send a smaller request to see the details.",
+            name="WrongArguments",
+        )
     found = error.errors(include_url=False, include_context=False, include_input=False)[:_ERRORS_SHOWN]
     lines = [f"{'.'.join(map(str, one['loc']))[:200] or whole}: {one['msg'][:500]}" for one in found]
     return Problem(422, "; ".join(lines), name="WrongArguments")

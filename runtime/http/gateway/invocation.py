@@ -49,7 +49,7 @@ class Invocation:
             if endpoint.arguments.may_vary:
                 self.digest = hashlib.sha256(json.dumps(json.loads(body or b"{}"), sort_keys=True).encode()).digest()
         if bool(once) + self.is_told + self.message.streams > 1 and not self.message.options.resumable:
-            raise Problem(400, "Idempotency-Key, `Prefer: respond-async` and a streaming handler exclude each other.")
+            raise Problem(400, "Idempotency-Key, `Prefer: respond-async` and a streaming handler cannot be combined.")
         accept = headers.get("accept", "*/*").lower()
         if self.message.streams and not any(one in accept for one in ("text/event-stream", "text/*", "*/*")):
             raise Problem(406, "This handler streams its reply: send Accept: text/event-stream.")

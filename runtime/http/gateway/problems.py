@@ -107,7 +107,7 @@ def problem_of(error: Exception, actor: str, method: str, errors: Errors, *, is_
             detail = str(error)
         case ApprovalClosed() if is_unsent:
             status = 409
-            detail = "No such approval waits for this user's answer, or it was answered otherwise."
+            detail = "No such approval waits for this user's answer, or it was already answered differently."
         case UnknownRun() if is_unsent:
             status = 404
             detail = "There is no such run, or it is not kept any more."

@@ -194,7 +194,10 @@ class Limiter:
             queue.link.flush()
         end = math.inf if timeout is None else monotonic() + (timeout or self._shared.router.ask_timeout)
         if not await queue.enter(end, timeout == 0):
-            raise TimeoutError(f"{self._what} had no entry free within {timeout} s")
+            raise TimeoutError(
+                f"{self._what} did not admit the call within {timeout} s: "
+                "raise the timeout, or reduce the rate of calls"
+            )
 
     async def __aexit__(self, *error: object) -> None:
         """Do nothing: an entry counts from when it began."""

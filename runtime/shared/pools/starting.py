@@ -129,4 +129,6 @@ class StartingActor:
         key = key_of(call)
         if call.reply_to is not None and (cell.is_queued(key) or key in (cell.parked or ())):
             cell.cancel_call(call.reply_to, call.number, expired=False)
-            call.reply_to.fail(call.number, cell.error(ActorStopped, call.message, f"{cell.name} is still starting"))
+            call.reply_to.fail(
+                call.number, cell.error(ActorStopped, call.message, f"{cell.name} is still starting; retry shortly")
+            )

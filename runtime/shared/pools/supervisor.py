@@ -199,7 +199,7 @@ async def start_pool(
 def _bounds(size: Any) -> tuple[int, int]:
     least, most = size if size.__class__ is tuple and len(size) == 2 else (size, size)
     if checked_count("size", least, SIZE_MAX) > checked_count("size", most):
-        raise ValueError(f"size={size!r}: it takes (least, most)")
+        raise ValueError(f"size={size!r}: it takes a pair (minimum, maximum)")
     return least, most
 
 

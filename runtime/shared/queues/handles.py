@@ -247,7 +247,7 @@ class _Block(Generic[T]):
 
     async def __aenter__(self) -> T:
         if self._is_entered:
-            raise RuntimeError("call take() once for each item")
+            raise RuntimeError("the result of queue.take() can be entered only once: call take() once for each item")
         self._is_entered = True
         queue = self._queue
         is_in_turn = running_turn() is not None
@@ -256,7 +256,7 @@ class _Block(Generic[T]):
         if not is_in_turn:
             if host.is_leaving:
                 taking.release()
-                why = f"{queue._what}: node {host.node_id} is leaving its cluster"
+                why = f"{queue._what}: node {host.node_id} is leaving its cluster; take the item on another node"
                 raise NodeStopped(why, certainty=NOT_SENT, node=host.node_id)
             taking.session.service.blocks.add(taking)
         self._try = queue._note_try(taking)

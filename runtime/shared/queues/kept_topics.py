@@ -151,7 +151,7 @@ class KeptInbox(Inbox[T]):
     async def __aenter__(self) -> Self:
         """See `Inbox`."""
         if self._is_open is not None:
-            raise RuntimeError("an inbox is entered once; call subscribe() again")
+            raise RuntimeError("a topic's inbox can be entered only once; call subscribe() again")
         self._is_open = False
         self._names = self._topic._names()
         await self._names.use(self._topic.name)
@@ -198,7 +198,9 @@ class KeptInbox(Inbox[T]):
         if self._is_open is None:
             raise RuntimeError("read an inbox inside `async with topic.subscribe() as inbox:`")
         if self._is_reading:
-            raise RuntimeError("one task at a time reads a kept topic's inbox; subscribe again with the same cursor")
+            raise RuntimeError(
+                "only one task at a time may read a kept topic's inbox; subscribe again with the same cursor"
+            )
         self._count_missed(0)
         self._is_reading = True
         try:

@@ -104,7 +104,11 @@ class LedgerOwner(Actor, ABC, name="ringcast:LedgerOwner"):
 
         async def apply(ledger: Ledger) -> None:
             if not await ledger.add(entry):
-                raise MailboxFull(f"queue {self._cell.key!r} has max_waiting items", certainty=NOT_SENT)
+                raise MailboxFull(
+                    f"queue {self._cell.key!r} is full, because it has max_waiting items: "
+                    "add consumers, or raise max_waiting",
+                    certainty=NOT_SENT,
+                )
 
         await self._commit(apply)
 

@@ -169,7 +169,10 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
             size += len(packed) + OVERHEAD_BYTES
             try:
                 if len(packed) + FRAMING_BYTES > self._config.client_max_message_bytes:
-                    raise CodecError(f"{len(packed)} bytes are too many for NodeConfig(client_max_message_bytes=…)")
+                    raise CodecError(
+                        f"a topic's message has {len(packed)} bytes, too many for a client: "
+                        "publish smaller messages, or raise NodeConfig(client_max_message_bytes=…)"
+                    )
                 message = self._cell.host.codec.unpack(packed)
                 if not isinstance(message, inbox.topic._classes):
                     raise inbox.topic._wrong_type(message)

@@ -324,7 +324,10 @@ class LiveTopic(Topic[T]):
             return
         topics = self.connect()
         if len(packed) > (most := topics.peers.config.max_message_bytes):
-            raise CodecError(f"topic {self.name!r}: {len(packed)} bytes exceed NodeConfig(max_message_bytes={most})")
+            raise CodecError(
+                f"topic {self.name!r}: {len(packed)} bytes exceed NodeConfig(max_message_bytes={most}); "
+                "publish smaller messages, or raise that limit"
+            )
         deadline = math.inf
         if turn is not None:
             check_not_fenced(turn.cell)
@@ -356,7 +359,7 @@ class LiveTopic(Topic[T]):
 
     def _subscribe(self, buffer: int, when_full: WhenFull, cursor: str | None) -> Inbox[T]:
         if cursor is not None:
-            raise ValueError(f"cursor={cursor!r} needs stored messages: use topic({self.name!r}, …, keep=seconds)")
+            raise ValueError(f"cursor={cursor!r} needs a kept topic: use topic({self.name!r}, …, keep=seconds)")
         return LiveInbox(self, buffer, when_full)
 
 

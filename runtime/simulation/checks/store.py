@@ -202,7 +202,7 @@ class SimulatedStore(MemoryStore):
             await self._write(write)
         loop = self._world.current
         if loop is not None and loop.process.machine.name in self.cut_off:
-            raise StoreError("the simulated store is out of this machine's reach", certainty=NOT_SENT)
+            raise StoreError("the simulated store is unreachable from this machine", certainty=NOT_SENT)
         if self._rng.random() < self.weather.refuses:
             raise StoreError("simulated store outage", certainty=NOT_SENT)
 

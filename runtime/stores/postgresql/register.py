@@ -100,7 +100,7 @@ class PostgreSQLRegister:
             get_logger("ringcast").warning(
                 "the server has no connection to spare for the cluster's row, so it shares those of the store",
                 store=self._name,
-                advice="allow one more for each node, or a blocked event loop counts as a store that is away",
+                advice="allow one more for each node, or a blocked event loop is mistaken for a store outage",
             )
         return is_swapped, found
 

@@ -41,13 +41,13 @@ SETTINGS = (*_SAFE, *_SAFE_DEFAULTS, "maxmemory")
 _ADVICE = (
     (
         ("OOM", "maxmemory"),
-        "the server's memory is full: raise its maxmemory, or make room by working off or clearing queues and dicts",
+        "the server's memory is full: raise its maxmemory, or free memory by consuming or clearing queues and dicts",
     ),
     (
         ("CERTIFICATE_VERIFY_FAILED",),
         "add ?ssl_ca_certs=FILE with the host's CA. If it has none, as Heroku, ?ssl_cert_reqs=none trusts any server",
     ),
-    (("READONLY", "read only replica"), "the server is a read-only replica: let the address lead to its master"),
+    (("READONLY", "read only replica"), "the server is a read-only replica: use the address of its master"),
     (
         ("NOPERM", "no permissions", "permission", "can't run this command"),
         "give the user of the address all commands but the administrative ones, on all keys that begin with ringcast: "
@@ -117,7 +117,7 @@ def describe_risks(info: Mapping[str, str]) -> str:
         messages.append(f"this Redis server may lose acknowledged state: set {', '.join(found)}, or use postgresql://")
     if hidden:
         messages.append(
-            f"this Redis server does not tell all of its settings: make sure that it has {', '.join(hidden)}"
+            f"this Redis server does not report all of its settings: make sure that it has {', '.join(hidden)}"
         )
     if info.get("connected_slaves", "0") != "0":
         messages.append(

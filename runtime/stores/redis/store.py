@@ -526,7 +526,7 @@ class RedisStore:
             _Lost: If the connection ends before the response arrives.
         """
         if not self._is_open:
-            raise StoreError(f"{self.name} is not open", certainty=NOT_SENT)
+            raise StoreError(f"{self.name} is not open: use it only while its node is running", certainty=NOT_SENT)
         if self._shared is not None:
             return await self._shared.run(self, partial(self._round_trip, command))
         with heeding_cancellation():

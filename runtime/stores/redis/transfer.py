@@ -262,7 +262,11 @@ class RedisTransfer:
         try:
             yield
         except WatchError as error:
-            raise refusal(self.name, "has lost its connection, or was taken over by another copy") from error
+            raise refusal(
+                self.name,
+                "has lost its connection, or was taken over by another copy: "
+                "run the command again, and only one at a time",
+            ) from error
         except (RedisError, OSError) as error:
             raise refusal(self.name, f"cannot be used: {advice(str(error) or type(error).__name__)}") from error
         except sqlite3.Error as error:

@@ -119,8 +119,8 @@ class SQLiteFile:
             mode = self._retry_busy(lambda: connection.execute("PRAGMA journal_mode = WAL").fetchone()[0])
             if mode not in ("wal", "memory"):
                 raise self.refusal(
-                    f"cannot have a log of its own (journal_mode = WAL): SQLite leaves it at {mode}, as on file "
-                    f"systems without shared memory. Put the file on a local disk"
+                    f"cannot use a write-ahead log (journal_mode = WAL): SQLite leaves it at {mode}, "
+                    "as on file systems without shared memory. Put the file on a local disk"
                 )
             connection.execute("PRAGMA synchronous = FULL")
             connection.execute("PRAGMA fullfsync = ON")  # on macOS a plain fsync does not reach the disk

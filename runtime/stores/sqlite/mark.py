@@ -289,11 +289,11 @@ _WITHOUT_LOG = (
     f'sqlite3 {{path}} "PRAGMA user_version = 0". {_BACKUP_ADVICE}'
 )
 _LOG_ALONE = (
-    "is gone or empty, and its log is still there: {path}-wal. Bring the file back that the log belongs to; to begin "
-    "anew, move {path}-wal and {path}-shm away"
+    "is gone or empty, and its log is still there: {path}-wal. Restore the file that the log belongs to; "
+    "to start with an empty store, move {path}-wal and {path}-shm away"
 )
 _OTHER_LOG = (
     "and the log beside it, {path}-wal, do not belong together: one of them was replaced. If the file is a backup "
-    "that is to be used, move {path}-wal and {path}-shm away; otherwise bring the file back that the log belongs to. "
+    "that is to be used, move {path}-wal and {path}-shm away; otherwise restore the file that the log belongs to. "
     f"{_BACKUP_ADVICE}"
 )

@@ -246,7 +246,7 @@ class SQLiteStore:
         return self._loop.create_future()
 
     def _closed(self) -> StoreError:
-        return StoreError(f"{self.name} is not open", certainty=NOT_SENT)
+        return StoreError(f"{self.name} is not open: use it only while its node is running", certainty=NOT_SENT)
 
     def _submit(self, job: SQLiteJob) -> None:
         """Schedule a job for the end of the tick."""

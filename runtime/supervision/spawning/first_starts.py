@@ -74,7 +74,12 @@ class FirstStarts:
         else:
             outcome = await supervision.relatives.call_host_of(child, rpc.FIRST_START(child._type_name, child._key))
             if outcome is None:
-                error = ActorStopped(f"{actor} has ended before it was up", certainty=NOT_SENT, actor=actor, node=node)
+                error = ActorStopped(
+                    f"{actor} ended before it had finished starting; see the log of its node",
+                    certainty=NOT_SENT,
+                    actor=actor,
+                    node=node,
+                )
             elif outcome:
                 error = outcome[0]
             else:

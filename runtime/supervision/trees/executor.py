@@ -91,7 +91,11 @@ class DirectiveExecutor:
         strategy = parent.actor_class.actor.options.supervision
         what = f"{restarts} restarts within {strategy.within:g} s, and {strategy.max_restarts} are allowed"
         self._host.log.error("too many restarts: the supervisor fails", actor=parent.name, child=repr(child), why=what)
-        parent.fail(TooManyRestarts(f"{parent.name}: {what}; the last was that of {child!r}"))
+        parent.fail(
+            TooManyRestarts(
+                f"{parent.name}: {what}; the last child to fail was {child!r}. Fix that failure, or raise max_restarts"
+            )
+        )
 
     # ---- starting children -----------------------------------------------------------------------
 

@@ -154,5 +154,5 @@ class RelativeLocator:
         """Return the error for an actor that cannot start, because the last member is leaving."""
         actor = display(type_name, key)
         node = self._host.node_id
-        why = f"{actor} was not started: node {node} leaves, and there is no other that could run it"
+        why = f"{actor} was not started: node {node} leaves the cluster, and no other node can run it"
         return NodeStopped(why, certainty=NOT_SENT, actor=actor, node=node)

@@ -303,7 +303,7 @@ class DaskHost:
     def _on_start(self, owner: str, number: int, *request: Any) -> None:
         report = partial(self._channels.send, owner, "dask_state", number)
         if not self._roster.pickles_with(owner):
-            report("ended", "the node runs no code of other nodes")
+            report("ended", "the node does not accept pickled code from other nodes")
             return
 
         def on_done(task: asyncio.Task[None]) -> None:
@@ -325,7 +325,10 @@ class DaskHost:
     ) -> None:
         async with self._reserve(slots) as count:
             if not count:
-                raise ConfigError("another Dask cluster has all of its slots")
+                raise ConfigError(
+                    "this node cannot start a Dask worker, because another Dask cluster has all of its slots: "
+                    "close that cluster first"
+                )
             # The worker gets the same share of the node's memory as of its slots.
             left_for_tasks = self._roster.capacities[self._roster.me].resources
             memory = left_for_tasks.memory * count // (count + left_for_tasks.slots)
@@ -417,7 +420,10 @@ class DaskHost:
             self._channels.send(server.owner, "notice", *event)
             event = await server.process.next_event()
         if not isinstance(event, Report):
-            raise WorkerLost(f"Dask's {server.kind.lower()} ended while it was starting: {event}", node=self._roster.me)
+            raise WorkerLost(
+                f"Dask's {server.kind.lower()} ended while it was starting: {event}; see the node's log",
+                node=self._roster.me,
+            )
         outcome = event.results[0]
         if not isinstance(outcome, str):
             raise self._packer.load_error(outcome)

@@ -84,7 +84,9 @@ class BlockingMap:
                 elif is_finished:
                     break
                 elif deadline is not None and monotonic() >= deadline:
-                    raise TimeoutError(f"the map of {run.job.name} did not finish within its timeout")
+                    raise TimeoutError(
+                        f"the map of {run.job.name} did not finish within its timeout: raise timeout=, or add nodes"
+                    )
                 elif not has_read:
                     refuse_on_loop(run.dispatcher, "reading an executor's map", "`node.map(…)`")
                     self._wait(changes, None if deadline is None else deadline - monotonic())

@@ -97,7 +97,7 @@ class ExposedTasks:
     async def _run(self, link: object, number: object, name: object, sealed: object) -> bytes | None:
         """Run a task for a limited node, whose link the guard has inserted. Return None if it is not exposed here."""
         if not (isinstance(link, PeerLink) and type(number) is int and type(name) is str and type(sealed) is bytes):
-            raise CodecError("malformed request to run a task")
+            raise CodecError("malformed request to run a task; check the sender's version of ringcast")
         caller = link.identity
         connection = link.connection
         config = self._config
@@ -111,7 +111,9 @@ class ExposedTasks:
 
         pending = self._pending.get(link, {})
         if number in pending or len(pending) >= config.client_calls or self._pending_bytes > config.in_flight_bytes:
-            raise MailboxFull(f"node {link.node_id} holds too many tasks of limited nodes", certainty=NOT_SENT)
+            raise MailboxFull(
+                f"node {link.node_id} holds too many tasks of limited nodes: submit fewer at a time", certainty=NOT_SENT
+            )
         task = self._submit(name, sealed)
         pending[number] = task
         self._pending[link] = pending

@@ -317,7 +317,10 @@ class Runner:
             self._send(run, "death", position - run.done, how)
 
     def _timeout_report(self, run: RunningChunk) -> Report:
-        message = f"task {run.order.name} ran longer than timeout={run.order.timeout} s and was cancelled"
+        message = (
+            f"task {run.order.name} ran longer than timeout={run.order.timeout} s and was cancelled; "
+            "raise the timeout, or split the task"
+        )
         return self._failure_report(CallTimeout(message, method=run.order.name, node=self._roster.me))
 
     def _failure_report(self, error: Exception) -> Report:

@@ -318,7 +318,10 @@ class Submitter:
         """Fail the tasks of a lane that is bound to a node that is gone."""
         node = lane.demand.only
         for span in self.backlog.remove(lane):
-            message = f"task {span.job.name} needs the files of a shuffle on node {node}, which has left or was lost"
+            message = (
+                f"task {span.job.name} needs the files of a shuffle on node {node}, which has left or was lost; "
+                "compute it again"
+            )
             span.fail(Unreachable(message, certainty=NOT_SENT, method=span.job.name, node=node))
 
     # ---- chunks ----------------------------------------------------------------------------------
@@ -507,4 +510,4 @@ def _has_proxy(span: Span) -> bool:
 
 
 def _describe_attempt(span: Span) -> str:
-    return f"that was run {span.failures + 1}, with retries={span.job.options.retries}"
+    return f"that was attempt {span.failures + 1}, with retries={span.job.options.retries}"

@@ -49,11 +49,16 @@ class RunAdmission:
         if mismatch:
             raise cell.error(WrongArguments, handler, f"{name}: {mismatch}")
         if len(self._table) >= RUNS_MAX:
-            what = f"{name} was not begun: the actor has {RUNS_MAX:,} runs, which is the most; use more actors"
+            what = (
+                f"{name} was not begun: the actor has {RUNS_MAX:,} runs, which is the limit; "
+                "spread the runs over more keys"
+            )
             raise cell.error(MailboxFull, handler, what)
         # A very long key is only hashed into the row's name, so no node could tell which actor to wake for the run.
         if not self._table and not cell.store.is_readable(cell.row.name):
-            raise cell.error(WrongArguments, handler, f"{name}: its key is too long for runs; use a digest of it")
+            raise cell.error(
+                WrongArguments, handler, f"{name}: its key is too long for workflows; use a shorter key, such as a hash"
+            )
 
         # This is the identity of a client or an HTTP user, and None for a call from a node of the cluster.
         client = caller_of(envelope)
@@ -64,8 +69,10 @@ class RunAdmission:
             raise cell.error(WrongArguments, handler, what) from None
         most = cell.store.max_state_bytes
         if len(call) > most:
-            size = f"its arguments take {len(call)} bytes, and NodeConfig(max_state_bytes={most}) is the most"
-            raise cell.error(WrongArguments, handler, f"{name} was not begun: {size}; pass their location instead")
+            size = f"its arguments take {len(call)} bytes, but the limit is NodeConfig(max_state_bytes={most})"
+            raise cell.error(
+                WrongArguments, handler, f"{name} was not begun: {size}; store the data elsewhere and pass a reference"
+            )
 
         # The arguments of all the actor's runs together have a limit too. The first run always fits.
         if self._table and self._table.call_bytes + len(call) > max(BYTES_MAX, 8 * most):
@@ -85,5 +92,5 @@ class RunAdmission:
                 "the arguments of an actor's runs take much memory",
                 actor=self._cell.name,
                 bytes=self._table.call_bytes,
-                advice="use more actors, or pass the location of the data; calls of clients are refused meanwhile",
+                advice="use more actors, or pass a reference to the data; calls of clients are refused meanwhile",
             )

@@ -189,7 +189,7 @@ async def _stage(runner: WorkflowRunner, found: Found | None, answer: Answer) ->
     if found is None:
         raise _Refused(ApprovalClosed, "there is no such run, or it is not kept any more")
     if approval is None or not (answer.is_trusted or approval.is_exposed):
-        which = "" if answer.is_trusted else " with expose=True, which a caller that is no full member needs"
+        which = "" if answer.is_trusted else " with expose=True, which a caller that is not a full member needs"
         raise _Refused(ApprovalClosed, f"the run has not asked for an approval of that name{which}")
     if answer.asked not in (None, approval.asked):
         raise _Refused(ApprovalClosed, "it has ended, and the run has since asked for another of the same name")

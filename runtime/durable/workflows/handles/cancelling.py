@@ -244,12 +244,12 @@ class Overtaking:
 
         name = f"{cell.name}.{split_operation(envelope.message.name)[0]}"
         if saving.cancelled():
-            what = f"{name}: the activation has ended before a cancellation was saved"
+            what = f"{name}: the activation ended before the cancellation was confirmed as saved; cancel the run again"
             reply_to.fail(envelope.number, cell.error(Unreachable, envelope.message, what, MAYBE_EXECUTED))
         elif saving.done():
             reply_to.reply(envelope.number, saving.result())
         else:
-            what = f"{name}: a cancellation is not saved yet. It will be, when the actor's present turn has ended"
+            what = f"{name}: a cancellation is not saved yet. It will be, when the actor's current turn has ended"
             error = cell.error(CallTimeout, envelope.message, what, MAYBE_EXECUTED)
             # No call to the store has failed meanwhile, so tell the handle that only a long turn is in the way.
             if cell.store.failures.count == store_failures:

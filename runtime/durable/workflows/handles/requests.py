@@ -56,7 +56,12 @@ async def answer(runner: WorkflowRunner, operation: RunVerb, call: Envelope) -> 
             return await answer_of_caller(runner, id, given, call)
         case _:
             cell = runner.cell
-            raise cell.error(WrongArguments, call.message, f"{cell.name}.{call.message.name}: a malformed {operation}")
+            raise cell.error(
+                WrongArguments,
+                call.message,
+                f"{cell.name}.{call.message.name}: a malformed {operation} request was received; "
+                "check its arguments, and the caller's version of ringcast",
+            )
 
 
 async def _wait_for_replay(run: WorkflowRun) -> None:

@@ -55,10 +55,13 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     if from_step is None and archived.status != "failed":
         raise ValueError(f"the run is {archived.status}; to repeat a part of it, name a step with --from")
     if not archived.is_whole:
-        raise ValueError("its arguments and results are not kept: they were too large, or its handler has no keep=")
+        raise ValueError(
+            "the run cannot be retried, because its arguments and results were not kept: "
+            "they were too large, or its handler has no keep="
+        )
     # The records of a long run are deleted bit by bit after its end. The revived ones would have the same keys.
     if cell.open_items().has_garbage:
-        raise ValueError("its former records are still being deleted; try again")
+        raise ValueError("the run's earlier records are still being deleted; try again")
 
     # Read the run back. Its parent, if it had one, has got its outcome and waits no more.
     history = [record for record in await stored_records(cell.store, cell.row.name, id) if record.kind != PARENT]

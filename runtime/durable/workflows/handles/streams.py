@@ -250,7 +250,7 @@ class RunStreams:
         while waiter.outcome is None:
             if run.header.error is not None and run.header.failure is None:
                 # It has no exception, because it was stopped for crashing its process. It stays for an operator.
-                what = f"{cell.name}.{handler.name} is put aside, because {run.header.error}"
+                what = f"{cell.name}.{handler.name} is put aside (dead-lettered), because {run.header.error}"
                 waiter.fail(0, mark_final(cell.error(CallError, handler, what, MAYBE_EXECUTED)))
             elif last_heartbeat != self._heartbeats:
                 last_heartbeat = self._heartbeats

@@ -87,7 +87,10 @@ class EventFeed:
         bytes_of_try = log.shown.get(step, 0) + size
         bytes_of_run = log.size + size
         if bytes_of_try > most or bytes_of_run > STEPS_IN_A_RUN * most:
-            limit = f"a try may emit NodeConfig(max_state_bytes={most}), and a run {STEPS_IN_A_RUN} times as much"
+            limit = (
+                f"one attempt may emit NodeConfig(max_state_bytes={most}) bytes, "
+                f"and a run {STEPS_IN_A_RUN} times as much"
+            )
             raise self._refusal(step, f"too much: {limit}, with {OVERHEAD} bytes more for each item. Emit less")
         self.add(step, encoded)
 

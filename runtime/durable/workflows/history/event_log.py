@@ -203,7 +203,10 @@ class Follower:
         if after is not None:
             found = _POSITION.fullmatch(after) if isinstance(after, str) else None
             if found is None or self._with_checksum(found["text"]) != after:
-                raise ValueError("that is not the position of one of its events")
+                raise ValueError(
+                    "that is not the position of one of this run's events; "
+                    "pass a position that following the run has returned"
+                )
             unsaved_tags = _split_tags(found["unsaved"])
             self._resume_point = _ResumePoint(int(found["epoch"], 16), int(found["count"], 16), unsaved_tags)
             self._pending_restarts = dict.fromkeys(_split_tags(found["pending"]))

@@ -181,8 +181,8 @@ class RunFinisher:
             if not is_archived or len(encoded) <= store.max_state_bytes:  # the reply to an idempotency key has no limit
                 return encoded
             reason = "it is too large"
-            limit = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
-            detail = f"it takes {len(encoded)} bytes, and {limit}. Return its location instead"
+            limit = f"the limit is NodeConfig(max_state_bytes={store.max_state_bytes})"
+            detail = f"it takes {len(encoded)} bytes, and {limit}. Store the data elsewhere and return a reference"
         run.unstored = unstored_result(self._name(run), reason, detail)
         self._log_warning("a run has completed, but its result cannot be stored", run, reason=detail)
         return self._encode_error(run.unstored)
@@ -388,8 +388,9 @@ class RunFinisher:
             cell.put_back(caller)
         else:
             text = (
-                f"{self._name(run)} goes on elsewhere or later, because its activation has ended. "
-                f"Another ask would start a second run, unless both have one idempotency key"
+                f"{self._name(run)} goes on elsewhere or later, because its activation has ended. The run continues "
+                "automatically. "
+                "Calling again would start a second run, unless both calls have the same idempotency key"
             )
             caller.reply_to.fail(caller.number, cell.error(Unreachable, caller.message, text, MAYBE_EXECUTED))
 

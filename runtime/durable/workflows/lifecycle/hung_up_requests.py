@@ -53,4 +53,4 @@ def _starts_run_for_http_user(envelope: Envelope) -> bool:
 def _give_up_parked(cell: Cell, envelope: Envelope) -> None:
     """At its deadline, make a dead letter of a request that is still waiting for room in the mailbox."""
     if cell.parked and cell.parked.pop((envelope.reply_to, envelope.number), None) is not None:
-        cell.host.dead_letter(cell, envelope, "its caller has hung up, and the mailbox stayed full")
+        cell.host.dead_letter(cell, envelope, "its caller has disconnected, and the mailbox stayed full")

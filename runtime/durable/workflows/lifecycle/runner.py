@@ -265,7 +265,10 @@ class WorkflowRunner(TurnParticipant):
             method=run.header.method,
             id=run.id,
             error=run.stop_reason,
-            advice=f"it goes on with code that fits it; `ringcast runs cancel {run.id} --force` ends it",
+            advice=(
+                "the run is blocked, and continues once compatible code is deployed; "
+                f"`ringcast runs cancel {run.id} --force` ends it"
+            ),
         )
 
     def _update_failed_runs(self, run: WorkflowRun) -> None:

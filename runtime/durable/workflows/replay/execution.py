@@ -223,7 +223,7 @@ class Execution:
                     "a workflow swallows the CancelledError that unloads it, so its memory cannot be freed",
                     actor=self.actor.name,
                     method=self.message.name,
-                    advice="catch Exception around steps, and not BaseException or everything",
+                    advice="use `except Exception` around steps, not `except BaseException` or a bare `except:`",
                 )
                 await asyncio.sleep(0)  # `WorkflowTask` does not resume it
         raise asyncio.CancelledError
@@ -488,8 +488,8 @@ class Execution:
                 if type(value) in _IMMUTABLE_TYPES and len(encoded) <= _CACHED_RESULT_BYTES:
                     self._cached_result = (encoded, value)
                 return encoded
-            limit = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
-            why = f"takes {len(encoded)} bytes, and {limit}. Return its location instead"
+            limit = f"the limit is NodeConfig(max_state_bytes={store.max_state_bytes})"
+            why = f"takes {len(encoded)} bytes, and {limit}. Store the data elsewhere and return a reference"
         raise CodecError(f"{self.name}: the result of its {record.noun} {record.name!r} {why}")
 
     def decode_result(self, encoded: bytes) -> Any:

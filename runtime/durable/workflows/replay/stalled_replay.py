@@ -142,8 +142,8 @@ class StalledReplay(Situation):
         later = [self.records[name] for name in self.offered if name[0] != INTERNAL]
         later += [step.record for step in self.steps.known]
         if later:
-            return f"did not come to it, and waits in {describe(later[0])}"
-        return "did not come to it, and waits for something that is no step"
+            return f"did not reach it, and waits in {describe(later[0])}"
+        return "did not reach it, and waits for something that is no step"
 
     @property
     def has_new_steps(self) -> bool:

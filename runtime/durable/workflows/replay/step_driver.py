@@ -338,8 +338,8 @@ async def _raise_unless_succeeded(execution: Execution, step: ActiveStep) -> Non
         if has_lost_its_class(record.outcome, failure):
             # A stand-in would miss the `except` clause that the run has taken before.
             await execution.block(
-                f"the class {record.outcome[0]} of the exception of its step {record.name!r} is not there; "
-                f"import it when the node starts, or keep its old name with @named"
+                f"the class {record.outcome[0]} of the exception of its step {record.name!r} cannot be found; "
+                "import it when the node starts, or keep its old name with @named"
             )
         execution.remember_failure(record.name, failure)
         raise failure

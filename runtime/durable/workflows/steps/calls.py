@@ -138,8 +138,9 @@ class StepCall:
     def _interrupted_error(self, cause: str, name: str, advice: str = "") -> Exception:
         """Return the `StepInterrupted` for a step with ``once=True`` that was cut off by `cause`."""
         what = (
-            f"{self._execution.name}: its step {name!r} was cut off by {cause}, and may have taken effect. "
-            f"It has once=True, so it does not run again: find out what happened, in a further step{advice}"
+            f"{self._execution.name}: its step {name!r} was cut off by {cause}, and may have taken effect. It has "
+            "once=True, so it does not run again: "
+            f"catch StepInterrupted, and check the outcome in another step{advice}"
         )
         return self._actor.error(StepInterrupted, self._execution.message, what, MAYBE_EXECUTED)
 

@@ -99,6 +99,8 @@ def _encode_call(execution: Execution, args: tuple[Any, ...], kwargs: dict[str, 
     except CodecError:
         raise CodecError(f"{what} cannot store its arguments: {store.codec.explain_arguments(args, kwargs)}") from None
     if len(call) > store.max_state_bytes:
-        limit = f"NodeConfig(max_state_bytes={store.max_state_bytes}) is the most"
-        raise CodecError(f"{what} has arguments of {len(call)} bytes, and {limit}. Pass their location instead")
+        limit = f"the limit is NodeConfig(max_state_bytes={store.max_state_bytes})"
+        raise CodecError(
+            f"{what} has arguments of {len(call)} bytes, and {limit}. Store the data elsewhere and pass a reference"
+        )
     return call

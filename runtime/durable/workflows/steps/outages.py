@@ -57,7 +57,7 @@ def warn_of_own_limit(execution: Execution, step_name: str, error: Exception) ->
         "a step does not wait for an actor that is away, because the timeout of its call has run out",
         step=step_name,
         error=str(error),
-        advice="to wait for as long as it takes, remove timeout= from using(). To try again, give the step tries=",
+        advice="to wait for as long as it takes, remove timeout= from using(). To retry, give the step tries=",
     )
 
 

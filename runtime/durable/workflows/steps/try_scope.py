@@ -76,8 +76,8 @@ class TryScope(AsTurn):
         name = self._step.record.name
         if execution is None or running_loop() is not execution.actor.loop:
             raise RuntimeError(
-                f"emit() was called from another thread, or after the try of the step {name!r} has ended: let the "
-                f"step's own coroutine emit, or a task that it awaits"
+                f"emit() was called from another thread, or after the attempt of the step {name!r} has ended: "
+                "let the step's own coroutine emit, or a task that it awaits"
             )
         execution.run.feed().emit(name, item)
 
