@@ -35,10 +35,10 @@ _SEEN_MAX = 1024
 _DISBELIEF_MAX = 12
 """How many times T a slow applicant disbelieves refusals at most. Its store may take no writes at all."""
 
+# Nodes send this text to each other and compare it, also across releases, so it must not change.
 COPY = (
-    "its store is a copy, a branch or a restore of the other nodes' store, so they would not see its writes. To run "
-    "it separately, give it its own RINGCAST_CLUSTER or RINGCAST_SECRET. "
-    "To move the service to the copy, stop all its nodes first"
+    "its store is a copy, a branch or a restore of theirs: what it writes does not arrive there. To run beside them, "
+    "give it its own RINGCAST_CLUSTER or RINGCAST_SECRET. To move the service to the copy, stop all its nodes first"
 )
 """The reason for refusing an applicant without proof. It must fit into a message: see `TEXT_MAX`."""
 
