@@ -36,9 +36,9 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 async def use_and_wait_for_cleanup(node: Node) -> None:
     for number in range(KEYS):
-        await node.ref(Report, f"secret expired {number}").brief()
+        await node.ref(Report, f"personal expired {number}").brief()
         await node.ref(Report, f"public {number}").lasting()
-    erased = [node.ref(Report, f"secret erased {number}") for number in range(KEYS)]
+    erased = [node.ref(Report, f"personal erased {number}") for number in range(KEYS)]
     owners = {await report.lasting() for report in erased}
     assert len(owners) == 2
     for report in erased:
@@ -47,7 +47,7 @@ async def use_and_wait_for_cleanup(node: Node) -> None:
     opened = with_removal(await node._parts.store.opened())
     while True:
         rows = [head[0] async for page in scan.heads(opened, '["beside.') for head in page]
-        if not any("secret" in row for row in rows):
+        if not any("personal" in row for row in rows):
             break
         await asyncio.sleep(0.5)
     assert len([run async for run in node.runs(Report)]) == KEYS
@@ -78,4 +78,4 @@ async def test_nothing_is_left(store: str, release: Path, tmp_path: Path, monkey
     await python("-m", "ringcast", "store", "backup", tmp_path / "backup", "--store", store)
     backup = (tmp_path / "backup").read_bytes()
     assert b"public" in backup
-    assert b"secret" not in backup
+    assert b"personal" not in backup
