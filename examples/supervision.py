@@ -51,6 +51,7 @@ class Shop(Supervisor, supervision=RestForOne(max_restarts=5, within=60.0, backo
 async def main() -> None:
     database_is_there.set()
     async with Node(cluster="supervision-example") as node:
+        # Without a name, the tree takes that of its class, so renaming the class would start a second tree.
         shop = await node.supervise(Shop, name="shop")
         database, cache, web = [await shop.child(name) for name in ("database", "cache", "web")]
         print("started,", await web.page())
