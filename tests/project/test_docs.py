@@ -234,7 +234,7 @@ def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -
 
 
 def test_decisions_name_their_alternatives() -> None:
-    sections = (DOCS / "internals/decisions.md").read_text().split("\n## ")[1:]
+    sections = (DOCS / "internals/decisions.md").read_text().split("\n### ")[1:]
     assert sections
     for section in sections:
         assert "\nRejected: " in section, section

@@ -37,7 +37,7 @@ def prepare() -> None:
 
 def _download_wheels(folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
-    _, *service_libraries = block_with("archive/main.tar.gz").splitlines()
+    _, *service_libraries = block_with("archive/COMMIT.tar.gz").splitlines()
     wanted = [f"{ROOT}[gateway,postgresql]", *service_libraries, "hatchling", "setuptools"]
     options = ["--quiet", "--no-build-isolation", "--python-version=3.13", "--only-binary=:all:", f"--dest={folder}"]
     subprocess.run([sys.executable, "-m", "pip", "download", *options, *wanted], check=True)

@@ -66,7 +66,7 @@ def builder() -> Iterator[Builder]:
         additions = Path(name, "additions")
         (additions / "pause").mkdir(parents=True)
         (additions / "pause/sitecustomize.py").write_text(PAUSE_DURING_IMPORTS)
-        checkout.archive(checkout.repository(Path(name, "origin")), additions / "main.tar.gz")
+        checkout.archive(checkout.repository(Path(name, "origin")), additions / "COMMIT.tar.gz")
         builder = Builder(Path(name))
         builder.add_base(base.NAME, base.DEBIAN, additions)
         yield builder
@@ -86,7 +86,7 @@ def node_image(builder: Builder, tmp_path_factory: pytest.TempPathFactory) -> Im
 @pytest.fixture(scope="module")
 def service_image(builder: Builder, tmp_path_factory: pytest.TempPathFactory) -> Image:
     project = tmp_path_factory.mktemp("service")
-    (project / "requirements.txt").write_text(with_local_archive(block_with("archive/main.tar.gz")))
+    (project / "requirements.txt").write_text(with_local_archive(block_with("archive/COMMIT.tar.gz")))
     (project / "shop.py").write_text(block_with("# shop.py"))
     shutil.copy(base.ROOT / "deploy/service.Containerfile", project)
     return builder.build(project, "service.Containerfile")
