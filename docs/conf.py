@@ -28,7 +28,7 @@ toc_object_entries_show_parents = "hide"
 html_theme = "furo"
 html_static_path = ["theme"]
 html_css_files = ["manual.css"]
-html_js_files = ["sidebar.js"]
+html_js_files = ["sidebar.js", "log_search.js"]
 html_search_scorer = str(Path(__file__).parent / "theme/search_scorer.js")  # Sphinx does not resolve a relative path
 html_show_copyright = html_copy_source = False
 

@@ -1,18 +1,18 @@
 """The pages of the reference, as reStructuredText that Sphinx fills from the code."""
 
-import ast
 import importlib
 import inspect
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from pathlib import Path
 
 import ringcast
 from ringcast.runtime.http.exposition import METRICS
 
+from .log_events.page import explained_sections, heading, other_rows
+
 ROOT = Path(__file__).resolve().parent.parent
-LEVELS = {"info": "info", "warning": "warning", "error": "error", "exception": "error", "critical": "critical"}
 CHAPTERS = {
     "Actors": ["actors"],
     "Supervision": ["actors.supervision", "actors.supervisor", "actors.props", "actors.placement", "actors.named"],
@@ -50,10 +50,8 @@ def pages(guides: dict[str, str]) -> dict[str, str]:
         found["Integrations"] += f"ringcast.{module}\n{'-' * 30}\n\n.. automodule:: ringcast.{module}\n   :members:\n\n"
     found["Commands"] = ".. click:: ringcast.runtime.cli.commands:cli\n   :prog: ringcast\n   :nested: full\n"
     found["Metrics"] = _table(("Metric", "Meaning"), ((f"``ringcast_{name}``", METRICS[name]) for name in METRICS))
-    found["Log events"] = (
-        "Events whose text is composed at run time, such as warnings about a store's settings, are not listed. "
-        "For the audit log, see :doc:`/docs/operations/observe`.\n\n"
-    ) + _table(("Event", "Level", "Fields"), sorted(set(_log_events())))
+    found["Log events"] = explained_sections() + heading("Other events, which need no action", "-")
+    found["Log events"] += _table(("Event", "Level", "Fields"), other_rows())
     return dict(found)
 
 
@@ -80,25 +78,6 @@ def _entry(module: str, name: str, guides: dict[str, str]) -> str:
     uses = {guide: len(re.findall(rf"[`@]{name}\b|\b{name}[(\[]", page)) for guide, page in guides.items()}
     links = [f":doc:`/{guide}`" for guide in sorted(uses, key=lambda guide: -uses[guide])[:3] if uses[guide]]
     return text + (f"\n   Used in: {', '.join(links)}\n\n" if links else "\n")
-
-
-def _log_events() -> Iterator[tuple[str, str, str]]:
-    """Yield the text, level and fields of each log call whose event is a literal, or a variable set to one."""
-    for part in ("actors", "discovery", "runtime", "security"):
-        for file in (ROOT / part).rglob("*.py"):
-            source = file.read_text("utf-8")
-            if not any(f".{level}(" in source for level in LEVELS):
-                continue
-            variables: dict[str, ast.expr] = {}
-            nodes = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Assign | ast.Call)]
-            for node in sorted(nodes, key=lambda node: node.lineno):
-                if isinstance(node, ast.Assign):
-                    variables[ast.unparse(node.targets[0])] = node.value
-                elif isinstance(node.func, ast.Attribute) and node.func.attr in LEVELS and node.args:
-                    event = variables.get(ast.unparse(node.args[0]), node.args[0])
-                    if isinstance(event, ast.Constant) and isinstance(event.value, str):
-                        fields = ", ".join(f"``{keyword.arg}``" for keyword in node.keywords if keyword.arg)
-                        yield re.sub(r"[*`_|\\]", r"\\\g<0>", event.value), LEVELS[node.func.attr], fields
 
 
 def _table(head: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:

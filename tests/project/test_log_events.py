@@ -1,0 +1,49 @@
+"""The reference explains every warning and error that the source code logs, and nothing else."""
+
+from collections import Counter
+
+from docs.log_events.page import SECTIONS, explanations, first_clause, unexplained
+from docs.log_events.scan import ROOT, scan
+
+INDIRECT_CALLS = {
+    "discovery/agreement/arbiter.py": 1,
+    "discovery/driver.py": 3,
+    "discovery/transport/stranger_log.py": 1,
+    "runtime/durable/workflows/lifecycle/finisher.py": 1,
+    "runtime/durable/workflows/replay/deviations.py": 1,
+    "runtime/durable/workflows/replay/execution.py": 1,
+    "runtime/node/instance.py": 1,
+    "runtime/node/providers.py": 1,
+    "runtime/stores/postgresql/store.py": 2,
+    "runtime/stores/postgresql/views.py": 1,
+    "runtime/stores/redis/store.py": 2,
+    "runtime/tasks/submitting/notices.py": 2,
+    "runtime/tasks/workers/worker_main.py": 1,
+}
+"""The log calls whose texts the scan finds through its `FORWARDERS` and `COMPOSERS`."""
+
+
+def test_every_warning_and_error_is_explained() -> None:
+    missing = [text for text, event in unexplained().items() if event.levels != {"info"}]
+    assert missing == [], "explain these in docs/log_events/"
+
+
+def test_no_explanation_is_stale_or_repeated() -> None:
+    explained = Counter(clause for section in SECTIONS for clause in explanations(section))
+    logged = Counter({first_clause(text) for text in scan().events})
+    assert list(explained - logged) == []
+
+
+def test_every_explanation_has_a_meaning_an_action_and_a_valid_link() -> None:
+    for section in SECTIONS:
+        for clause, explanation in explanations(section).items():
+            assert explanation.keys() <= {"meaning", "action", "see", "level"}, clause
+            assert explanation["meaning"].endswith("."), clause
+            assert explanation["action"].endswith("."), clause
+            if "see" in explanation:
+                assert (ROOT / f"docs/{explanation['see']}.md").exists(), clause
+
+
+def test_no_log_call_hides_its_text_from_the_scan() -> None:
+    advice = "log a literal, or add the text's origin to FORWARDERS or COMPOSERS in docs/log_events/scan.py"
+    assert dict(Counter(scan().indirect)) == INDIRECT_CALLS, advice
