@@ -230,7 +230,7 @@ def _actor_in(words: tuple[str, ...]) -> str:
 
 def _confirm(question: str) -> None:
     if not sys.stdin.isatty():
-        raise click.UsageError(f"there is no terminal to ask on, so add --yes: {question}")
+        raise click.UsageError(f"there is no terminal to confirm this on, so add --yes: {question}")
     click.confirm(f"{question} This cannot be undone.", abort=True, err=True)
 
 

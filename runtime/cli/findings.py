@@ -159,7 +159,10 @@ def about_environment(environment: Mapping[str, str]) -> Iterator[Finding]:
         about = f"variable {name}"
         if name not in KNOWN:
             yield Finding(
-                Level.WARNING, about, "is not a ringcast variable", f"known variables: {', '.join(sorted(KNOWN))}"
+                Level.WARNING,
+                about,
+                "is not a ringcast variable",
+                f"correct or unset it; known variables: {', '.join(sorted(KNOWN))}",
             )
         elif name == "RINGCAST_SECRET":
             yield Finding(
@@ -217,7 +220,7 @@ def about_interfaces(tried: Mapping[Interface, str | None], known: Collection[In
                 about,
                 f"no multicast: {reason}",
                 "zeroconf cannot discover nodes on this interface; is it up, and does a firewall drop UDP port 5353? "
-                "Otherwise name some nodes: --seed HOST:PORT, or --dns",
+                "Otherwise configure discovery with --seed HOST:PORT, or --dns",
             )
     if all(is_loopback(interface.address) for interface in known):
         yield Finding(
@@ -244,15 +247,15 @@ def about_announcements(announced: Collection[Announced], tags: Collection[str],
             Level.WARNING,
             "announcements",
             "no node announces itself with this secret and cluster",
-            "zeroconf works within one network segment only; otherwise name some nodes with --seed or --dns",
+            "zeroconf works within one network segment only; across segments, configure discovery with --seed or --dns",
         )
     for tag, addresses in sorted(others.items()):
         yield Finding(
             Level.WARNING,
             f"announcements {tag[:8]}…",
             f"{', '.join(sorted(addresses))} announce themselves under another secret, or as another cluster; which of "
-            "the two cannot be told from the tag",
-            "if they belong here: compare their --cluster, and `ringcast secret show` on both machines; "
+            "the two differs is not visible in an announcement",
+            "if they should join this cluster, compare their --cluster, and `ringcast secret show` on both machines; "
             f"`ringcast doctor --node {min(addresses)}` says more",
         )
 
@@ -278,7 +281,12 @@ def about_node(
     else:
         awaited = status.get("waits_for")
         state = f"waits for {awaited}" if awaited else "it is joining or leaving"
-        yield Finding(Level.WARNING, about, f"answers, and is not ready: {state}", "look again in a moment")
+        yield Finding(
+            Level.WARNING,
+            about,
+            f"answers, and is not ready: {state}",
+            "run this command again shortly; if it is still not ready, read its log",
+        )
     yield from _about_datagrams(about, datagrams)
     yield from _about_clock(about, what.skew)
     yield from _about_cpu_limit(about, status.get("stats", {}))
@@ -360,7 +368,7 @@ def _about_versions(about: str, versions: Mapping[str, object]) -> Iterator[Find
             Level.WARNING,
             about,
             f"it runs Python {python}, and this side {platform.python_version()}",
-            "pickled values may be incompatible: use one minor version",
+            "pickled values may be incompatible: use the same minor version of Python on all nodes",
         )
 
 
@@ -381,7 +389,7 @@ def _about_address(about: str, address: str, status: Answer) -> Iterator[Finding
             Level.WARNING,
             about,
             f"it was reached at {address}, and tells others to dial {status['address']}",
-            "if they cannot reach it there: --advertise HOST:PORT",
+            "if other nodes cannot reach it there, start it with --advertise HOST:PORT",
         )
 
 
@@ -401,7 +409,7 @@ def about_views(replies: Mapping[str, Answer]) -> Iterator[Finding]:
             Level.PROBLEM,
             "views",
             f"the nodes do not agree on who is in the cluster: {each}",
-            "look again in a moment; if this persists, see the findings above for the cause",
+            "run this command again shortly; if this persists, see the findings above for the cause",
         )
 
 

@@ -209,7 +209,7 @@ async def _serve(server: GatewayServer, caller: Node | Client, listener: socket.
         if running.done():
             running.result()
             if isinstance(caller, Node) and not caller.was_drained:
-                raise click.ClickException("the node has stopped by itself; the log says why")
+                raise click.ClickException("the node has stopped by itself; the log says why. Fix that, and restart it")
     finally:
         running.cancel()
         await asyncio.wait([running])

@@ -118,7 +118,7 @@ def certificates(ca: str | None, cert: str | None, key: str | None) -> Certifica
     if ca and cert and key:
         return Certificates(ca=ca, cert=cert, key=key)
     if ca or cert or key:
-        raise click.UsageError("--tls-ca, --tls-cert and --tls-key go together")
+        raise click.UsageError("--tls-ca, --tls-cert and --tls-key go together: give all three")
     return None
 
 

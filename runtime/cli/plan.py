@@ -148,5 +148,6 @@ def _show(found: Plan, seconds: float, rate: float | None, busy: float) -> None:
         print_sentence(f"Based on {seen}.")
     else:
         print_sentence(
-            f"{seen} is too little to plan by: it takes {TURNS_LEAST:,}. Add load, or raise --seconds.", "red"
+            f"{seen} is too little to plan by: at least {TURNS_LEAST:,} are needed. Add load, or raise --seconds.",
+            "red",
         )

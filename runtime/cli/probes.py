@@ -123,7 +123,8 @@ async def _unreachable(address: str, limit: float) -> ProbeFailure | None:
         return ProbeFailure(f"the name cannot be resolved: {error.strerror}", "correct the name, or use an IP address")
     except OSError as error:
         return ProbeFailure(
-            f"cannot be reached: {error.strerror or error}", "is there a route from this machine to that one?"
+            f"cannot be reached: {error.strerror or error}",
+            "check the address, and the route from this machine to that one",
         )
     writer.close()
     with contextlib.suppress(OSError):
@@ -136,7 +137,10 @@ async def _refused(trust: Trust, address: str, limit: float, error: Exception) -
     clocks = "set the clocks of both machines (NTP)"
     match error:
         case HandshakeRefused():
-            return ProbeFailure(str(error), "nodes of different clusters do not see each other; --cluster names it")
+            return ProbeFailure(
+                str(error),
+                "nodes of different clusters do not see each other; give the node's cluster name with --cluster",
+            )
         case ssl.SSLCertVerificationError() if error.verify_code in (9, 10):
             return ProbeFailure(explained(error), f"{clocks}; reissue the credential if it has expired")
         case ssl.SSLCertVerificationError():
@@ -155,8 +159,7 @@ async def _refused(trust: Trust, address: str, limit: float, error: Exception) -
         case ssl.SSLError() if "UNKNOWN_CA" in str(error):
             return ProbeFailure(
                 f"it does not accept the key {trust.signing} with which this side signs",
-                "copy the secret's file of this machine to that one, or the other way; `ringcast secret show` on both "
-                "lists their keys",
+                "copy the secret's file from one machine to the other; `ringcast secret show` on both lists their keys",
             )
         case TimeoutError():
             return ProbeFailure(
@@ -167,7 +170,7 @@ async def _refused(trust: Trust, address: str, limit: float, error: Exception) -
             what = explained(error) if isinstance(error, OSError) else "its reply is not valid for a ringcast node"
             return ProbeFailure(
                 f"TCP works, but the peer is not a node that speaks TLS: {what}",
-                "check which program uses the port; if it is a node with tls=False, ask with --no-tls",
+                "check which program uses the port; if it is a node with tls=False, add --no-tls",
             )
 
 

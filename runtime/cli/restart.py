@@ -61,7 +61,7 @@ async def _restart(inquiry: Inquiry, name: str, is_forced: bool, end: float) -> 
         answer = await inquiry.ask(address, "restart outcome", actor=actor)
     if not answer["done"]:
         advice = "`ringcast why` shows what it waits for, and --force cancels a running turn"
-        return result | {"state": "restarting"}, f"{actor} is not up yet, and its restart goes on; {advice}"
+        return result | {"state": "restarting"}, f"{actor} is not up yet, and its restart continues; {advice}"
     if (failure := answer["failure"]) is not None:
         return result | {"state": "failing", "failure": failure}, f"{actor} has not come up on node {node}: {failure}"
     return result | {"restarted": True, "state": "active"}, f"{actor} has restarted on node {node} ({address})"

@@ -185,7 +185,7 @@ class RunChange:
             runs = [one for batch in moved for one in batch]
             if not runs:
                 return
-        raise NoAnswerError(f"no node takes over {runs[0]['actor']}; see `ringcast status`")
+        raise NoAnswerError(f"no node takes over {runs[0]['actor']}; check `ringcast status`, then retry")
 
     async def _send(self, member: MemberRow, runs: list[Row]) -> list[Row]:
         """Have one node change some runs. Return those that belong on another, with that as their ``node``."""

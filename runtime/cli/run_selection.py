@@ -103,7 +103,7 @@ def selects_runs(command: Callable[..., None]) -> Callable[..., None]:
     def with_selector(*args: Any, **given: Any) -> None:
         selector = RunSelector(**{name: given.pop(name) for name in RunSelector._fields})
         if selector.since is not None and selector.until is not None and selector.since > selector.until:
-            raise click.UsageError("--since is later than --until, so no run can match")
+            raise click.UsageError("--since is later than --until, so no run can match; swap them")
         command(*args, selector=selector, **given)
 
     decorated: Callable[..., None] = with_selector

@@ -313,7 +313,9 @@ def _answer(options: QueryOptions, id: str, wanted: str | None, what: str, name:
     try:
         parsed = None if value is None else json.loads(value)
     except (ValueError, RecursionError) as error:
-        raise click.BadParameter(f"it is no JSON, in which a text has quotes: {error}", param_hint="--value") from None
+        raise click.BadParameter(
+            f"it is not valid JSON (a string needs double quotes): {error}", param_hint="--value"
+        ) from None
 
     async def only_waiting() -> str:
         search = RunSearch(options.inquiry())

@@ -196,7 +196,9 @@ async def _asking_host(options: QueryOptions, what: str, wanted: str) -> Callabl
     async def request(details: Answer) -> Answer:
         answer = await inquiry.request(place, what, {"class": place["class"], "by": operator(), **details})
         if details["pydantic"] and not answer.get("pydantic"):
-            raise click.ClickException(f"node {place['id']} runs an earlier release of ringcast, without --pydantic")
+            raise click.ClickException(
+                f"node {place['id']} runs an earlier release of ringcast, without --pydantic; upgrade it"
+            )
         return answer
 
     return request
@@ -236,6 +238,10 @@ def unsent(options: QueryOptions) -> None:
         runs = sum(answer.get("runs_put_aside", 0) for answer in answers)
         of_runs = f", and {counted(runs, 'run')}" if runs else ""
         print_line(f"{waiting} messages wait for delivery, {aside - runs} are put aside{of_runs}")
+        if aside:
+            print_line('"Put aside" means dead-lettered. Fix the cause, then run `ringcast state retry ID`.')
+        if any(one.get("is_blocked") for one in messages):
+            print_line("A blocked run resumes when you deploy compatible code.")
         for error in errors:
             print_line(error, bad=True)
         _print_silent(silent)

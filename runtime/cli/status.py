@@ -112,7 +112,7 @@ def _show_run_queues(found: Answer) -> None:
     for queue in found["run_queues"]:
         if queue["blocked"]:
             what = f"{queue['name']}: blocked runs hold {queue['blocked']} of its slots, and the log says why."
-            print_sentence(f"{what} Deploy code that fits them, or use `ringcast runs cancel ID --force`.", "yellow")
+            print_sentence(f"{what} Deploy compatible code, or use `ringcast runs cancel ID --force`.", "yellow")
 
 
 def _show_failures(found: Answer) -> None:

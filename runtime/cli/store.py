@@ -42,7 +42,7 @@ _STORE: Option = click.option(
     show_envvar=True,
     help="Address of the store.  [default: the cluster's default SQLite file]",
 )
-_CLUSTER = cluster_option("Name of the cluster whose default store is meant.")
+_CLUSTER = cluster_option("Name of the cluster whose default store to use.")
 
 
 @click.group()

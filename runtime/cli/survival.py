@@ -27,7 +27,7 @@ def statements(decider: Decider) -> Iterator[Statement]:
     if decider["decides"] == "store":
         yield Statement("who decides", "the store, so nodes serve only while they reach it")
     elif decider["decides"] == "continue":
-        found = 'each side of a split goes on (split_brain="continue"), so an actor can be active on both'
+        found = 'each side of a split continues (split_brain="continue"), so an actor can be active on both'
         yield Statement("who decides", found)
     elif others := decider.get("not_continuing"):
         found = f"the majority of the voters, because only some members would continue; not {', '.join(others)}"

@@ -56,7 +56,7 @@ from .systemd import Systemd
 from .workers import READY, WorkerProcesses
 
 HTTP_TOKEN = http_token_option(
-    "File with the token that the dashboard asks for. Beyond the loopback, the dashboard is off without one."
+    "File with the token that the dashboard asks for. Without one, the dashboard is served only on the loopback."
 )
 NamedSupervisor = tuple[type[Supervisor], str | None]
 
@@ -151,8 +151,8 @@ def _dns(context: click.Context, option: click.Parameter, value: str | None) -> 
     "--node",
     "application",
     metavar="MODULE:NAME",
-    help="Run this Node of your application, or the one that this function returns. Other options set what its "
-    "code leaves open.",
+    help="Run this Node of your application, or the one that this function returns. Other options supply the "
+    "settings that its code does not specify.",
 )
 @CONFIG
 @cluster_option("Name of the cluster to join or form.  [default: default]", default=None)
@@ -234,7 +234,7 @@ def up(workers: int | None, lifeline: bool, **options: object) -> None:
     with raised_as(click.ClickException, RingcastError):
         stop_requested = run(serve(node, settings, stdin, supervisors))
     if not stop_requested:
-        raise click.ClickException("the node has stopped by itself; the log says why")
+        raise click.ClickException("the node has stopped by itself; the log says why. Fix that, and restart it")
 
 
 def _node(settings: Up) -> Node:

@@ -104,18 +104,18 @@ const TABLES = {
       short("loop time", "loop_share", share => bar(share)),
       number("actors", "actors"),
       number("messages/s", "rate"),
-      number("a handler takes", "handler_ms", millis),
+      number("handler time", "handler_ms", millis),
       number("messages wait", "waiting", n => flagged(count(n), n >= 50)),
       number("failures", "failures", trouble),
     ],
   },
   queues: {
-    empty: "No message waits.",
+    empty: "No messages are waiting.",
     limit: 7, // short queues come and go, and would make the page jump
     columns: [
       text("actor", "actor", name => link(name)),
       number("messages wait", "waiting", (n, queue) => [queue.grows && flagged("growing ↑ ", true), count(n)]),
-      number("a new one waits", "wait_s", wait => wait === Infinity ? "until it is back" : duration(wait)),
+      number("expected wait", "wait_s", wait => wait === Infinity ? "until it restarts" : duration(wait)),
     ],
   },
   tree: {
@@ -174,7 +174,7 @@ const TABLES = {
       text("from", "actor", name => link(name)),
       text("id", "id", code),
       short("state", "is_put_aside", (isAside, row) =>
-        flagged(isAside ? `${row.is_run ? "run " : ""}put aside` : "retried", isAside)),
+        flagged(isAside ? row.is_run ? "run dead-lettered or blocked" : "dead-lettered" : "retrying", isAside)),
       number("tries", "tries"),
     ],
   },
@@ -402,7 +402,7 @@ function runTable({ runs, after }) {
     runs.length
       ? el("table", {}, el("thead", {}, el("tr", {}, head.map(([label, kind]) => el("th", { class: kind, scope: "col" }, label)))),
         el("tbody", {}, runs.map(row)))
-      : soft(runSearch ? "No such run is open or kept." : runStatus === "all" ? "No run goes on or is kept." : `No run is ${runStatus}.`),
+      : soft(runSearch ? "No such run is open or kept." : runStatus === "all" ? "No run is open or kept." : `No run is ${runStatus}.`),
     (after || runPages.length) && el("p", { class: "field" },
       runPages.length && runsButton("newer", "", "Newer"), after && runsButton("older", after, "Older")),
   ];

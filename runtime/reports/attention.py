@@ -118,7 +118,7 @@ def silent(member: MemberRow, reason: str) -> Attention:
 
 def blocked(error: BlockedError) -> Attention:
     """Report a member whose event loop is blocked."""
-    detail = "No actor runs there until that line returns. Use await, or move it into asyncio.to_thread."
+    detail = "That line blocks every actor on the node. Use an async call, or move it into asyncio.to_thread."
     return finding("blocked", str(error), detail, error.node, grave=True)
 
 
@@ -138,6 +138,7 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
     """Apply the rules about a node and its store."""
     if not report["ready"] and not is_leaving:
         detail = f"It serves no calls, and waits for {clipped(report['waits_for']) or 'a lease'}."
+        detail += " If that continues, run `ringcast doctor`."
         yield finding("not_ready", f"Node {node} ({address}) is not ready", detail, node, grave=True)
     if (error := report["store"]["failing"]) is not None:
         detail = "Durable actors there cannot load or save their state. Check the store and the connection to it."
@@ -147,11 +148,14 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
     if (overload := report.get("overload")) is not None:
         yield _overloaded(node, overload)
     if (stall := report["stall_seconds_max"]) >= LONG_STALL:
-        detail = "No actor ran there meanwhile. The node's log names the line; move it into asyncio.to_thread."
+        detail = "It was blocked, so no actor ran. The node's log names the line; move it into asyncio.to_thread."
         if overload is not None:
-            detail = "The node was overloaded, so many short turns may have run in a row. Its log has the details."
+            detail = (
+                "The node was overloaded, so many short turns may have run in a row. Reduce the load, or add nodes."
+            )
         if is_throttled:
-            detail = "No actor ran there meanwhile. Its CPU limit makes each stall longer; its log has the details."
+            detail = "No actor ran there meanwhile. Its CPU limit makes each stall longer. Raise the limit."
+            detail += " The node's log names the blocking line."
         yield finding("stall", f"The event loop of node {node} stood still for {duration(stall)}", detail, node)
     if is_throttled:
         what = f"Node {node} {throttling_text(report.get('cpu_limit', 0.0), throttled)}"
@@ -160,11 +164,12 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
         if tasks["age"] >= TASK_WITHOUT_NODE:
             waiting = counted(tasks["count"], "task")
             what = f"No node can run {waiting} of {tasks['function']}; the oldest has waited {duration(tasks['age'])}"
-            detail = f"The reason: {tasks['waits_for']}. Start a node that fits, or cancel the work on node {node}."
+            detail = f"The reason: {tasks['waits_for']}. Start a suitable node, or cancel the work on node {node}."
             yield finding("no_node", what, detail, node)
     if letters := [letter for letter in report["dead_letters"] if report["at"] - letter["at"] < RECENT]:
         last = letters[0]
-        detail = f"Told messages were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
+        detail = f"Tells were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
+        detail += " They are not retried. Fix that cause, and send them again if they are needed."
         yield finding("dead_letters", f"Node {node} had dead letters in the last minute", detail, node, last["actor"])
     for backlog in report.get("backlogs", ()):
         what = (
@@ -180,7 +185,10 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
         yield from _of_outbox(node, report["outbox"])
     for queue in report["usage"].get("queues", ()):
         if failed := queue["counts"].get("failed"):
-            detail = f"`ringcast queue failed {shlex.quote(queue['name'])}` lists the errors. Then retry or drop them."
+            detail = (
+                f"`ringcast queue failed {shlex.quote(queue['name'])}` lists these dead-lettered items with their "
+                "errors. Fix the cause, then use `ringcast queue retry` or `ringcast queue drop`."
+            )
             yield finding("failed_items", f"Queue {queue['name']} has {counted(failed, 'failed item')}", detail, node)
 
 
@@ -202,18 +210,27 @@ def _overloaded(node: str, overload: OverloadReport) -> Attention:
 def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:
     if count := outbox["put_aside"]:
         runs = outbox.get("runs_put_aside", 0)
-        kinds = [f"{counted(count - runs, 'sent message')} whose handler kept failing"] if count > runs else []
-        kinds += [f"{counted(runs, 'run')} that cannot go on"] if runs else []
+        kinds = [f"{counted(count - runs, 'sent message')} (dead-lettered)"] if count > runs else []
+        kinds += [f"{counted(runs, 'run')} (dead-lettered or blocked)"] if runs else []
         what = f"Node {node} has put aside {', and '.join(kinds)}"
-        detail = "`ringcast state unsent` lists them. Then run `ringcast state retry ID` or `ringcast state drop ID`."
+        detail = (
+            "`ringcast state unsent` lists them. Fix the cause, then run `ringcast state retry ID`, "
+            "or delete one with `ringcast state drop ID`."
+        )
         if count == runs and {row.get("is_grouped") for row in outbox["undelivered"]} == {True}:  # Others come first.
-            detail = "`ringcast runs list --status failed` lists them. Then use `ringcast runs retry` or `drop`."
+            detail = (
+                "`ringcast runs list --status failed` lists them. Fix the cause, then use `ringcast runs retry`, "
+                "or delete them with `ringcast runs drop`."
+            )
         elif runs:
-            detail += " A blocked run needs a deployment instead, and dropping it loses its work."
+            detail += " A blocked run needs a deployment of compatible code instead, and dropping it loses its work."
         yield finding("put_aside", what, detail, node)
     if row := next((one for one in outbox["undelivered"] if not one["is_put_aside"]), None):
         what = f"{row['actor']} cannot deliver {row['method']} to {row['target']}: {row['error']}"
-        detail = f"It is retried, and {messages_wait(row['waiting'])} in that line. `ringcast state unsent` lists all."
+        detail = (
+            f"It is retried, and {messages_wait(row['waiting'])} in the outbox for that target. "
+            "If that continues, fix the target. `ringcast state unsent` lists all such messages."
+        )
         yield finding("undelivered", what, detail, node, row["actor"])
     if (seconds := outbox.get("enqueued_seconds", 0.0)) >= OVERDUE:
         what = f"A message that the application sent {duration(seconds)} ago is not delivered yet"
@@ -231,9 +248,11 @@ def of_actor(row: ActorRow, node: str, load: Load) -> Iterator[Attention]:
         detail = f"It has failed {counted(row['failures'], 'time')}"
         detail += "" if pause is None else f", and starts again in {duration(pause)}"
         detail += f"; {messages_wait(waiting)} for it. The log of node {node} has the traceback."
+        detail += " Fix that error. `ringcast restart` then skips the backoff."
         yield finding("failing", f"{name} keeps failing: {row['failing']['why']}", detail, node, name, grave=True)
     elif "waits_for" in row:
-        yield finding("no_node", f"{name} has no node to run on", f"Its calls wait: {row['waits_for']}.", None, name)
+        detail = f"Its calls wait: {row['waits_for']}. Start a node with the class and the labels that it needs."
+        yield finding("no_node", f"{name} has no node to run on", detail, None, name)
     elif waiting >= LONG_QUEUE or waiting * (turn_seconds or 0) > LONG_WAIT:
         detail = "It handles one at a time"
         if turn_seconds is not None:

@@ -52,7 +52,7 @@ def _about_remote_calls(plan: Plan) -> Iterator[str]:
         yield f"{change} {_REMOTE_PRICE}. With short handlers, expect the higher figure, or a little more."
     else:
         yield (
-            f"{change} {_REMOTE_PRICE}, and too few were seen to price them. "
+            f"{change} {_REMOTE_PRICE}, and too few were seen to estimate their cost. "
             "With short handlers, each loop may be as busy as now, or busier."
         )
 

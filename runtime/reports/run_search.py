@@ -124,7 +124,7 @@ class RunSearch:
             (one for one in members if run["class"] in one["hosts"]), key=lambda one: one["id"] != run["node"]
         )
         if not hosts:
-            raise RefusedError(f"no node hosts {run['class']!r:.200}")
+            raise RefusedError(f"no node hosts {run['class']!r:.200}; start a node that imports this class")
         named = {name: run[name] for name in ("class", "row", "unique_id")}
         return dict(await self._cluster.request(hosts[0], what, named | details))
 

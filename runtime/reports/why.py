@@ -131,7 +131,7 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
     if (saved := found.get("checkpoint")) is not None:
         yield ["checkpoint", f"{counted(saved['bytes'], 'byte')}, saved {duration(saved['age_seconds'])} ago"]
     if found["state"] == "inactive" and "runs" in found:
-        yield ["runs", "any that it has only wait; `ringcast state show` lists them"]
+        yield ["runs", "any open runs are waiting; `ringcast state show` lists them"]
     if found["state"] in (*_ABSENT, "nowhere"):
         return
     yield ["doing", _doing(found)]
@@ -154,7 +154,7 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
     if found["supervisor"] is not None:
         yield ["supervisor", f"{found['supervisor']}, {counted(found['restarts'], 'restart')}"]
     if found.get("keeps_running"):
-        yield ["keeps running", "it does not go idle, and starts again by itself"]
+        yield ["keeps running", "it is always-on: it is not passivated when idle, and restarts automatically"]
     if found["failure"] is not None:
         yield ["last failure", found["failure"]]
     for run in (runs := found.get("runs", [])):
