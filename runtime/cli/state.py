@@ -238,10 +238,11 @@ def unsent(options: QueryOptions) -> None:
         runs = sum(answer.get("runs_put_aside", 0) for answer in answers)
         of_runs = f", and {counted(runs, 'run')}" if runs else ""
         print_line(f"{waiting} messages wait for delivery, {aside - runs} are put aside{of_runs}")
+        # Advice goes to stderr, because scripts may read the listing.
         if aside:
-            print_line('"Put aside" means dead-lettered. Fix the cause, then run `ringcast state retry ID`.')
+            click.echo('"Put aside" means dead-lettered. Fix the cause, then run `ringcast state retry ID`.', err=True)
         if any(one.get("is_blocked") for one in messages):
-            print_line("A blocked run resumes when you deploy compatible code.")
+            click.echo("A blocked run resumes when you deploy compatible code.", err=True)
         for error in errors:
             print_line(error, bad=True)
         _print_silent(silent)
