@@ -1,10 +1,15 @@
-"""Polls the store for rows that are due, and has their actors activated on time.
+"""Polls the store for rows that are due, so that their actors are activated on time.
 
-Every `POLL_INTERVAL` seconds the node queries the rows that are due soon, and expects those that it owns. If two nodes
-both consider themselves the owner, the claim decides. An active actor fires its own reminders.
+Every `POLL_INTERVAL` seconds, the node queries the rows that are due soon. It sets an alarm for each inactive actor
+that it owns; an active actor fires its own reminders. If two nodes both consider themselves the owner, the claim of the
+row decides. The same loop starts the hourly clean-up of the store.
 
-A backlog stays due in the store for a long time, and its keys are in memory already. So while there is a large one,
-most polls skip the rows that were overdue at the previous poll.
+Two situations change what a poll reads:
+
+* A backlog stays due in the store for a long time, and its keys are already in memory. While there is a large one, most
+  polls skip the rows that were overdue at the previous poll.
+* After the wall clock has jumped back, repeating reminders may be scheduled too far ahead. The next poll looks further
+  ahead and activates those actors at once, so that they reschedule their reminders.
 """
 
 from __future__ import annotations
@@ -15,7 +20,7 @@ import functools
 import random
 import time
 from collections.abc import AsyncIterator, Callable
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import StoreError
@@ -46,20 +51,34 @@ POLL_INTERVAL = 5.0
 """Seconds between polls for reminders that are due soon."""
 
 LARGE_BACKLOG = 2000
+"""The number of due actors, held back by backpressure, from which polls skip the overdue rows."""
+
 SKIPPING_POLLS = 11
-"""With so many held actors, so many polls in a row skip the overdue rows."""
+"""How many polls skip the overdue rows between two that read them all."""
 
 PRUNE_INTERVAL = 3600.0
-"""Seconds between deletions of expired replies."""
+"""Seconds between clean-ups of the store."""
 
 FIRST_PRUNE = 10.0, 60.0
-"""The range of seconds from a node's start to its first deletion. A process may live for much less than an hour."""
+"""The range of seconds from a node's start to its first clean-up. A process may live for much less than an hour."""
 
-_ClassOf = Callable[[str], ActorType | None]
+_ClassLookup = Callable[[str], ActorType | None]
+"""Returns the class that is stored under a name, or None if this node does not have it."""
+
+_DuePage = list[tuple[float, str]]
+"""The due times and names of some rows, earliest first, as the store returns them."""
+
+
+class _AmbiguousRow(NamedTuple):
+    """A due row whose name could stand for two keys; see `rows.former_rows`."""
+
+    due: float
+    class_name: str
+    key_in_name: Any
 
 
 class Poll:
-    """The polling of one node."""
+    """One node's polling loop. It calls `on_poll` at the start of each round."""
 
     def __init__(
         self,
@@ -76,56 +95,64 @@ class Poll:
         self._runs = runs
         self._retention = retention
         self._orphans = orphans
-        self._suspect_until = 0.0
-        """Until the next poll has ended: the due time up to which rows may have been planned by a wrong clock."""
         self._clock_mark = ClockMark(host.wall_clock, host.node_id)
-        self._polled_at = 0.0
+        self._recheck_until = 0.0
+        """Rows that are due up to this Unix time may have been scheduled by a wrong clock. 0 if there are none."""
+        self._last_poll_began = 0.0
         """The Unix time at which the last successful poll began."""
         self._skips_left = 0
-        self._look_again = asyncio.Event()
+        """How many more polls may skip a large backlog."""
+        self._poll_now = asyncio.Event()
+        """Set when the view or the clock has changed."""
         host.wall_clock.listen(self._on_clock_jump)
 
     def view_changed(self) -> None:
         """Poll at once, for the actors that this node may have gained."""
         self._clock_mark.view_changed()
-        self._look_again.set()
+        self._poll_now.set()
 
-    def _on_clock_jump(self, fall: float) -> None:
-        """Mark the step in the store at once."""
-        self._suspect(fall)
-        self._look_again.set()
+    def _on_clock_jump(self, seconds_back: float) -> None:
+        self._recheck_reminders(seconds_back)
+        self._poll_now.set()  # A jump in either direction is recorded in the store at once.
 
-    def _suspect(self, fall: float) -> None:
-        """After a step back, wake the actors whose reminders may repeat within the step, and so need a restart."""
-        if fall:
-            self._suspect_until = max(self._suspect_until, time.time() + 2 * fall + LOOKAHEAD)
-            self._look_again.set()
+    def _recheck_reminders(self, seconds_back: float) -> None:
+        """If the clock has jumped back, have the next poll wake the actors whose reminders may need rescheduling."""
+        if not seconds_back:
+            return
+        # That concerns reminders that repeat within the jump. They are due at most the jump plus one period from now.
+        latest_due = time.time() + 2 * seconds_back + LOOKAHEAD
+        self._recheck_until = max(self._recheck_until, latest_due)
+        self._poll_now.set()
 
     async def run(self, store: Store) -> None:
-        """Poll for due reminders and delete expired replies, until cancelled."""
+        """Poll for due rows and start the clean-ups, until cancelled."""
         prune_at = monotonic() + random.Random(self._host.node_id).uniform(*FIRST_PRUNE)
         while True:
-            if self._look_again.is_set():  # The view or the clock has changed.
+            if self._poll_now.is_set():  # With a new view or time, the backlog in memory may be incomplete.
                 self._skips_left = 0
-            self._look_again.clear()
+            self._poll_now.clear()
+
             self._on_poll()
             await self._store.look_for_return()
             try:
                 await self._clock_mark.update(store)
             except StoreError as error:
                 self._host.log.warning("a step of the date could not be noted in the store", error=str(error))
+
             try:
-                await self._look_for_due(store)
+                await self._poll_once(store)
                 if monotonic() > prune_at:
                     prune_at = monotonic() + PRUNE_INTERVAL
-                    self._host.background(self._prune(store))  # it may take minutes, and must not delay reminders
+                    self._host.background(self._prune(store))  # It may take minutes, and must not delay reminders.
             except StoreError as error:
                 self._host.log.warning("the query for due reminders failed", error=str(error))
+
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(POLL_INTERVAL):
-                    await self._look_again.wait()
+                    await self._poll_now.wait()
 
     async def _prune(self, store: Store) -> None:
+        """Delete expired replies and kept runs, and the rows and receipts that are no longer needed."""
         try:
             await store.prune(self._host.wall_clock.earliest())
         except StoreError as error:
@@ -134,64 +161,101 @@ class Poll:
             await self._runs.index.sweep(self._retention.collector.store)
             await self._retention.collector.walk()
 
-    async def _look_for_due(self, store: Store) -> None:
+    async def _poll_once(self, store: Store) -> None:
+        """Read the rows that are due soon, and set the alarms of their actors."""
         class_of = functools.cache(self._store.class_of)
-        last = None if self._runs.parents.must_poll() else AFTER_PARKED
-        is_first = True
-        before = max(time.time() + LOOKAHEAD, self._suspect_until)
-        async for page in self._due_pages(store, before, last):
-            if is_first and (len(page) < PAGE or page[-1][0] != PARKED):
-                is_first = False
-                self._suspect(self._clock_mark.read(page))
-            doubtful: list[tuple[float, str, Any]] = []
-            await run_to_end(self._expect_each(page, class_of, doubtful))
-            for due, name, written in doubtful:
-                self._expect_if_idle(due, name, await self._store.key_of(store, name, written), class_of)
-        if self._suspect_until <= before:
-            self._suspect_until = 0.0
+        includes_parked = self._runs.parents.must_poll()
+        after = None if includes_parked else AFTER_PARKED
+        before = max(time.time() + LOOKAHEAD, self._recheck_until)
 
-    async def _due_pages(
-        self, store: Store, before: float, after: tuple[float, str] | None
-    ) -> AsyncIterator[list[tuple[float, str]]]:
-        """Yield the due times and names of the rows that are due before a time, except those of a known backlog."""
+        has_read_clock_mark = False
+        async for page in self._due_pages(store, before, after):
+            # The clock mark sorts directly after the parked rows.
+            if not has_read_clock_mark and not _is_full_of_parked_rows(page):
+                has_read_clock_mark = True
+                self._recheck_reminders(self._clock_mark.read(page))
+
+            ambiguous_rows: list[_AmbiguousRow] = []
+            await run_to_end(self._set_alarms(page, class_of, ambiguous_rows))
+            for row in ambiguous_rows:
+                key = await self._store.key_of(store, row.class_name, row.key_in_name)
+                self._set_alarm(row.due, row.class_name, key, class_of)
+
+        if self._recheck_until <= before:  # Otherwise it was raised during this poll, and the next one must cover it.
+            self._recheck_until = 0.0
+
+    async def _due_pages(self, store: Store, before: float, after: tuple[float, str] | None) -> AsyncIterator[_DuePage]:
+        """Yield the rows that are due before a time, except those of a large backlog that is already in memory."""
         began = time.time()
-        held = sum(count for _, count, _ in self._runs.alarms.describe_held())
-        may_skip = held >= LARGE_BACKLOG and self._skips_left > 0
+        backlog_size = sum(count for _, count, _ in self._runs.alarms.describe_held())
+        may_skip = backlog_size >= LARGE_BACKLOG and self._skips_left > 0
+
         async for page in scan.due_rows(store, before, after, PAGE):
             yield page
-            # Parked rows and the clock's marks come first, and are never skipped.
-            if may_skip and page and AT_ONCE <= page[-1][0] < self._polled_at:
-                async for later_page in scan.due_rows(store, before, (self._polled_at, ""), PAGE):
+            # Parked rows and the clock mark sort before `AT_ONCE`, and are never skipped.
+            if may_skip and page and AT_ONCE <= _last_due(page) < self._last_poll_began:
+                after_backlog = (self._last_poll_began, "")
+                async for later_page in scan.due_rows(store, before, after_backlog, PAGE):
                     yield later_page
                 break
-        self._skips_left = self._skips_left - 1 if may_skip else SKIPPING_POLLS
-        self._polled_at = began
 
-    def _expect_each(
-        self, page: list[tuple[float, str]], class_of: _ClassOf, doubtful: list[tuple[float, str, Any]]
-    ) -> Job:
-        """Expect the reminders of some rows. Add those to `doubtful` whose key only the row's mark can tell."""
+        if may_skip:
+            self._skips_left -= 1
+        else:
+            self._skips_left = SKIPPING_POLLS
+        self._last_poll_began = began
+
+    def _set_alarms(self, page: _DuePage, class_of: _ClassLookup, ambiguous_rows: list[_AmbiguousRow]) -> Job:
+        """Set the alarms for a page of rows, in slices that do not block the event loop.
+
+        A row whose key must be looked up in the store is appended to `ambiguous_rows` instead, since this cannot await.
+        """
         for due, row in page:
             yield UPDATE
-            if (found := actor_of_row(row)) is None or is_spawned(found[1]):
+            actor = actor_of_row(row)
+            if actor is None:  # such as the clock mark
                 continue
-            if self._store.may_be_former(found[1]):
-                doubtful.append((due, *found))
+            class_name, key = actor
+            if is_spawned(key):  # Only keyed actors are activated on demand.
+                continue
+            if self._store.may_be_former(key):
+                ambiguous_rows.append(_AmbiguousRow(due, class_name, key))
             else:
-                self._expect_if_idle(due, *found, class_of)
+                self._set_alarm(due, class_name, key, class_of)
 
-    def _expect_if_idle(self, due: float, name: str, key: Any, class_of: _ClassOf) -> None:
-        if (actor := class_of(name)) is None:
+    def _set_alarm(self, due: float, class_name: str, key: Any, class_of: _ClassLookup) -> None:
+        """Have an actor woken at its due time, if this node owns it and no activation is already seeing to that."""
+        actor_type = class_of(class_name)
+        if actor_type is None:
             if due < time.time():
-                self._orphans.report_overdue(name, key)
+                self._orphans.report_overdue(class_name, key)
             return
+
         classes = self._host.classes
-        actor_class = classes.of(actor)
+        actor_class = classes.of(actor_type)
         cell = actor_class.cells.get(key)
-        is_active = cell is not None and cell.actor is not None and not cell.life.is_ending
-        if is_active and (time_to_live := cast("TransactionalCell", cell).participant(TimeToLive)) is not None:
-            is_active = not time_to_live.is_running  # an actor may expire while it is read
-        if cell is None and (aside := self._runs.failed.get((actor_class, key))) is not None and aside.due is not None:
-            due = aside.due
-        if not is_active and classes.owner_or_none(actor_class, key) == self._host.node_id:
-            self._runs.alarms.expect(actor_class, key, min(due, time.time()) if due <= self._suspect_until else due)
+        if cell is None:
+            # Dead-lettered runs keep a row due, but wait for an operator. Only the actor's other work counts.
+            failed_runs = self._runs.failed.get((actor_class, key))
+            if failed_runs is not None and failed_runs.due is not None:
+                due = failed_runs.due
+        elif cell.actor is not None and not cell.life.is_ending:
+            # An active actor needs an alarm only for its expiry, which can come while reads keep it active.
+            time_to_live = cast("TransactionalCell", cell).participant(TimeToLive)
+            if time_to_live is None or not time_to_live.is_running:
+                return
+
+        if classes.owner_or_none(actor_class, key) != self._host.node_id:
+            return
+        if due <= self._recheck_until:
+            due = min(due, time.time())
+        self._runs.alarms.expect(actor_class, key, due)
+
+
+def _last_due(page: _DuePage) -> float:
+    due, _ = page[-1]
+    return due
+
+
+def _is_full_of_parked_rows(page: _DuePage) -> bool:
+    return len(page) >= PAGE and _last_due(page) == PARKED

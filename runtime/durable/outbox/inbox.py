@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from ringcast.errors import StoreError
 
 from ...activation.messages.delivery import DeliveryAttempt
+from ..rows.receipt_cache import encode_receipt
 from ..turn.transaction import transact
 from .receiver import OutboxDelivery
 
@@ -50,20 +51,20 @@ async def run_sent_message(
 
     # Is the message new? A shared commit has read ahead for all its messages already.
     with load:
-        if cell.shared is None and not items.has_looked_for(channel_id):
+        if cell.shared is None and not items.receipts.is_cached(channel_id):
             await _prefetch_with_waiting(relay, cell, delivery)
         # The number is 0 if there is no receipt. It leaves the cache, because this turn may replace it.
-        receipt = await items.take_receipt(channel_id)
+        receipt = await items.receipts.take(channel_id)
         last_number, _ = receipt
         # A read ahead may have found this very message in its sender's row already.
-        was_seen_in_outbox = items.take_waiting(channel_id) == delivery.number
+        was_seen_in_outbox = items.receipts.take_seen_in_outbox(channel_id) == delivery.number
         is_new = last_number < delivery.number
         if is_new and not last_number:  # There is no receipt, which may have been removed.
             is_new = was_seen_in_outbox or await relay.is_in_outbox(delivery)
 
     if is_new:
         receipt = (delivery.number, delivery.is_giving_up)
-        receipt_item = items.receipt_item(channel_id, receipt)
+        receipt_item = encode_receipt(channel_id, receipt)
 
         async def handle() -> None:
             assert cell.transaction is not None
@@ -80,7 +81,7 @@ async def run_sent_message(
             collector.note_receipt(cell.row.name, *receipt_item)
 
     # The receipt decides the answer: a repetition gets the outcome of the attempt that was saved.
-    items.cache_receipt(channel_id, receipt)
+    items.receipts.put(channel_id, receipt)
     delivery.has_receipt = True
     delivery.is_giving_up = receipt == (delivery.number, True)
 
@@ -102,7 +103,7 @@ async def _prefetch_with_waiting(relay: OutboxRelay, cell: TransactionalCell, de
 
 async def _prefetch(relay: OutboxRelay, cell: TransactionalCell, deliveries: list[DeliveryAttempt]) -> None:
     """Cache the receipts for some deliveries, and check those that have none against their senders' rows."""
-    await cell.open_items().load_receipts([delivery.sender for delivery in deliveries])
+    await cell.open_items().receipts.load([delivery.sender for delivery in deliveries])
     await _check_sender_rows(relay, cell, deliveries)
 
 
@@ -115,7 +116,7 @@ async def _check_sender_rows(
     async def check(delivery: DeliveryAttempt) -> None:
         with contextlib.suppress(StoreError):  # Its own turn reads again.
             if await relay.is_in_outbox(delivery):
-                items.note_waiting(delivery.sender, delivery.number)
+                items.receipts.note_seen_in_outbox(delivery.sender, delivery.number)
 
     first_of_channel: dict[str, DeliveryAttempt] = {}
     for delivery in deliveries:
@@ -123,7 +124,7 @@ async def _check_sender_rows(
         if not isinstance(delivery, OutboxDelivery):
             continue
         # Its receipt was looked for in vain, and no message of it has been found in the sender's row yet.
-        if items.lacks_receipt(channel_id) and not items.is_known_to_wait(channel_id):
+        if items.receipts.is_known_missing(channel_id) and not items.receipts.was_seen_in_outbox(channel_id):
             first_of_channel.setdefault(channel_id, delivery)
     if len(first_of_channel) > 1:  # A single read gains nothing from being made early.
         # The new context keeps the tasks from belonging to the running turn.

@@ -254,7 +254,7 @@ class Outbox(TurnParticipant):
         own_name = (self._relay.target_classes.stored_name(cell.me), plain_key(cell.key))
         own_handlers = cell.actor_class.actor.messages
         # The actor is its own target here, so its cached receipt says which messages have run already.
-        last_handled = self._items.last_received(channel_id_of(self.row, own_name))
+        last_handled = self._items.receipts.last_number(channel_id_of(self.row, own_name))
         saved = [self._stored[number] for number in self._channels.get(own_name, ())]
         count = 0
         for message in [*saved, *self._staged.values()]:

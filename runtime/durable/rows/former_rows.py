@@ -1,12 +1,13 @@
 """Finds the rows that release 0.1.0 named by ``str(key)``, where that differs from the key's value.
 
-For a member of ``class Currency(str, Enum)`` it wrote ``"Currency.EUR"``, and later releases ``"eur"``. Such a row is
-used where it is, so its reminders and replies stay with it, and so do members that still run 0.1.0. A key often arrives
-as its plain value, so every imported enum that has a member of this value is considered. Any other ``__str__``
-could give the key of another actor, so it counts only for classes in the actor's own package.
+For a member of ``class Currency(str, Enum)``, 0.1.0 wrote the *former key* ``"Currency.EUR"``, and later releases write
+``"eur"``. Such a row is not renamed, so it keeps its reminders and replies, and nodes that run 0.1.0 still find it.
 
-From the next release on, ``"Currency.EUR"`` is also a key of its own, with a row of the same name. No row tells
-the two apart, so `RowMarks` records the use that it meets first, and a marked row stays with that use.
+A key often arrives as its plain value, so every imported enum with a member of that value is considered. A custom
+``__str__`` could return the key of another actor, so it counts only for classes in the actor's own package.
+
+Since 0.2, the string ``"Currency.EUR"`` is also a key of its own, whose row has the same name. Nothing in the row tells
+the two apart, so `RowMarks` records which of them has used it first, and the row then stays with that key.
 """
 
 from __future__ import annotations
@@ -27,21 +28,24 @@ from .row_names import row_id
 FORMER_MAX = 8
 """The most former names that are tried for one key."""
 
-AS_TEXT, AS_MEMBER = b"text", b"member"
-"""The marks of a row whose name is the key itself, and of one that 0.1.0 named for a member. They are stored."""
+AS_TEXT = b"text"
+"""The stored mark of a row that belongs to the very string in its name."""
 
-_MARKS = "ringcast:key"
-_MARK = "mark"
-_FOREVER = 4_000_000_000.0
+AS_MEMBER = b"member"
+"""The stored mark of a row whose name has a former key, such as that of an enum member."""
+
+_MARK_CLASS = "ringcast:key"
+_MARK_REPLY_KEY = "mark"
+_NEVER_EXPIRES = 4_000_000_000.0  # a Unix time in 2096
 
 
 def mark_row(row: str) -> str:
     """Return the name of the row that holds a row's mark."""
-    return row_id(_MARKS, row)
+    return row_id(_MARK_CLASS, row)
 
 
 class RowMarks:
-    """Says whose a row is, if its name could be a former one.
+    """Records which key a row belongs to, if its name could stand for two.
 
     Each mark has a row of its own, which earlier releases never read. It is also stored as a reply, because only that
     can be read without a claim.
@@ -53,77 +57,93 @@ class RowMarks:
 
     async def of(self, row: str) -> bytes | None:
         """Return a row's mark, if it has one."""
-        return await self._store.reply(mark_row(row), _MARK, 0.0)
+        return await self._store.reply(mark_row(row), _MARK_REPLY_KEY, 0.0)
 
     async def set_default(self, row: str, mark: bytes) -> bytes:
         """Give a row a mark unless it has one, and return the one that it has."""
-        while (found := await self.of(row)) is None:
-            claimed = await self._store.claim(Claim(name := mark_row(row), uuid.uuid4().hex, 0, self._node))
+        name = mark_row(row)
+        while True:
+            stored_mark = await self.of(row)
+            if stored_mark is not None:
+                return stored_mark
+
+            claimed = await self._store.claim(Claim(name, uuid.uuid4().hex, 0, self._node))
             assert claimed is not None, "each claim is of a generation of its own"
-            first = claimed.payload or mark
-            write = Write(name, claimed.ver, uuid.uuid4().bytes, 1, first, None, (Reply(_MARK, first, _FOREVER),))
-            if (await self._store.write(write)).outcome is Outcome.COMMITTED:
-                return first
-        return found
+            first_mark = claimed.payload or mark  # Another node may have written one since the read.
+            reply = Reply(_MARK_REPLY_KEY, first_mark, _NEVER_EXPIRES)
+            write = Write(name, claimed.ver, uuid.uuid4().bytes, 1, first_mark, None, (reply,))
+            result = await self._store.write(write)
+            if result.outcome is Outcome.COMMITTED:
+                return first_mark
 
 
 class FormerKeys:
-    """The subclasses of `str` in this process whose instances 0.1.0 did not name by their values."""
+    """Converts between current and former keys, for the subclasses of `str` that this process has imported."""
 
     def __init__(self) -> None:
-        self._modules = 0
-        self._texts: dict[str, list[str]] = {}
-        self._members: dict[str, Enum] = {}
-        self._classes: dict[str, list[type[str]]] = {}
+        self._module_count = 0
+        """The size of `sys.modules` when the tables below were built."""
+        self._former_keys_by_value: dict[str, list[str]] = {}
+        self._members_by_former_key: dict[str, Enum] = {}
+        self._custom_classes: dict[str, list[type[str]]] = {}
         """The classes that define ``__str__`` themselves, by top-level package."""
 
     def of(self, actor_class: type, key: object) -> list[Any]:
         """Return the keys, other than its plain value, under which 0.1.0 may have stored an actor."""
-        self._look()
-        classes = self._classes.get(_package(actor_class), [])
-        if type(key) is int or (type(key) is str and key not in self._texts and not classes):
+        self._refresh()
+        custom_classes = self._custom_classes.get(_package(actor_class), [])
+        if type(key) is int:
+            return []
+        if type(key) is str and key not in self._former_keys_by_value and not custom_classes:
             return []
         plain = plain_key(key)
-        return [one for one in islice(self._forms(key, classes), FORMER_MAX + 1) if one != plain]
+        candidates = islice(self._candidates(key, custom_classes), FORMER_MAX + 1)
+        return [candidate for candidate in candidates if candidate != plain]
 
-    def now(self, key: Any) -> Any:
+    def current_key(self, key: Any) -> Any:
         """Return the key that a former key stands for, and any other key unchanged."""
-        self._look()
+        self._refresh()
         if key.__class__ is tuple:
-            return tuple(map(self.now, key))
-        return plain_key(self._members.get(key, key))
+            return tuple(map(self.current_key, key))
+        return plain_key(self._members_by_former_key.get(key, key))
 
     def may_be_former(self, key: Any) -> bool:
-        """Return whether a key is, or contains, the text by which 0.1.0 named an enum member."""
-        return type(key) is not int and self.now(key) != plain_key(key)
+        """Return whether a key is, or contains, the string by which 0.1.0 named an enum member."""
+        return type(key) is not int and self.current_key(key) != plain_key(key)
 
-    def _forms(self, key: object, classes: list[type[str]]) -> Iterator[Any]:
-        """Yield what a key may have been called, first what 0.1.0 calls this very object."""
+    def _candidates(self, key: object, custom_classes: list[type[str]]) -> Iterator[Any]:
+        """Yield each form in which a key may have been stored, beginning with `as_released`."""
         if isinstance(key, tuple):
-            return product(*(self._forms(part, classes) for part in cast("tuple[object, ...]", key)))
+            parts = cast("tuple[object, ...]", key)
+            return product(*(self._candidates(part, custom_classes) for part in parts))
         plain = plain_key(key)
         if not isinstance(key, str):
             return iter([plain])
-        texts = [str(key), *self._texts.get(plain, ())]
-        for cls in classes:
-            with contextlib.suppress(Exception):  # whatever the application's `__str__` raises
-                texts.append(str(cls(plain) if issubclass(cls, Enum) else str.__new__(cls, plain)))
-        return iter(dict.fromkeys([*texts, plain]))
 
-    def _look(self) -> None:
-        if len(sys.modules) == self._modules:
+        candidates = [str(key), *self._former_keys_by_value.get(plain, ())]
+        for cls in custom_classes:
+            with contextlib.suppress(Exception):  # The application's `__str__` may raise anything.
+                instance = cls(plain) if issubclass(cls, Enum) else str.__new__(cls, plain)
+                candidates.append(str(instance))
+        candidates.append(plain)
+        return iter(dict.fromkeys(candidates))  # in order, without duplicates
+
+    def _refresh(self) -> None:
+        """Build the tables again if modules were imported since the last call."""
+        if len(sys.modules) == self._module_count:
             return
-        self._modules = len(sys.modules)
-        self._texts = {}
-        self._members = {}
-        self._classes = {}
-        for cls in _classes_below(str):
+        self._module_count = len(sys.modules)
+        self._former_keys_by_value = {}
+        self._members_by_former_key = {}
+        self._custom_classes = {}
+        for cls in _all_subclasses(str):
             if issubclass(cls, Enum) and cls.__str__ is Enum.__str__:
-                self._members |= {str(member): member for member in cls}
+                self._members_by_former_key |= {str(member): member for member in cls}
             elif inspect.isfunction(cls.__str__):
-                self._classes.setdefault(_package(cls), []).append(cls)
-        for text in sorted(self._members):
-            self._texts.setdefault(plain_key(self._members[text]), []).append(text)
+                self._custom_classes.setdefault(_package(cls), []).append(cls)
+        for former_key in sorted(self._members_by_former_key):
+            value = plain_key(self._members_by_former_key[former_key])
+            self._former_keys_by_value.setdefault(value, []).append(former_key)
 
 
 def as_released(key: object) -> Any:
@@ -137,7 +157,7 @@ def _package(cls: type) -> str:
     return cls.__module__.partition(".")[0]
 
 
-def _classes_below(base: type[str]) -> Iterator[type[str]]:
+def _all_subclasses(base: type[str]) -> Iterator[type[str]]:
     for cls in base.__subclasses__():
         yield cls
-        yield from _classes_below(cls)
+        yield from _all_subclasses(cls)

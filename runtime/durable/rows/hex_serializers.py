@@ -1,8 +1,8 @@
-"""Makes pydantic serializers that write bytes which are no UTF-8 as hexadecimal, where pydantic's own would raise.
+"""Makes pydantic serializers that write bytes as hexadecimal if they are not UTF-8, where pydantic would raise.
 
 Such a serializer has the class's own core schema, with a fallback around each place where pydantic itself writes a
-value. So it stays in JSON mode, and the application's serializers and computed fields run, on the real values. Python
-mode is no way out, because it skips the serializers for JSON, and would show what they mask.
+value. It stays in JSON mode, so the application's serializers and computed fields run on the real values. Python mode
+would accept the bytes too, but it skips the serializers for JSON, and so would reveal what they mask.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from typing import Any, cast
 Schema = dict[str, Any]
 Handler = Callable[[Any], Any]
 Fallback = Callable[[Any, Handler], Any]
-"""Is given a value and pydantic's own way to write it, and returns what to write."""
+"""Takes a value and pydantic's own way to write it, and returns what to write."""
 
 _WRITTEN_BY_PYDANTIC = frozenset({"any", "bytes", "str", "enum", "literal", "is-instance", "function-plain", "call"})
-"""The types of schemas that may be given bytes or a text, and that have no inner schema to leave them to."""
+"""The types of schemas that may be given bytes or a string, and that have no inner schema to leave them to."""
 
 _CLASSES = frozenset({"model", "dataclass"})
 _FUNCTIONS = frozenset({"function-plain", "function-wrap"})
@@ -37,7 +37,7 @@ def serializer_with_fallback(schema: Schema, fallback: Fallback, key_fallback: F
 
 def _config_of(schema: Schema) -> Any:
     """Return the settings of the outermost class, which also apply to the values whose type is not declared."""
-    definitions = {one["ref"]: one for one in schema.get("definitions", ())}
+    definitions = {definition["ref"]: definition for definition in schema.get("definitions", ())}
     inner: Schema | None = schema
     while inner is not None and "config" not in inner:
         inner = inner.get("schema") or definitions.get(inner.get("schema_ref"))
@@ -57,14 +57,15 @@ class _SchemaRewriter:
             allows_extra = schema.get("config", {}).get("extra_fields_behavior") == "allow"
         copy = {key: self._rewrite_entry(key, entry, allows_extra) for key, entry in schema.items()}
         if schema["type"] == "model-fields" and allows_extra:
-            copy.setdefault("extras_schema", self._any())
+            copy.setdefault("extras_schema", self._any_schema())
 
-        own_serialization = copy.pop("serialization", None)
+        custom_serialization = copy.pop("serialization", None)
+        # Other schemas refer to this one by its "ref", which must therefore stay on the outermost wrapper.
         reference = {"ref": copy.pop("ref")} if "ref" in copy else {}
-        by_pydantic = self._with_fallback(copy)
-        if own_serialization is None:
-            return by_pydantic | reference
-        return copy | reference | {"serialization": self._rewrite_serialization(own_serialization, by_pydantic)}
+        default_schema = self._with_fallback(copy)
+        if custom_serialization is None:
+            return default_schema | reference
+        return copy | reference | {"serialization": self._rewrite_serialization(custom_serialization, default_schema)}
 
     def _rewrite_entry(self, key: str, entry: Any, allows_extra: bool) -> Any:
         if key == "keys_schema":
@@ -80,28 +81,29 @@ class _SchemaRewriter:
         if part.__class__ in (list, tuple):
             items = [self._rewrite_all(item, allows_extra) for item in part]
             return items if part.__class__ is list else tuple(items)
-        return self.rewrite(part, allows_extra) if part.__class__ is dict and "type" in part else part
+        is_schema = part.__class__ is dict and "type" in part
+        return self.rewrite(part, allows_extra) if is_schema else part
 
     def _with_fallback(self, schema: Schema) -> Schema:
-        """Return what stands for a schema that has no serializer of the application."""
+        """Return the schema with which pydantic writes a value by itself, with the fallback where one is needed."""
         if schema["type"] in _CLASSES:
-            # pydantic 2.11 cannot be told to build a class's serializer anew, but does so for a `serialization`.
+            # pydantic 2.11 cannot be told to rebuild a class's serializer, but does so for a `serialization`.
             return {"type": "any", "serialization": schema}
         if schema["type"] in _WRITTEN_BY_PYDANTIC:
             return schema | {"serialization": {"type": "function-wrap", "function": self._fallback, "schema": schema}}
         return schema
 
-    def _rewrite_serialization(self, serialization: Schema, by_pydantic: Schema) -> Schema:
+    def _rewrite_serialization(self, serialization: Schema, default_schema: Schema) -> Schema:
         """Add the fallback to what a serializer of the application returns, and to the handler that it calls."""
         if serialization["type"] == "any":
-            return cast("Schema", self._any()["serialization"])
+            return cast("Schema", self._any_schema()["serialization"])
         if serialization["type"] not in _FUNCTIONS:
             return serialization
-        copy = {key: self._rewrite_entry(key, entry, False) for key, entry in serialization.items()}
-        copy.setdefault("return_schema", self._any())
+        copy = {key: self._rewrite_entry(key, entry, allows_extra=False) for key, entry in serialization.items()}
+        copy.setdefault("return_schema", self._any_schema())
         if serialization["type"] == "function-wrap":
-            copy.setdefault("schema", by_pydantic)
+            copy.setdefault("schema", default_schema)
         return copy
 
-    def _any(self) -> Schema:
+    def _any_schema(self) -> Schema:
         return self._with_fallback({"type": "any"})

@@ -1,134 +1,171 @@
 """Iterates over the items of a collection while turns change them.
 
-The store is read page by page, so each reader is told of the changes ahead of it, and lays them over its pages:
+The store is read page by page. `RowItems` tells each open reader of every change, and the reader keeps *overrides* for
+the keys that it has yet to reach: values that count instead of the stored ones, with None for an absent item.
 
-* A reader *inside* the running turn keeps the new values. It leaves out keys that are added, so every loop ends.
-* Any other reader keeps the old values, and so yields the collection as it was committed when the reader was opened.
+* A `TurnReader`, inside the running turn, keeps the new values. It skips keys that are added, so every loop ends.
+* A `SnapshotReader` keeps the old values, and so yields the collection as it was committed when the reader was opened.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-
-Item = tuple[str, bytes]
-ReadPage = Callable[[str], Awaitable[tuple[list[Item], bool]]]
-"""Returns the first stored items after a key, and whether there are no more."""
+from typing import NamedTuple
 
 KEPT_BYTES_MAX = 16 << 20
 """The most bytes of old keys and values that one reader keeps."""
 
 
-class ItemReader:
-    """Yields the items with ``after < key <= until`` in order. `what` names the collection in errors."""
+class ItemPage(NamedTuple):
+    """The keys and values of one read, in order, and whether they are the last of their range."""
 
-    def __init__(self, what: str, read: ReadPage, after: str, until: str, known: Mapping[str, bytes | None]) -> None:
-        """Start with the `known` values, which count instead of the stored ones. None stands for no item."""
-        self._what = what
-        self._read_page = read
+    items: list[tuple[str, bytes]]
+    is_last: bool
+
+    @property
+    def last_key(self) -> str:
+        """The key after which the next page begins."""
+        key, _ = self.items[-1]
+        return key
+
+
+ReadPage = Callable[[str], Awaitable[ItemPage]]
+"""Returns the first stored items after a key."""
+
+Overrides = Mapping[str, bytes | None]
+
+
+class ItemReader:
+    """Yields the items with ``after < key <= until`` in order. `name` stands for the collection in error messages."""
+
+    def __init__(self, name: str, read_page: ReadPage, after: str, until: str, overrides: Overrides) -> None:
+        self._name = name
+        self._read_page = read_page
         self._until = until
-        self._yielded = self._read = after
-        """The last key that was yielded, and the last that a page has covered."""
-        self._known = {key: value for key, value in known.items() if after < key <= until}
-        self._page: deque[tuple[str, bytes | None]] = deque()
-        self._problem: str | None = None
+        self._position = after
+        """The last key that was yielded or skipped."""
+        self._read_until = after
+        """The last key that the pages so far have covered."""
+        self._overrides = {key: value for key, value in overrides.items() if after < key <= until}
+        self._buffer: deque[tuple[str, bytes | None]] = deque()
+        """The items between those two keys."""
+        self._failure: str | None = None
+        """Why the iteration cannot continue, if it cannot."""
 
     def __aiter__(self) -> ItemReader:
-        """Return the reader itself."""
         return self
 
-    async def __anext__(self) -> Item:
-        """Return the next item, or raise `RuntimeError` if the reader no longer knows it."""
-        while self._page or self._read < self._until:
-            if self._problem is not None:
-                raise RuntimeError(f"{self._what} changed during the iteration: {self._problem}. Read it again")
-            if not self._page:
-                page, is_last = await self._read_page(self._read)
-                self._add(dict(page), self._until if is_last else page[-1][0])
+    async def __anext__(self) -> tuple[str, bytes]:
+        """Return the next item, or raise `RuntimeError` if changes have made that impossible."""
+        while self._buffer or self._read_until < self._until:
+            if self._failure is not None:
+                raise RuntimeError(f"{self._name} changed during the iteration: {self._failure}. Read it again")
+            if not self._buffer:
+                page = await self._read_page(self._read_until)
+                page_end = self._until if page.is_last else page.last_key
+                self._fill_buffer(dict(page.items), page_end)
                 continue
-            self._yielded, value = self._page.popleft()
-            if (value := self._present(self._yielded, value)) is not None:
-                return self._yielded, value
+
+            key, buffered = self._buffer.popleft()
+            self._position = key
+            value = self._take_value(key, buffered)
+            if value is not None:
+                return key, value
         raise StopAsyncIteration
 
-    def _add(self, page: dict[str, bytes | None], last: str) -> None:
-        page.update((key, value) for key, value in self._known.items() if self._read < key <= last)
-        self._page = deque(sorted(page.items()))
-        self._read = last
+    def _fill_buffer(self, items: dict[str, bytes | None], page_end: str) -> None:
+        """Buffer the stored items of a page, merged with the overrides in its range."""
+        for key, value in self._overrides.items():
+            if self._read_until < key <= page_end:
+                items[key] = value
+        self._buffer = deque(sorted(items.items()))
+        self._read_until = page_end
 
-    def _present(self, key: str, value: bytes | None) -> bytes | None:
-        return self._known.pop(key, value)
+    def _take_value(self, key: str, buffered: bytes | None) -> bytes | None:
+        """Return the value to yield for a key, or None to skip it, and forget its override."""
+        return self._overrides.pop(key, buffered)
 
-    def changed(self, key: str, old: bytes | None, new: bytes | None) -> None:
-        """Note that a turn has changed an item."""
+    def on_change(self, key: str, old: bytes | None, new: bytes | None) -> None:
+        """Called when a turn changes an item whose committed value is `old`."""
 
-    def discarded(self, after: str, until: str) -> None:
-        """Note that a turn has removed a range of keys. `changed` follows when they are deleted."""
+    def on_discard(self, after: str, until: str) -> None:
+        """Called when a turn removes a range of keys. `on_change` follows as each is deleted from the store."""
 
-    def rolled_back(self) -> None:
-        """Note that a turn's changes are undone."""
+    def on_rollback(self) -> None:
+        """Called when a turn's changes are undone."""
 
 
-class OwnReader(ItemReader):
-    """A reader inside a turn. `known` has the turn's changes so far."""
+class TurnReader(ItemReader):
+    """A reader inside a turn. Its first overrides are the turn's changes so far."""
 
-    def __init__(self, what: str, read: ReadPage, after: str, until: str, known: Mapping[str, bytes | None]) -> None:
-        """See `ItemReader`."""
-        super().__init__(what, read, after, until, known)
-        self._left_out = {key for key, value in self._known.items() if value is None}
-        self._gone: list[tuple[str, str]] = []
+    def __init__(self, name: str, read_page: ReadPage, after: str, until: str, overrides: Overrides) -> None:
+        super().__init__(name, read_page, after, until, overrides)
+        self._skipped_keys = {key for key, value in self._overrides.items() if value is None}
+        """Keys that did not exist when the iteration began."""
+        self._discarded_ranges: list[tuple[str, str]] = []
 
-    def _present(self, key: str, value: bytes | None) -> bytes | None:
-        value = super()._present(key, value)
-        is_gone = self._gone and any(after < key <= until for after, until in self._gone)
-        return None if is_gone or key in self._left_out else value
+    def _take_value(self, key: str, buffered: bytes | None) -> bytes | None:
+        value = super()._take_value(key, buffered)
+        if key in self._skipped_keys:
+            return None
+        for after, until in self._discarded_ranges:
+            if after < key <= until:
+                return None
+        return value
 
-    def changed(self, key: str, old: bytes | None, new: bytes | None) -> None:
-        """Keep the new value."""
-        if self._yielded < key <= self._until:
-            if old is None and key not in self._known:
-                self._left_out.add(key)
-            self._known[key] = new
+    def on_change(self, key: str, old: bytes | None, new: bytes | None) -> None:
+        """Keep the new value, if the key is still ahead."""
+        if self._position < key <= self._until:
+            is_added = old is None and key not in self._overrides
+            if is_added:
+                self._skipped_keys.add(key)
+            self._overrides[key] = new
 
-    def discarded(self, after: str, until: str) -> None:
-        """Leave out the range."""
-        if until > self._yielded and after < self._until:
-            self._gone.append((after, until))
+    def on_discard(self, after: str, until: str) -> None:
+        """Skip the range, if a part of it is still ahead."""
+        if until > self._position and after < self._until:
+            self._discarded_ranges.append((after, until))
 
-    def rolled_back(self) -> None:
-        """Fail if the reader has kept any of those changes."""
-        if self._known or self._gone:
-            self._problem = "a turn whose changes it had read was rolled back"
+    def on_rollback(self) -> None:
+        """Fail the iteration if it holds any of the undone changes."""
+        if self._overrides or self._discarded_ranges:
+            self._failure = "a turn whose changes it had read was rolled back"
 
 
 class SnapshotReader(ItemReader):
-    """A reader outside the running turn. `known` has the values that the turn has replaced so far."""
+    """A reader outside the running turn. Its first overrides are the values that the turn has replaced so far."""
 
     def __init__(
-        self, what: str, read: ReadPage, after: str, until: str, known: Mapping[str, bytes | None], going: Iterable[str]
+        self, name: str, read_page: ReadPage, after: str, until: str, overrides: Overrides, trimmed_keys: Iterable[str]
     ) -> None:
-        """See `ItemReader`. The running turn deletes the keys `going`, perhaps without having read their values."""
-        super().__init__(what, read, after, until, known)
+        """`trimmed_keys` are those that the running turn deletes from lists, perhaps without reading their values."""
+        super().__init__(name, read_page, after, until, overrides)
         self._start = after
-        self._bytes = 0
-        self._going = [key for key in going if after < key <= until and key not in self._known]
+        self._kept_bytes = 0
+        self._keys_at_risk = [key for key in trimmed_keys if after < key <= until and key not in self._overrides]
+        """Keys whose values are lost to this reader if the turn commits before their page is read."""
 
-    def _add(self, page: dict[str, bytes | None], last: str) -> None:
-        is_missing = any(self._read < key <= last and key not in page for key in self._going)
-        if is_missing and self._yielded != self._start:  # before the first item, it is the list as it was trimmed
-            self._problem = "items that it had not reached were removed"
-        super()._add(page, last)
+    def _fill_buffer(self, items: dict[str, bytes | None], page_end: str) -> None:
+        has_lost_items = any(self._read_until < key <= page_end and key not in items for key in self._keys_at_risk)
+        # Before the first item that does no harm: the reader then yields the list as it was after the trim.
+        if has_lost_items and self._position != self._start:
+            self._failure = "items that it had not reached were removed"
+        super()._fill_buffer(items, page_end)
 
-    def _present(self, key: str, value: bytes | None) -> bytes | None:
-        if key in self._known:
-            self._bytes -= len(key) + len(self._known.pop(key) or b"")
-        return value
+    def _take_value(self, key: str, buffered: bytes | None) -> bytes | None:
+        if key in self._overrides:  # `_fill_buffer` has already applied it.
+            old = self._overrides.pop(key)
+            self._kept_bytes -= len(key) + len(old or b"")
+        return buffered
 
-    def changed(self, key: str, old: bytes | None, new: bytes | None) -> None:
-        """Keep the old value."""
-        if self._read < key <= self._until and key not in self._known and self._problem is None:
-            self._known[key] = old
-            self._bytes += len(key) + len(old or b"")
-            if self._bytes > KEPT_BYTES_MAX:
-                self._known.clear()
-                self._problem = f"over {KEPT_BYTES_MAX >> 20} MiB were replaced ahead of the reader"
+    def on_change(self, key: str, old: bytes | None, new: bytes | None) -> None:
+        """Keep the old value, if this is the first change of an item that has yet to be read."""
+        is_unread = self._read_until < key <= self._until
+        if not is_unread or key in self._overrides or self._failure is not None:
+            return
+        self._overrides[key] = old
+        self._kept_bytes += len(key) + len(old or b"")
+        if self._kept_bytes > KEPT_BYTES_MAX:
+            self._overrides.clear()
+            self._failure = f"over {KEPT_BYTES_MAX >> 20} MiB were replaced ahead of the reader"

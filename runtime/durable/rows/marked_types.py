@@ -1,7 +1,7 @@
-"""Has pydantic write the exclusions and serializers (*marks*) in types that are not its own, such as a plain dataclass.
+"""Applies pydantic's exclusions and serializers (*marks*) in types that are not models, such as a plain dataclass.
 
-Of a record it gets only the fields that have marks. It would write the others by their declared types, and so without
-the masks of a subclass's instance. It would also refuse the whole class for one type that it does not support.
+pydantic is given only those fields of a record that have marks. It would write the others by their declared types, and
+so miss the marks of a subclass's instance. It would also reject the whole class for one type that it does not support.
 """
 
 from __future__ import annotations
@@ -47,11 +47,15 @@ def marked_record(cls: type) -> MarkedRecord | None:
         return None
     types = {name: hint for name, hint in field_types(cls).items() if get_origin(hint) is not ClassVar}
     excluded = {name for name, hint in types.items() if is_excluded(hint)}
-    marked = {name: _accepted(hint) for name, hint in types.items() if name not in excluded and needs_pydantic(hint)}
+    marked = {
+        name: _supported_hint(hint) for name, hint in types.items() if name not in excluded and needs_pydantic(hint)
+    }
 
-    if hasattr(cls, "__dataclass_fields__") and (decorated := decorated_fields(cls)):
-        written = None if decorated & ALL_FIELDS else decorated.union(marked)
-        return MarkedRecord(excluded, written, _dataclass_adapter(cls, types), needs_record=True)
+    if hasattr(cls, "__dataclass_fields__"):
+        decorated = decorated_fields(cls)  # the fields that have a method as their serializer
+        if decorated:
+            written = None if decorated & ALL_FIELDS else decorated.union(marked)
+            return MarkedRecord(excluded, written, _dataclass_adapter(cls, types), needs_record=True)
     if not excluded and not marked:
         return None
     adapter = _new_adapter(_typed_dict(cls.__name__, marked)) if marked else None
@@ -69,7 +73,7 @@ def adapter_if_marked(hint: Any) -> Any:
 
 @functools.lru_cache(1024)
 def _cached_adapter_if_marked(hint: Any) -> Any:
-    return _new_adapter(_accepted(hint)) if needs_pydantic(hint) else None
+    return _new_adapter(_supported_hint(hint)) if needs_pydantic(hint) else None
 
 
 def _dataclass_adapter(cls: type, types: dict[str, Any]) -> Any:
@@ -78,29 +82,30 @@ def _dataclass_adapter(cls: type, types: dict[str, Any]) -> Any:
         adapter = _new_adapter(cls)
         if getattr(adapter, "pydantic_complete", True):
             return adapter
-    # pydantic refuses an annotation, such as a name that only type checkers import. The serializer of a class with the
+    # pydantic rejects an annotation, such as a name that only type checkers import. The serializer of a class with the
     # same fields and methods takes the record as well.
-    fields = [(one.name, _accepted(types.get(one.name, Any))) for one in dataclasses.fields(cls)]
-    return _new_adapter(dataclasses.make_dataclass(cls.__name__, fields, namespace=decorated_methods(cls)))
+    fields = [(field.name, _supported_hint(types.get(field.name, Any))) for field in dataclasses.fields(cls)]
+    stand_in = dataclasses.make_dataclass(cls.__name__, fields, namespace=decorated_methods(cls))
+    return _new_adapter(stand_in)
 
 
-def _accepted(hint: Any, enclosing: tuple[type, ...] = ()) -> Any:
-    """Return a type without ``Final`` and, before Python 3.12, ``typing.TypedDict``, both of which pydantic refuses.
+def _supported_hint(hint: Any, enclosing: tuple[type, ...] = ()) -> Any:
+    """Return a type without ``Final`` and, before Python 3.12, ``typing.TypedDict``, both of which pydantic rejects.
 
     `enclosing` has the typed dicts that `hint` is a part of. One that contains itself stays as it is.
     """
     if is_typeddict(hint) and sys.version_info < (3, 12) and hint not in enclosing:
-        fields = {name: _accepted(part, (*enclosing, hint)) for name, part in field_types(hint).items()}
+        fields = {name: _supported_hint(part, (*enclosing, hint)) for name, part in field_types(hint).items()}
         return _typed_dict(hint.__name__, fields)
     origin: Any = get_origin(hint)
     parts = get_args(hint)
-    accepted = tuple(_accepted(part, enclosing) for part in parts)
+    supported_parts = tuple(_supported_hint(part, enclosing) for part in parts)
     if origin is Final:
-        return accepted[0]
-    if all(new is old for new, old in zip(accepted, parts, strict=True)):
+        return supported_parts[0]
+    if all(new is old for new, old in zip(supported_parts, parts, strict=True)):
         return hint
-    generic: Any = Union if origin is UnionType else origin
-    return generic[accepted[0] if len(accepted) == 1 else accepted]
+    generic: Any = Union if origin is UnionType else origin  # The origin of ``A | B`` cannot be subscripted.
+    return generic[supported_parts[0] if len(supported_parts) == 1 else supported_parts]
 
 
 def _typed_dict(name: str, fields: dict[str, Any]) -> Any:

@@ -1,6 +1,6 @@
-"""Makes any text fit to be stored and shown."""
+"""Makes any string safe to store and to print."""
 
 
 def printable(text: str) -> str:
-    """Return a text without lone surrogates, which stores and terminals refuse."""
+    """Escape lone surrogates, which stores and terminals reject."""
     return text.encode("utf-8", "backslashreplace").decode()

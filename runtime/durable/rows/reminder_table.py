@@ -6,7 +6,7 @@ import hashlib
 import math
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from ....actors.reminders import After, At, Cron, Schedule, is_far_ahead, next_match
 from .agenda import Agenda
@@ -14,8 +14,19 @@ from .agenda import Agenda
 GRACE = 5.0
 """Seconds that a tick may be late without counting as missed; at most half its period."""
 
+# msgpack's type markers
+_EMPTY_ARRAY = b"\x90"
+_ARRAY_32 = b"\xdd"
+
 _ONCE_AT = "once@"
 """In the stored policy of a reminder that fires once, this precedes `Reminder.set_at_version`."""
+
+
+class CronPattern(NamedTuple):
+    """A `Cron` schedule's pattern, and the name of its time zone."""
+
+    pattern: str
+    zone: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,12 +34,12 @@ class Reminder:
     """A reminder, as it is kept with the state.
 
     Attributes:
-        name: Names it within its actor.
+        name: Its name, which is unique within its actor.
         due: Unix seconds of the next tick.
-        every: Seconds between ticks; None for one only. With `cron`, the interval that follows the next tick.
+        every: Seconds between ticks; None if it fires once. With `cron`, the interval that follows the next tick.
         misfire: How it catches up on missed ticks; see `Every`.
-        method: The message that it tells.
-        args: The message's arguments.
+        method: The handler that each tick calls.
+        args: The handler's arguments.
         cron: The pattern and time zone of a `Cron` schedule.
         set_at_version: For a reminder that fires once, the row's version when it was set. That tells its tick from the
             tick of an earlier reminder with the same name and time.
@@ -40,7 +51,7 @@ class Reminder:
     misfire: str
     method: str
     args: tuple[Any, ...]
-    cron: tuple[str, str] | None = None
+    cron: CronPattern | None = None
     set_at_version: int | None = None
 
     @classmethod
@@ -51,20 +62,21 @@ class Reminder:
         if isinstance(when, After):
             return cls(name, now + when.seconds, None, "once", method, args)
         if isinstance(when, Cron):
-            return cls(name, now, None, when.misfire, method, args, (when.pattern, str(when.tz)))._at_next_match(now)
+            cron = CronPattern(when.pattern, str(when.tz))
+            return cls(name, now, None, when.misfire, method, args, cron)._at_next_match(now)
         return cls(name, now + when.seconds, float(when.seconds), when.misfire, method, args)
 
     @classmethod
     def from_parts(cls, parts: list[Any]) -> Reminder:
-        """Create a reminder from its stored form."""
+        """Create a reminder from its stored form; see `parts`."""
         name, due, every, policy, method, args = parts
-        misfire, *cron = str(policy).split("|")
+        misfire, *cron_fields = str(policy).split("|")
         set_at_version = None
         if misfire.startswith(_ONCE_AT) and misfire.removeprefix(_ONCE_AT).isdecimal():
             set_at_version = int(misfire.removeprefix(_ONCE_AT))
             misfire = "once"
-        pattern_and_zone = (cron[0], cron[-1]) if cron else None
-        return cls(name, due, every, misfire, method, tuple(args), pattern_and_zone, set_at_version)
+        cron = CronPattern(cron_fields[0], cron_fields[-1]) if cron_fields else None
+        return cls(name, due, every, misfire, method, tuple(args), cron, set_at_version)
 
     def parts(self) -> list[Any]:
         """Return the stored form.
@@ -72,7 +84,9 @@ class Reminder:
         Release 0.1 needs exactly six parts, but preserves any text as the misfire policy. So that text carries the
         later fields too: it is ``once@VERSION``, ``MISFIRE|PATTERN|ZONE``, or the plain policy.
         """
-        policy = "|".join((self._stored_misfire(), *(self.cron or ())))
+        policy = self._stored_misfire()
+        if self.cron is not None:
+            policy = "|".join((policy, *self.cron))
         return [self.name, self.due, self.every, policy, self.method, list(self.args)]
 
     def _stored_misfire(self) -> str:
@@ -82,12 +96,16 @@ class Reminder:
     def tick_id(self, row: str) -> str:
         """Return the `Context.message_id` of the tick that is due."""
         setting = self._stored_misfire() if self.every is None else ""
-        return hashlib.blake2b(ascii((row, self.name, float(self.due), setting)).encode(), digest_size=16).hexdigest()
+        identity = ascii((row, self.name, float(self.due), setting))
+        return hashlib.blake2b(identity.encode(), digest_size=16).hexdigest()
 
     def is_like(self, other: Reminder) -> bool:
         """Return whether both reminders repeat, and are equal apart from their due times."""
+        if self.every is None:
+            return False
+        # The interval of a cron schedule varies from tick to tick, so it is not compared.
         every = self.every if self.cron else other.every
-        return self.every is not None and replace(other, due=self.due, every=every) == self
+        return replace(other, due=self.due, every=every) == self
 
     def is_skipped(self, now: float) -> bool:
         """Return whether the due tick was missed and the misfire policy skips it."""
@@ -108,7 +126,9 @@ class Reminder:
     def restarted(self, now: float) -> Reminder:
         """Return a repeating reminder as if it were set now."""
         assert self.every is not None
-        return self._at_next_match(now) if self.cron is not None else replace(self, due=now + self.every)
+        if self.cron is not None:
+            return self._at_next_match(now)
+        return replace(self, due=now + self.every)
 
     def after(self, now: float) -> Reminder | None:
         """Return the reminder after its tick; None if that was the last."""
@@ -122,30 +142,34 @@ class Reminder:
         return replace(self, due=self.due + (missed + 1) * self.every)
 
     def _at_next_match(self, after: float) -> Reminder:
+        """Return a cron reminder that is due at the first match of its pattern after a time."""
         assert self.cron is not None
         due = next_match(*self.cron, after)
-        return replace(self, due=due, every=next_match(*self.cron, due) - due)
+        following_due = next_match(*self.cron, due)
+        return replace(self, due=due, every=following_due - due)
 
 
 class ReminderTable(dict[str, Reminder]):
     """Reminders by name, indexed by due time and encoded once each. Change it only by item assignment and `del`.
 
+    A change passes through three stages. The name is first only *touched*. `changes` then encodes the reminder for a
+    write or a savepoint, and `commit` records that it was written. `roll_back` undoes the first stage, or both.
+
     Attributes:
-        by_due: All names.
+        by_due: All names, by due time.
         unfired: The names that were not yet taken to be fired.
         encodings: The stored form of each reminder, as of the last call of `changes`.
     """
 
-    __slots__ = ("_replaced", "_touched", "by_due", "encodings", "unfired")
+    __slots__ = ("_committed_encodings", "_touched", "by_due", "encodings", "unfired")
 
     def __init__(self, reminders: Iterable[Reminder] = ()) -> None:
-        """Index the reminders."""
         self.by_due: Agenda[str] = Agenda()
         self.unfired: Agenda[str] = Agenda()
         self.encodings: dict[str, bytes] = {}
         self._touched: dict[str, None] = {}
         """The names that were set or deleted since `encodings` was updated."""
-        self._replaced: dict[str, bytes | None] = {}
+        self._committed_encodings: dict[str, bytes | None] = {}
         """The committed value of each entry of `encodings` that has changed since; None for a new one."""
         for reminder in reminders:
             self[reminder.name] = reminder
@@ -168,20 +192,28 @@ class ReminderTable(dict[str, Reminder]):
         """Return the encoding of each reminder that differs from the last `commit`; None if it was removed."""
         encodings = self.encodings
         for name in self._touched:
-            self._replaced.setdefault(name, encodings.get(name))
-            if name in self:  # packed at its depth in the row, so that the codec's nesting limit applies
+            self._committed_encodings.setdefault(name, encodings.get(name))
+            if name in self:
+                # Two lists put it at its depth in the row, so that the codec's nesting limit applies. Their headers,
+                # of one byte each, are cut off again.
                 encodings[name] = pack([[self[name].parts()]])[2:]
             else:
                 encodings.pop(name, None)
         self._touched.clear()
-        return {name: new for name, old in self._replaced.items() if (new := encodings.get(name)) != old}
+
+        changed: dict[str, bytes | None] = {}
+        for name, committed in self._committed_encodings.items():
+            current = encodings.get(name)
+            if current != committed:
+                changed[name] = current
+        return changed
 
     def commit(self) -> None:
         """Make the table as of the last call of `changes` the target of later rollbacks."""
-        self._replaced.clear()
+        self._committed_encodings.clear()
 
     def touched(self) -> dict[str, Reminder | None]:
-        """Return the reminders that were set, or else deleted, since the last call of `changes`."""
+        """Return the reminders that were set since the last call of `changes`, and None for each deleted one."""
         return {name: self.get(name) for name in self._touched}
 
     def roll_back(self, unpack: Callable[[bytes], Any], *, is_savepoint: bool = False) -> None:
@@ -189,8 +221,10 @@ class ReminderTable(dict[str, Reminder]):
 
         With `is_savepoint`, undo only those since the last call of `changes`.
         """
-        replaced = {} if is_savepoint else self._replaced
-        for name, encoded in ({name: self.encodings.get(name) for name in self._touched} | replaced).items():
+        to_restore = {name: self.encodings.get(name) for name in self._touched}
+        if not is_savepoint:
+            to_restore |= self._committed_encodings
+        for name, encoded in to_restore.items():
             if encoded is not None:
                 self[name] = Reminder.from_parts(unpack(encoded))
                 self.encodings[name] = encoded
@@ -199,7 +233,8 @@ class ReminderTable(dict[str, Reminder]):
                 if name in self:
                     del self[name]
         self._touched.clear()
-        replaced.clear()
+        if not is_savepoint:
+            self._committed_encodings.clear()
 
     def encoded(self, pack: Callable[[object], bytes]) -> bytes:
         """Return the stored forms as one msgpack array."""
@@ -208,12 +243,15 @@ class ReminderTable(dict[str, Reminder]):
 
     def committed(self) -> bytes:
         """Return the stored forms as of the last `commit`, as one msgpack array."""
-        return array_of([encoded for encoded in (self.encodings | self._replaced).values() if encoded is not None])
+        committed = self.encodings | self._committed_encodings
+        return array_of([encoded for encoded in committed.values() if encoded is not None])
 
 
 def array_of(encodings: Collection[bytes]) -> bytes:
     """Join encoded values to a msgpack array."""
-    return b"\xdd" + len(encodings).to_bytes(4, "big") + b"".join(encodings) if encodings else b"\x90"
+    if not encodings:
+        return _EMPTY_ARRAY
+    return _ARRAY_32 + len(encodings).to_bytes(4, "big") + b"".join(encodings)
 
 
 NO_REMINDERS = ReminderTable()

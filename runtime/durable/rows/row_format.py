@@ -1,10 +1,15 @@
-"""The payload of a durable actor's row: ``[format version, state, reminders]``, encoded with the store's codec.
+"""The payload of a durable actor's row, which is a msgpack array in one of four formats.
 
-If the reminders are in pages (`reminder_pages`), their list is empty and the version is a text that refers to them.
-Release 0.1 cannot read pages. It refuses such a row, quotes that text in its error, and writes nothing over it.
+1. ``[1, state, reminders]``, encoded with the store's codec.
+2. ``[text, state, []]``, if the reminders are in pages (see `reminder_pages`). The text says where those are.
+3. ``[text, head, payload or nil]``, if the row has stored collections or unsent messages (see `row_items`). The inner
+   payload has format 1 or 2.
+4. The same with another text, if the row has runs.
 
-A row with stored collections or unsent messages wraps that payload: ``[text, head, payload or nil]``; see `row_items`.
-Earlier releases refuse it in the same way. A row with runs has another text, which all of them refuse.
+The texts take the place of the format's number. A release that does not know a format rejects the row, quotes the text
+in its error, and writes nothing over it. They are stored, so they cannot be reworded.
+
+The functions here convert between the formats by joining and slicing bytes, so the state is not encoded again.
 """
 
 from __future__ import annotations
@@ -12,7 +17,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import CodecError
 
@@ -30,38 +35,78 @@ if TYPE_CHECKING:
 FORMAT = 1
 """The version of the payload's layout, independent of the schema of the state in it."""
 
-_EMPTY: list[Any] = []
-_START = bytes([0x93, FORMAT])
-_PAGED = re.compile(
-    rb"\x93\xd9.2, which needs a newer ringcast: (\d+) reminders in the items (reminders:[0-9a-f]+:)", re.DOTALL
-)
-_HEADED_TEXT = b"3, which needs a newer ringcast: it has stored collections or unsent messages"
-_HEADED = bytes([0x93, 0xD9, len(_HEADED_TEXT)]) + _HEADED_TEXT + b"\xc6"
-_RUNS_TEXT = b"4, which needs a newer ringcast: it has runs of resumable handlers".ljust(len(_HEADED_TEXT))
-_HEADED_WITH_RUNS = _HEADED.replace(_HEADED_TEXT, _RUNS_TEXT)
-_HEAD_START = len(_HEADED) + 4  # after the head's length
+REMINDERS_PART = 2
+"""The position of the reminders in a decoded payload of format 1 or 2."""
+
+# msgpack's type markers
+_ARRAY_OF_3 = b"\x93"
+_STR_8 = b"\xd9"  # One byte of length follows.
+_BIN_32 = b"\xc6"  # Four bytes of length follow.
 _NIL = b"\xc0"
+
+
+def _start_with_text(text: bytes) -> bytes:
+    """Return the first bytes of a payload that has a text in place of its format's number."""
+    return _ARRAY_OF_3 + _STR_8 + bytes([len(text)]) + text
+
+
+_EMPTY_LIST: list[Any] = []
+
+_PLAIN_START = _ARRAY_OF_3 + bytes([FORMAT])
+_PAGED_START = re.compile(
+    rb"\x93\xd9.2, which needs a newer ringcast: (?P<total>\d+) reminders "
+    rb"in the items (?P<prefix>reminders:[0-9a-f]+:)",
+    re.DOTALL,
+)
+
+_ITEMS_TEXT = b"3, which needs a newer ringcast: it has stored collections or unsent messages"
+# It is padded, so that the head has the same offset in both formats.
+_RUNS_TEXT = b"4, which needs a newer ringcast: it has runs of resumable handlers".ljust(len(_ITEMS_TEXT))
+_ITEMS_START = _start_with_text(_ITEMS_TEXT) + _BIN_32
+_RUNS_START = _start_with_text(_RUNS_TEXT) + _BIN_32
+_STARTS_WITH_HEAD = (_ITEMS_START, _RUNS_START)
+
+_HEAD_LENGTH_OFFSET = len(_ITEMS_START)
+_HEAD_OFFSET = _HEAD_LENGTH_OFFSET + 4
+
+
+class PagedPayload(NamedTuple):
+    """The parts of a payload whose reminders are in pages.
+
+    Attributes:
+        state: The payload in format 1, without reminders.
+        prefix: The start of the keys of the items that hold the pages.
+        reminder_count: The number of reminders in all pages.
+    """
+
+    state: bytes
+    prefix: str
+    reminder_count: int
 
 
 def with_head(payload: bytes | None, head: bytes, *, has_runs: bool = False) -> bytes:
     """Wrap a payload, or the absence of a state, with the head of the row's items."""
-    start = _HEADED_WITH_RUNS if has_runs else _HEADED
+    start = _RUNS_START if has_runs else _ITEMS_START
     return b"".join((start, len(head).to_bytes(4, "big"), head, payload or _NIL))
 
 
 def split_head(payload: bytes | None) -> tuple[bytes | None, bytes | None]:
-    """Return the arguments with which `with_head` made a payload; for any other, the payload and None."""
-    if payload is None or not payload.startswith((_HEADED, _HEADED_WITH_RUNS)):
+    """Return the inner payload and the head, each None if the row has none. This undoes `with_head`."""
+    if payload is None or not payload.startswith(_STARTS_WITH_HEAD):
         return payload, None
     end = _end_of_head(payload)
-    return None if payload[end:] == _NIL else payload[end:], payload[_HEAD_START:end]
+    head = payload[_HEAD_OFFSET:end]
+    inner = payload[end:]
+    if inner == _NIL:
+        return None, head
+    return inner, head
 
 
 def _end_of_head(payload: bytes) -> int:
     """Return where the state begins in a payload, which is 0 if it has no head."""
-    if not payload.startswith((_HEADED, _HEADED_WITH_RUNS)):
+    if not payload.startswith(_STARTS_WITH_HEAD):
         return 0
-    return _HEAD_START + int.from_bytes(payload[len(_HEADED) : _HEAD_START], "big")
+    return _HEAD_OFFSET + int.from_bytes(payload[_HEAD_LENGTH_OFFSET:_HEAD_OFFSET], "big")
 
 
 def as_patch_of(stored: bytes, payload: bytes) -> bytes:
@@ -79,49 +124,58 @@ def as_patch_of(stored: bytes, payload: bytes) -> bytes:
 
 def is_headless(payload: bytes | None) -> bool:
     """Return whether a payload is known to have no head. One in an unknown form may have one."""
-    return payload is None or payload.startswith(_START) or _PAGED.match(payload) is not None
+    return payload is None or payload.startswith(_PLAIN_START) or _PAGED_START.match(payload) is not None
 
 
 def is_only_head(payload: bytes | None) -> bool:
     """Return whether a payload holds no state."""
-    return payload is None or (payload.endswith(_NIL) and split_head(payload)[0] is None)
+    if payload is None:
+        return True
+    if not payload.endswith(_NIL):  # This saves copying the state.
+        return False
+    inner, _ = split_head(payload)
+    return inner is None
 
 
 def with_reminders(state: bytes, reminders: bytes) -> bytes:
     """Put an encoded array of reminders into the result of `RowFormat.pack`."""
-    return state[:-1] + reminders
+    return state[:-1] + reminders  # The last byte is the empty list of reminders.
 
 
 def with_pages(state: bytes, prefix: str, count: int) -> bytes:
     """Put a reference to pages of reminders into the result of `RowFormat.pack`."""
-    version = f"2, which needs a newer ringcast: {count} reminders in the items {prefix}".encode()
-    return bytes([0x93, 0xD9, len(version)]) + version + state[len(_START) :]
+    text = f"2, which needs a newer ringcast: {count} reminders in the items {prefix}".encode()
+    return _start_with_text(text) + state[len(_PLAIN_START) :]
 
 
-def pages_of(payload: bytes | None) -> tuple[bytes, str, int] | None:
-    """Return the arguments with which `with_pages` made a payload; None for any other payload."""
-    if payload is None or (found := _PAGED.match(payload)) is None:
+def pages_of(payload: bytes | None) -> PagedPayload | None:
+    """Undo `with_pages`, or return None if the payload's reminders are not in pages."""
+    if payload is None:
         return None
-    return _START + payload[found.end() :], found[2].decode(), int(found[1])
+    match = _PAGED_START.match(payload)
+    if match is None:
+        return None
+    state = _PLAIN_START + payload[match.end() :]
+    return PagedPayload(state, match["prefix"].decode(), int(match["total"]))
 
 
 class RowFormat:
     """Encodes and decodes the rows of one durable class."""
 
-    __slots__ = ("_codec", "_form", "_reusing", "schema", "unknown_fields", "writers")
+    __slots__ = ("_codec", "_form", "_reusing_codec", "schema", "unknown_fields", "writers")
 
     def __init__(self, codec: Codec, form: StateForm) -> None:
         """Combine the store's codec with the stored form of the class's state."""
         self._codec = codec
         self._form = form
-        self._reusing: ReusingCodec | None = None
+        self._reusing_codec: ReusingCodec | None = None
         self.schema = form.schema
         self.unknown_fields = form.unknown_fields
         self.writers: dict[str, bool] = {}
         """For each handler, whether its last call on a large state changed it."""
 
     def pack(self, state: Any, reminders: ReminderTable = NO_REMINDERS, kept: KeptRecords | None = None) -> bytes:
-        """Encode a state, by default without reminders. Its records that are `kept` and unchanged take less time.
+        """Encode a state, by default without reminders. The bytes of unchanged records are reused from `kept`.
 
         A cached value that cannot be encoded is removed from its record, since its property can compute it again.
 
@@ -131,16 +185,23 @@ class RowFormat:
         """
         try:
             if kept is None:
-                row = self._form.pack(self._codec, FORMAT, state, _EMPTY)  # its last byte is the empty list
+                row = self._form.pack(self._codec, FORMAT, state, _EMPTY_LIST)
             else:
-                self._reusing = self._reusing or self._codec.like(ReusingCodec)
-                row = self._reusing.pack_with(kept, lambda codec: self._form.pack(codec, FORMAT, state, _EMPTY))
-            return with_reminders(row, reminders.encoded(self._codec.pack)) if reminders else row
+                if self._reusing_codec is None:
+                    self._reusing_codec = self._codec.like(ReusingCodec)
+                row = self._reusing_codec.pack_with(
+                    kept, lambda codec: self._form.pack(codec, FORMAT, state, _EMPTY_LIST)
+                )
+            if reminders:
+                return with_reminders(row, reminders.encoded(self._codec.pack))
+            return row
         except CodecError as error:
             if self._remove_cached(state, lambda place, value: self._codec.refuses(value)):
                 return self.pack(state, reminders, kept)
-            shown = state if derives(state.__class__, "pydantic", "BaseModel") else self._form.content(state)
-            raise type(error)(str(self._codec.explain(shown, "self.state"))) from error
+            is_model = derives(state.__class__, "pydantic", "BaseModel")
+            content = state if is_model else self._form.content(state)
+            explanation = self._codec.explain(content, "self.state")
+            raise type(error)(str(explanation)) from error
 
     def remove_cached_since(self, state: Any, earlier: Callable[[], Any]) -> bool:
         """Remove the cached values that a state has gained, and return whether there were any.
@@ -161,7 +222,7 @@ class RowFormat:
             content = self._form.content(state)
         except (CodecError, TypeError):
             return False
-        return await encodes_to([FORMAT, content, _EMPTY], packed, self._codec.pack)
+        return await encodes_to([FORMAT, content, _EMPTY_LIST], packed, self._codec.pack)
 
     def unpack(self, payload: bytes, schema: int, actor: Migrates) -> tuple[Any, ReminderTable]:
         """Decode a state and its reminders. A malformed payload raises `CodecError`, `TypeError` or `ValueError`.
@@ -170,14 +231,21 @@ class RowFormat:
             StoreError: If the state does not match its class and `actor` cannot migrate it.
         """
         self._form.check_not_newer(schema)
-        is_older = schema < self.schema
-        version, content, stored = self._form.unpack(self._codec, payload, for_migration=is_older, spares_last=True)
-        if is_older and stored:  # `migrate` does not see reminders, so their arguments get no stand-ins
-            stored = self._codec.unpack_stored(payload, spare=lambda row: row)[2]
+        needs_migration = schema < self.schema
+        version, content, stored_reminders = self._form.unpack(
+            self._codec, payload, for_migration=needs_migration, spares_last=True
+        )
+        if needs_migration and stored_reminders:
+            # `migrate` does not see reminders, so decode their arguments again, without stand-ins for outdated records.
+            stored_reminders = self._codec.unpack_stored(payload, spare=lambda row: row)[REMINDERS_PART]
         if version != FORMAT:
-            raise CodecError(f"the row has format {version!r}, and this version of ringcast knows {FORMAT}")
-        reminders = ReminderTable(map(Reminder.from_parts, stored)) if stored else NO_REMINDERS
+            raise CodecError(
+                f"the row has format {version!r}, and this version of ringcast knows {FORMAT}; "
+                "upgrade ringcast on this node"
+            )
+
+        reminders = ReminderTable(map(Reminder.from_parts, stored_reminders)) if stored_reminders else NO_REMINDERS
         state = self._form.state(content, schema, actor)
-        if schema < self.schema:
-            self.pack(state, reminders)  # fails if `migrate` has left an outdated record in it
+        if needs_migration:
+            self.pack(state, reminders)  # This raises if `migrate` has left an outdated record in the state.
         return state, reminders

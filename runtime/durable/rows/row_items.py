@@ -2,7 +2,7 @@
 
 A collection is an `Extent`, a range of keys under a random prefix. The extents are saved in the row's *head*, so they
 commit and roll back with the state. Removing many items only moves their range to the head's *garbage*, which later
-writes delete page by page. So no write grows with the size of a collection, and a crash leaves nothing behind for good.
+writes delete page by page. So no write grows with the size of a collection, and the deletion continues after a crash.
 
 A row without collections, messages and garbage has no head, and every release can read it.
 """
@@ -17,25 +17,31 @@ from typing import Any, NamedTuple, Protocol, cast
 
 import msgpack
 
-from .item_reader import ItemReader, OwnReader, SnapshotReader
+from .item_reader import ItemPage, ItemReader, SnapshotReader, TurnReader
+from .receipt_cache import ReceiptCache
 from .row_format import with_head
 
 Item = tuple[str, bytes]
+"""A key and its value."""
 
+# Plain msgpack, for data that holds none of the application's values.
 encode: Callable[[Any], bytes] = cast("Any", msgpack).packb
 decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb
 
-PAGE, PAGE_BYTES = 256, 16 << 20
-"""Maximum items and bytes in one read."""
+PAGE = 256
+"""Maximum items in one read."""
+
+PAGE_BYTES = 16 << 20
+"""Maximum bytes in one read."""
 
 OUTBOX = ""
 """The name of the extent of unsent messages, which no collection can have."""
 
 RUNS = "ringcast:runs"
-"""The name of the extent of the runs of resumable handlers."""
+"""The name of the extent of workflow runs."""
 
 RESERVED = frozenset({OUTBOX, RUNS})
-"""The names of the extents that are no collections."""
+"""The names of the extents that are not stored collections."""
 
 AT_ONCE = 1.0
 """The `due` of a row that has work left. It is long past, so whoever owns the actor activates it."""
@@ -44,19 +50,21 @@ PARKED = -1e13
 """The `due` of a row whose runs wait only for their children. Release 0.3 activates it at once."""
 
 AFTER_PARKED = PARKED / 10, ""
-"""Where a search for due rows begins that is to skip those."""
+"""The cursor, a due time and a row name, from which a scan of due rows skips the parked ones."""
 
-RECEIPTS_CACHED = 256
+TURN_BYTES = 1 << 30
+TURN_STATES = 128
+"""One turn may add `TURN_BYTES` to its collections, or `TURN_STATES` times `max_state_bytes` if that is more."""
 
-TURN_BYTES, TURN_STATES = 1 << 30, 128
-"""One turn may add this many bytes to its collections, or this many times `max_state_bytes` if that is more."""
+_LIST_KIND = "l"
+"""The first letter of the keys of a list's items."""
 
 ITEM_BYTES = 32
-"""The bytes that an item counts beside its value, about the size of a list's key."""
+"""The overhead that each item counts towards a turn's limit: about the size of a list's key."""
 
 
 class ItemSource(Protocol):
-    """A node's store, as far as items need it."""
+    """The part of `NodeStore` that reads items."""
 
     max_state_bytes: int
 
@@ -77,7 +85,7 @@ class Extent(NamedTuple):
     """Where a collection's items are.
 
     Attributes:
-        prefix: Begins their keys. It ends in a colon, and its first letter gives the kind of collection.
+        prefix: The start of their keys. It ends in a colon, and its first letter gives the kind of collection.
         first: The number of a list's oldest item; otherwise 0.
         end: `first` plus the number of items.
         largest: The size in bytes of the largest value that was ever written.
@@ -101,7 +109,7 @@ class Extent(NamedTuple):
     @property
     def is_list(self) -> bool:
         """Whether the keys are numbers."""
-        return self.prefix.startswith("l")
+        return self.prefix.startswith(_LIST_KIND)
 
     def key(self, number: int) -> str:
         """Return the key of a list's item. That of -1 is the prefix, which sorts before all."""
@@ -110,7 +118,23 @@ class Extent(NamedTuple):
     @property
     def bound(self) -> str:
         """A key after all of the extent's, and before those of the next."""
-        return self.prefix[:-1] + ";"
+        return self.prefix[:-1] + ";"  # the character after the colon
+
+
+class _GarbageRange(NamedTuple):
+    """The removed items with ``after < key <= until``. The head stores these fields by position."""
+
+    after: str
+    until: str
+    largest: int
+    """See `Extent.largest`."""
+
+
+_ItemsDraft = tuple[dict[str, bytes | None], dict[str, Extent] | None, tuple[_GarbageRange, ...]]
+"""The changed items, the extents or None if they are unchanged, and the garbage.
+
+It is a plain tuple for speed, since every turn of a group commit makes one.
+"""
 
 
 class RowItems:
@@ -118,24 +142,23 @@ class RowItems:
 
     Attributes:
         committed: The extents by name, as of the last write.
-        extents: The same with the running turn's changes.
+        extents: The same with the running turn's changes. It is the very object `committed` until the first change.
         changes: The items that the running turn has set, or deleted with None.
+        receipts: The receipts of the messages that the actor has received.
     """
 
     __slots__ = (
         "_committed_garbage",
+        "_committed_values",
         "_garbage",
-        "_may_have_receipts",
         "_readers",
-        "_receipts",
-        "_replaced",
         "_row",
         "_staged_bytes",
         "_store",
-        "_waiting",
         "changes",
         "committed",
         "extents",
+        "receipts",
     )
 
     def __init__(self, store: ItemSource, row: str, head: bytes | None = None, *, is_new: bool = False) -> None:
@@ -144,23 +167,26 @@ class RowItems:
         The first message to a row that `is_new` need not look for a receipt.
         """
         store.item_store()
-        extents, garbage = cast("tuple[dict[str, Any], list[Any]]", ({}, []) if head is None else decode(head))
         self._store = store
         self._row = row
-        self.committed = self.extents = {name: Extent(*parts) for name, parts in extents.items()}
+        self.receipts = ReceiptCache(store, row, is_new=is_new)
+
+        self.committed: dict[str, Extent] = {}
+        self._committed_garbage: tuple[_GarbageRange, ...] = ()
+        if head is not None:
+            extents, garbage = decode(head)
+            self.committed = {name: Extent(*fields) for name, fields in extents.items()}
+            self._committed_garbage = tuple(map(_GarbageRange._make, garbage))
+
+        self.extents = self.committed
+        self._garbage = self._committed_garbage
         self.changes: dict[str, bytes | None] = {}
         self._staged_bytes = 0
-        """At least the size of `changes`, as far as `reserve` has seen them."""
-        self._garbage: tuple[tuple[str, str, int], ...] = tuple(map(tuple, garbage))
-        """The keys to delete: each range's exclusive start, its inclusive end, and its largest value."""
-        self._committed_garbage = self._garbage
-        self._receipts: dict[str, tuple[int, bool]] = {}
-        self._may_have_receipts = not is_new
-        self._waiting: dict[str, int] = {}
-        """By sender, the number of a message that was found in its row after its receipt was missed."""
-        self._replaced: dict[str, bytes | None] = {}
+        """An upper bound on the size of those `changes` that `reserve` has counted."""
+        self._committed_values: dict[str, bytes | None] = {}
         """The committed values of the items that were passed to `change`."""
         self._readers: weakref.WeakSet[ItemReader] | None = None
+        """The open iterations. They are held weakly, because a loop may be left before its end."""
 
     # ---- the transaction ---------------------------------------------------------------------------
 
@@ -193,18 +219,21 @@ class RowItems:
         """Return the row's payload, given that of its state and reminders."""
         if not (self.extents or self._garbage):
             return state
-        return with_head(state, encode([self.extents, self._garbage]), has_runs=RUNS in self.extents)
+        head = encode([self.extents, self._garbage])
+        return with_head(state, head, has_runs=RUNS in self.extents)
 
     def committed_payload(self, state: bytes | None) -> bytes | None:
         """Return the row's payload as of the last write, without its garbage."""
-        return with_head(state, encode([self.committed, []])) if self.committed else state
+        if not self.committed:
+            return state
+        return with_head(state, encode([self.committed, []]))
 
     def commit(self) -> None:
         """Record that the changes were written."""
         self.committed = self.extents
         self._committed_garbage = self._garbage
         self.changes = {}
-        self._replaced = {}
+        self._committed_values = {}
         self._staged_bytes = 0
 
     def roll_back(self) -> None:
@@ -212,38 +241,45 @@ class RowItems:
         self.extents = self.committed
         self._garbage = self._committed_garbage
         self.changes = {}
-        self._replaced = {}
+        self._committed_values = {}
         self._staged_bytes = 0
         self.note_rollback()
 
     def note_rollback(self) -> None:
         """Tell the open iterations that changes were undone."""
         for reader in self._readers or ():
-            reader.rolled_back()
+            reader.on_rollback()
 
-    def draft(self) -> Any:
-        """Return a copy of the changes since the last write, for `restore`."""
-        return dict(self.changes), None if self.extents is self.committed else dict(self.extents), self._garbage
+    def draft(self) -> _ItemsDraft:
+        """Return a copy of the changes since the last write, for a savepoint."""
+        extents = None if self.extents is self.committed else dict(self.extents)
+        return dict(self.changes), extents, self._garbage
 
-    def restore(self, draft: Any) -> None:
-        """Replace the changes since the last write by a `draft`, or by none."""
-        changes, extents, self._garbage = draft or cast("Any", ({}, None, self._committed_garbage))
+    def restore(self, draft: _ItemsDraft | None) -> None:
+        """Replace the changes since the last write by those of a `draft`, or drop them if that is None."""
+        if draft is None:
+            draft = ({}, None, self._committed_garbage)
+        changes, extents, garbage = draft
         self.changes = dict(changes)
         self.extents = self.committed if extents is None else dict(extents)
+        self._garbage = garbage
 
-    def subtract(self, draft: Any) -> None:
-        """Forget the changes of a `draft`, which were written."""
-        written = draft[0]
+    def subtract(self, draft: _ItemsDraft) -> None:
+        """Forget the changes of a `draft`, which were written while a later turn ran. That turn's changes stay."""
+        written, _, _ = draft
         self.changes = {key: new for key, new in self.changes.items() if key not in written or written[key] is not new}
-        if self.extents is not self.committed:
-            self.resize(OUTBOX, self.committed.get(OUTBOX, Extent("")))
-            self.extents = self.committed if self.extents == self.committed else self.extents
+        if self.extents is self.committed:
+            return
+        # The write may have resized the outbox after the running turn had copied the extents.
+        self.resize(OUTBOX, self.committed.get(OUTBOX, Extent("")))
+        if self.extents == self.committed:
+            self.extents = self.committed  # `has_new_head` compares by identity.
 
     # ---- changing ----------------------------------------------------------------------------------
 
     @property
     def has_readers(self) -> bool:
-        """Whether an iteration is open, which must learn of each item that goes."""
+        """Whether an iteration is open, which must be told of each removed item."""
         return bool(self._readers)
 
     @property
@@ -253,7 +289,8 @@ class RowItems:
 
     def reserve(self, size: int) -> bool:
         """Count the bytes of items that are about to be set, or return False if the turn would have too many."""
-        if self._staged_bytes + size > self.turn_bytes_max:  # some may have been replaced or removed since
+        if self._staged_bytes + size > self.turn_bytes_max:
+            # Count exactly, because some items may have been replaced or removed since.
             self._staged_bytes = sum(ITEM_BYTES + len(value) for value in self.changes.values() if value is not None)
             if self._staged_bytes + size > self.turn_bytes_max:
                 return False
@@ -263,9 +300,9 @@ class RowItems:
     def change(self, key: str, old: bytes | None, new: bytes | None) -> None:
         """Set an item whose present value is `old`, or delete it with None."""
         self.changes[key] = new
-        committed = self._replaced.setdefault(key, old)
+        committed = self._committed_values.setdefault(key, old)
         for reader in self._readers or ():
-            reader.changed(key, committed, new)
+            reader.on_change(key, committed, new)
 
     def resize(self, name: str, extent: Extent) -> None:
         """Set an extent. An empty one is forgotten."""
@@ -279,13 +316,14 @@ class RowItems:
     def discard(self, after: str, until: str, largest: int) -> None:
         """Have the items in a range of keys deleted by `sweep`. The keys must not be used again."""
         self.changes = {key: value for key, value in self.changes.items() if value is None or not after < key <= until}
-        self._garbage += ((after, until, largest),)
+        self._garbage += (_GarbageRange(after, until, largest),)
         for reader in self._readers or ():
-            reader.discarded(after, until)
+            reader.on_discard(after, until)
 
     def remove(self, name: str) -> None:
         """Remove a collection."""
-        if (extent := self.extents.get(name)) is not None:
+        extent = self.extents.get(name)
+        if extent is not None:
             self.resize(name, Extent(extent.prefix))
             self.discard(extent.prefix, extent.bound, extent.largest)
 
@@ -295,112 +333,76 @@ class RowItems:
             self.remove(name)
 
     async def sweep(self, check: Callable[[], object] = lambda: None) -> None:
-        """Delete about a page of garbage with the next write. `check` raises if that may no longer be changed."""
+        """Add the deletion of about a page of garbage to the next write.
+
+        Args:
+            check: Called after each read. It raises if the caller may no longer change the row.
+        """
         deleted = 0
-        while (garbage := self._garbage) and deleted < PAGE:
-            after, until, largest = garbage[0]
-            page, is_last = await self._page(after, until, largest)
+        while self._garbage and deleted < PAGE:
+            garbage = self._garbage
+            oldest = garbage[0]
+            page = await self._read_page(oldest.after, oldest.until, oldest.largest)
             check()
-            if self._garbage is garbage:  # otherwise another task of the turn has changed it meanwhile
-                for key, value in page:
-                    self.change(key, value, None)
-                self._garbage = garbage[1:] if is_last else ((page[-1][0], until, largest), *garbage[1:])
-                deleted += len(page) if is_last else PAGE
+            if self._garbage is not garbage:  # Another task of the turn has changed it during the read.
+                continue
+
+            for key, value in page.items:
+                self.change(key, value, None)
+            if not page.is_last:
+                remainder = oldest._replace(after=page.last_key)
+                self._garbage = (remainder, *garbage[1:])
+                return
+            self._garbage = garbage[1:]
+            deleted += len(page.items)
 
     # ---- reading -----------------------------------------------------------------------------------
 
     async def find(self, key: str, *, is_own: bool) -> bytes | None:
-        """Return an item's value. With `is_own`, the running turn's changes count."""
-        found = None
-        if not (is_own and key in self.changes):
-            found = (await self._store.find_items(self._row, [key])).get(key)
-        return self.changes.get(key, found) if is_own else found
+        """Return an item's value. `is_own` says that the running turn is reading, and so sees its own changes."""
+        if is_own and key in self.changes:
+            return self.changes[key]
+        stored = await self._store.find_items(self._row, [key])
+        if is_own and key in self.changes:  # Another task of the turn has changed it during the read.
+            return self.changes[key]
+        return stored.get(key)
 
     def between(
-        self, after: str, until: str, largest: int, most: int = PAGE, *, is_own: bool = False, what: str = "the row"
+        self, after: str, until: str, largest: int, limit: int = PAGE, *, is_own: bool = False, what: str = "the row"
     ) -> ItemReader:
-        """Iterate over the items with ``after < key <= until``, reading up to `most` at a time; see `item_reader`."""
-        read = partial(self._page, until=until, largest=largest, most=most)
+        """Iterate over a range of items; see `item_reader`.
+
+        Args:
+            after: The key before the range.
+            until: The last key of the range.
+            largest: The size in bytes of the largest value in the range.
+            limit: The most items to read in one request.
+            is_own: Whether the running turn is reading, and so sees its own changes.
+            what: The name of the collection in error messages.
+        """
+        read_page = partial(self._read_page, until=until, largest=largest, limit=limit)
         reader: ItemReader
         if is_own:
-            reader = OwnReader(what, read, after, until, self.changes)
+            reader = TurnReader(what, read_page, after, until, self.changes)
         else:
-            going = (key for key, value in self.changes.items() if value is None and key.startswith("l"))
-            reader = SnapshotReader(what, read, after, until, self._replaced, going)
+            trimmed_keys = (key for key, value in self.changes.items() if value is None and key.startswith(_LIST_KIND))
+            reader = SnapshotReader(what, read_page, after, until, self._committed_values, trimmed_keys)
         if self._readers is None:
             self._readers = weakref.WeakSet()
         self._readers.add(reader)
         return reader
 
-    async def _page(self, after: str, until: str, largest: int, most: int = PAGE) -> tuple[list[Item], bool]:
-        """Return the first stored items of a range, and whether there are no more."""
+    async def _read_page(self, after: str, until: str, largest: int, limit: int = PAGE) -> ItemPage:
+        """Read the first stored items of a range: as many as are certain to fit into `PAGE_BYTES`, but at least one."""
         # The store reads on past `until`, into collections whose items may be larger.
-        following = (extent.largest for extent in self.committed.values() if extent.prefix > after)
-        size = max(min(most, PAGE, PAGE_BYTES // max([largest, *following])), 1)
-        page = [item for item in await self._store.items(self._row, after, size) if item[0] <= until]
-        return page, len(page) < size or page[-1][0] == until
+        for extent in self.committed.values():
+            if extent.prefix > after:
+                largest = max(largest, extent.largest)
+        count = max(min(limit, PAGE, PAGE_BYTES // largest), 1)
 
-    # ---- receipts ----------------------------------------------------------------------------------
-
-    async def take_receipt(self, sender: str) -> tuple[int, bool]:
-        """Return the number of a sender's last message here, and whether that was given up instead of handled.
-
-        The receipt leaves the cache, because the turn that follows may replace it.
-        """
-        if (cached := self._receipts.pop(sender, None)) is not None:
-            return cached
-        found = await self.find(f"~{sender}", is_own=False) if self._may_have_receipts else None
-        self._may_have_receipts = True
-        return (0, False) if found is None else tuple(decode(found))
-
-    async def load_receipts(self, senders: list[str]) -> None:
-        """Bring some receipts into the cache, with one request."""
-        self._may_have_receipts = True
-        missing = [sender for sender in senders if sender not in self._receipts]
-        found = await self._store.find_items(self._row, [f"~{sender}" for sender in missing]) if missing else {}
-        known = {sender: self._receipts.pop(sender) for sender in senders if sender in self._receipts}
-        for sender in senders:
-            stored = found.get(f"~{sender}")
-            self.cache_receipt(sender, known.get(sender) or ((0, False) if stored is None else tuple(decode(stored))))
-
-    def last_received(self, sender: str) -> int:
-        """Return the number of a sender's last message here, as far as the cache knows."""
-        return self._receipts.get(sender, (0, False))[0]
-
-    def has_looked_for(self, sender: str) -> bool:
-        """Return whether a sender's receipt, or its absence, is in the cache."""
-        return sender in self._receipts
-
-    def note_waiting(self, sender: str, number: int) -> None:
-        """Remember that a message was found in its sender's row, until the sender's next turn here."""
-        self._waiting[sender] = number
-        if len(self._waiting) > RECEIPTS_CACHED:
-            del self._waiting[next(iter(self._waiting))]
-
-    def is_known_to_wait(self, sender: str) -> bool:
-        """Return whether `note_waiting` holds for a sender."""
-        return sender in self._waiting
-
-    def take_waiting(self, sender: str) -> int | None:
-        """Return and forget what `note_waiting` was told."""
-        return self._waiting.pop(sender, None)
-
-    def lacks_receipt(self, sender: str) -> bool:
-        """Return whether a sender's receipt was looked for in vain."""
-        return self._receipts.get(sender) == (0, False)
-
-    def forget_receipts(self) -> None:
-        """Empty the cache, which has receipts that were not written."""
-        self._receipts = {}
-        self._may_have_receipts = True
-
-    def cache_receipt(self, sender: str, receipt: tuple[int, bool]) -> None:
-        """Remember a committed receipt."""
-        self._receipts[sender] = receipt
-        if len(self._receipts) > RECEIPTS_CACHED:
-            del self._receipts[next(iter(self._receipts))]
-
-    @staticmethod
-    def receipt_item(sender: str, receipt: tuple[int, bool]) -> Item:
-        """Return the item that stores a receipt. It is not part of any extent, so it outlives `delete_state`."""
-        return f"~{sender}", encode(receipt)
+        stored = await self._store.items(self._row, after, count)
+        items = [(key, value) for key, value in stored if key <= until]
+        if len(items) < count:
+            return ItemPage(items, is_last=True)
+        last_key, _ = items[-1]
+        return ItemPage(items, is_last=last_key == until)

@@ -13,13 +13,15 @@ from uuid import UUID
 
 from ....actors.keys import plain_key
 
-_quoted, _text = json.encoder.encode_basestring_ascii, json.encoder.encode_basestring
-"""Give the same as `json.dumps` for a text, with and without ``ensure_ascii``, in a fifth of the time."""
+# These give the same as `json.dumps` for a string, with and without ``ensure_ascii``, in a fifth of the time.
+_quote_as_ascii = json.encoder.encode_basestring_ascii
+_quote = json.encoder.encode_basestring
 
 ROW_BYTES_MAX = 1500
 """Maximum bytes of a row name. PostgreSQL indexes at most 2,700 for the name and a reply key together."""
 
 REPLY_BYTES_MAX = 1000
+"""Maximum bytes of a reply key."""
 
 _encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
@@ -31,17 +33,23 @@ def row_id(class_name: str, key: Any) -> str:
         class_name: The class name used in rows.
         key: A key that `check_key` accepts, or the key of a spawned actor.
     """
-    written = key if type(key) is int else _text(key) if type(key) is str else _encode(_plain(plain_key(key)))
-    text = f"[{_text(class_name)},{written}]"  # a list is much slower
+    key_json: int | str
+    if type(key) is int:
+        key_json = key
+    elif type(key) is str:
+        key_json = _quote(key)
+    else:
+        key_json = _encode(_key_to_json(plain_key(key)))
+    name = f"[{_quote(class_name)},{key_json}]"  # Encoding a list would be much slower.
+
     try:
-        if len(text.encode()) <= ROW_BYTES_MAX:
-            return text
-    except UnicodeEncodeError:  # a lone surrogate, which no store takes
-        text = json.dumps([class_name, _plain(plain_key(key))], separators=(",", ":"))
-        if len(text) <= ROW_BYTES_MAX:
-            return text
-    digest = hashlib.blake2b(text.encode(), digest_size=32).hexdigest()
-    return json.dumps([class_name, {"digest": digest}], separators=(",", ":"))
+        if len(name.encode()) <= ROW_BYTES_MAX:
+            return name
+    except UnicodeEncodeError:  # No store accepts a lone surrogate, so escape all that is not ASCII.
+        name = json.dumps([class_name, _key_to_json(plain_key(key))], separators=(",", ":"))
+        if len(name) <= ROW_BYTES_MAX:
+            return name
+    return json.dumps([class_name, {"digest": _digest(name)}], separators=(",", ":"))
 
 
 def row_prefix(class_name: str) -> str:
@@ -53,7 +61,7 @@ def actor_of_row(id: str) -> tuple[str, Any] | None:
     """Return a row's class name and key; None if the name holds a digest or is malformed."""
     try:
         class_name, key = json.loads(id)
-        return str(class_name), _key(key)
+        return str(class_name), _key_from_json(key)
     except (TypeError, ValueError):
         return None
 
@@ -68,22 +76,27 @@ def class_of_row(id: str) -> str:
 
 def tuple_key(text: str) -> Any:
     """Parse a tuple key as it is written in a row's name, or raise `ValueError`."""
-    if not isinstance(parts := json.loads(text), list):
+    parts = json.loads(text)
+    if not isinstance(parts, list):
         raise ValueError("the name is not a JSON array")
-    return _key(parts)
+    return _key_from_json(parts)
 
 
 def reply_key(method: str, key: str) -> str:
     """Return the storage key of a reply, built from the method and the caller's idempotency key."""
-    text = f"{method} {_quoted(key)}"  # a method's name holds no blank
+    text = f"{method} {_quote_as_ascii(key)}"  # This is unambiguous, because a method's name has no space.
     if len(text) <= REPLY_BYTES_MAX:
         return text
-    return f"{method} {hashlib.blake2b(text.encode(), digest_size=32).hexdigest()}"
+    return f"{method} {_digest(text)}"
 
 
-def _plain(key: Any) -> Any:
+def _digest(text: str) -> str:
+    return hashlib.blake2b(text.encode(), digest_size=32).hexdigest()
+
+
+def _key_to_json(key: Any) -> Any:
     if isinstance(key, tuple):
-        return [_plain(part) for part in key]  # pyright: ignore[reportUnknownVariableType]
+        return [_key_to_json(part) for part in key]  # pyright: ignore[reportUnknownVariableType]
     if isinstance(key, bytes):
         return {"bytes": key.hex()}
     if isinstance(key, UUID):
@@ -91,15 +104,15 @@ def _plain(key: Any) -> Any:
     return str(key) if isinstance(key, str) else int(key)
 
 
-def _key(plain: Any) -> Any:
-    match plain:
+def _key_from_json(data: Any) -> Any:
+    match data:
         case list():
-            return tuple(_key(part) for part in plain)  # pyright: ignore[reportUnknownVariableType]
+            return tuple(_key_from_json(part) for part in data)  # pyright: ignore[reportUnknownVariableType]
         case {"bytes": str(text)}:
             return bytes.fromhex(text)
         case {"uuid": str(text)}:
             return UUID(text)
         case str() | int():
-            return plain
+            return data
         case _:
-            raise ValueError(f"{plain!r} cannot be part of a key")
+            raise ValueError(f"{data!r} cannot be part of a key")

@@ -1,8 +1,7 @@
-"""Says what work a row holds. No I/O.
+"""Reads from a payload what work its row holds. No I/O.
 
-A row's `due` says when its actor needs an activation, and never why. It is the time of the first reminder, a run's
-deadline, `AT_ONCE`, `PARKED`, or in a row without any work the time at which its state expires. So nobody may read a
-reason from it: the payload has that.
+A row's `due` says when its actor needs an activation, but not why. It may be the time of the first reminder, a run's
+deadline, `AT_ONCE`, `PARKED`, or the time at which the state expires. Only the payload gives the reason.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from typing import Any
 
 from ringcast.errors import CodecError
 
-from .row_format import is_headless, pages_of, split_head
+from .row_format import REMINDERS_PART, is_headless, pages_of, split_head
 from .row_items import OUTBOX, RUNS, decode
 
 
@@ -22,7 +21,7 @@ class Work(enum.Flag):
 
     NONE = 0
     MESSAGES = enum.auto()
-    """Messages in its outbox, also those that are put aside."""
+    """Messages in its outbox, including dead-lettered ones."""
     RUNS = enum.auto()
     """Runs that have not ended."""
     GARBAGE = enum.auto()
@@ -33,23 +32,37 @@ class Work(enum.Flag):
 
 
 def work_in(payload: bytes | None, unpack: Callable[[bytes], Any] | None = None) -> Work:
-    """Return the work that a row may hold. Of what cannot be read here, as of a later release, any is possible.
+    """Return the work that a row may hold. That is `Work.ANY` if it is unreadable, as that of a later release is.
 
     Args:
         payload: The row's payload.
         unpack: Decodes a payload without its head. Without it, any state counts as having reminders.
     """
     state, head = split_head(payload)
-    work = Work.NONE
+    if head is None and not is_headless(payload):
+        return Work.ANY
     try:
-        if head is not None:
-            extents, garbage = decode(head)
-            found = (Work.MESSAGES, OUTBOX in extents), (Work.RUNS, RUNS in extents), (Work.GARBAGE, bool(garbage))
-            work = Work(sum(kind.value for kind, is_there in found if is_there))
-        elif not is_headless(payload):
-            return Work.ANY
-        if state is not None and (unpack is None or pages_of(state) or unpack(state)[2]):
+        work = Work.NONE if head is None else _work_in_head(head)
+        if state is not None and _may_have_reminders(state, unpack):
             work |= Work.REMINDERS
     except (CodecError, TypeError, ValueError, LookupError):
         return Work.ANY
     return work
+
+
+def _work_in_head(head: bytes) -> Work:
+    extents, garbage = decode(head)
+    work = Work.NONE
+    if OUTBOX in extents:
+        work |= Work.MESSAGES
+    if RUNS in extents:
+        work |= Work.RUNS
+    if garbage:
+        work |= Work.GARBAGE
+    return work
+
+
+def _may_have_reminders(payload: bytes, unpack: Callable[[bytes], Any] | None) -> bool:
+    if unpack is None or pages_of(payload) is not None:
+        return True
+    return bool(unpack(payload)[REMINDERS_PART])

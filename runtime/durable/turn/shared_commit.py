@@ -335,7 +335,7 @@ class SharedCommit:
         """Replace all held outcomes by the error of the write. Even an exception may rest on a turn that is lost."""
         self._held = [_HeldOutcome(held.envelope, None, error) for held in self._held]
         if self._cell.items is not None:
-            self._cell.items.forget_receipts()  # The turns of sent messages have cached theirs as if they were saved.
+            self._cell.items.receipts.clear()  # The turns of sent messages have cached theirs as if they were saved.
 
     def _answer_held(self) -> None:
         """Give the callers their results and exceptions, in the order of the turns."""

@@ -241,7 +241,7 @@ FAULTS: dict[str, tuple[str, object, str, Callable[..., Any]]] = {
     "reminder": ("rename", Codec, "decoded_for", _reads_like_a_live_message),
     "reply": ("add a value", NodeStore, "reply", _has_no_reply),
     "queue": ("widen", ValueFormat, "unpack_item", _forgets_the_name),
-    "dict": ("widen", value_format, "_with_class_name", _first),
+    "dict": ("widen", value_format, "with_class_name", _first),
     "topic": ("widen", ValueFormat, "unpack_item", _forgets_the_name),
 }
 """For each place: the change that shows a fault, and the attribute that is replaced to plant it."""
