@@ -117,7 +117,7 @@ async def survey_node(node: Node) -> WorkSurvey:
     survey.unfinished += await durable.enqueuing.refresh()
     durable.enqueuing.poll_soon()
 
-    _add_messages(survey, durable.unsent.troubles(_PAGE), durable.unsent.stats()["messages_unsent"])
+    _add_messages(survey, durable.unsent.describe_stuck(_PAGE), durable.unsent.stats()["messages_unsent"])
     if durable.runs.run_queues.is_busy:
         survey.unfinished.append("a job queue is giving a slot to its next run")
     for cell in node._host.walk():

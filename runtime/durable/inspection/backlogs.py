@@ -19,7 +19,7 @@ REPORTED_AFTER = 5.0
 """Seconds for which some work must have waited to count as a backlog."""
 
 LOG_INTERVAL = 60.0
-"""The least seconds between two warnings about one class."""
+"""The minimum number of seconds between two warnings about one class."""
 
 
 class ClassBacklog(NamedTuple):
@@ -48,6 +48,7 @@ class Backlogs:
         self._relay = relay
         self._enqueuing = enqueuing
         self._warned_at: dict[str, float] = {}
+        """For each class with a backlog, the monotonic time of the last warning."""
 
     def current(self) -> list[ClassBacklog]:
         """Return the backlogs, largest first."""
@@ -81,7 +82,8 @@ class Backlogs:
                     oldest_seconds=round(backlog.seconds),
                     waits_for=backlog.waits_for,
                 )
-        for name in [name for name in self._warned_at if name not in backlogs]:
+        cleared = [name for name in self._warned_at if name not in backlogs]
+        for name in cleared:
             del self._warned_at[name]
             self._host.log.info("a backlog of stored work has cleared", actor_class=name)
 
@@ -92,13 +94,15 @@ class Backlogs:
         for name, intake in self._intakes.by_name.items():
             for queue in (intake.at_pool, intake.held_messages):
                 if queue:
-                    yield name, len(queue), next(iter(queue.values()))
+                    oldest_since = next(iter(queue.values()))
+                    yield name, len(queue), oldest_since
 
     def _bottleneck(self, name: str) -> str:
+        """Return `ClassBacklog.waits_for` for a class."""
         intake = self._intakes.by_name.get(name)
-        if intake is None or not intake.load:
+        if intake is None or not intake.load:  # None of the work is being started on this node.
             return "the nodes that host the class"
-        if 2 * len(intake.at_pool) >= intake.load:
+        if 2 * len(intake.at_pool) >= intake.load:  # At least half of it waits for a connection.
             return "the connection pool of context.transaction()"
         if self._host.turn_queue.is_busy:
             return "the event loop"

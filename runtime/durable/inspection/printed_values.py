@@ -1,7 +1,8 @@
-"""Reads the values that an operator gives to `ringcast state find`, in the forms that the command prints.
+"""Parses the values that an operator gives to `ringcast state find`, in the forms that the command prints.
 
-JSON has no dates, decimals or enums, and a shell drops the quotes of a text. So each part of a value is taken as it is
-written if the index has such a value, and otherwise as the type that the index's entries have in its place.
+JSON has no dates, decimals or enums, and a shell removes the quotes around a string. So the type of ``2026-01-31`` or
+``42`` has to be inferred. Each part of a value is taken as it is written if the index has such a value. Otherwise it is
+converted to the type of some *examples*: the parts that the index's entries have in the same position.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import operator
 import re
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -28,110 +30,195 @@ _TAGS: dict[str, Any] = {
     "time": time.fromisoformat,
     "uuid": UUID,
 }
+"""The parsers of values whose type is given explicitly, as in ``{"date": "2026-01-31"}``."""
 
-_ISO_DURATION = re.compile(r"(-?)P(?:(\d+)Y)?(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
-_PRINTED_DURATION = re.compile(r"()()(?:(-?\d+) days?, )?(\d+):(\d+):([\d.]+)")
+_ISO_DURATION = re.compile(
+    r"(?P<sign>-?)P(?:(?P<years>\d+)Y)?(?:(?P<days>\d+)D)?"
+    r"(?:T(?:(?P<hours>\d+)H)?(?:(?P<minutes>\d+)M)?(?:(?P<seconds>[\d.]+)S)?)?"
+)
+_PYTHON_DURATION = re.compile(r"(?:(?P<days>-?\d+) days?, )?(?P<hours>\d+):(?P<minutes>\d+):(?P<seconds>[\d.]+)")
+_HEXADECIMAL = re.compile("([0-9a-f]{2})*")
+
+_Parts = tuple[object, ...]
+"""A value of an index, or its first parts. A value that is not a tuple has one part."""
 
 
-class _Float(float):
-    """A number that remembers how it was written."""
+class _WrittenFloat(float):
+    """A float that keeps its digits as they were written, in case it stands for a `Decimal` or a string."""
 
     text: str
 
-    def __new__(cls, text: str) -> _Float:
+    def __new__(cls, text: str) -> _WrittenFloat:
         number = super().__new__(cls, text)
         number.text = text
         return number
 
 
 async def value_of(text: str, finder: Finder, index: Index[Any, Any]) -> object:
-    """Return the value of an index that a text stands for."""
-
-    async def first(prefix: tuple[object, ...], reverse: bool = False) -> list[tuple[object, ...]]:
-        return [_parts(one.value) async for one in finder.find(index, prefix, None, None, reverse, None, 1, True)]
-
-    if (written := _parsed(text)) is None:
+    """Return the value of an index that a command-line argument stands for, as a tuple of parts; None for ``null``."""
+    written = _parse(text)
+    if written is None:
         return None
-    value: tuple[object, ...] = ()
-    for place, part in enumerate(_parts(written)):
-        if not await first((*value, part)):
-            ends = await first(value, True) + await first(value) or await first((), True)
-            readings = _readings(part, [one[place] for one in ends if len(one) > place])
-            found = [one for one in readings if len(readings) > 1 and await first((*value, one))]
-            value += ((found or readings)[0],)
-        else:
-            value += (part,)
+    sampler = _IndexSampler(finder, index)
+    value: _Parts = ()
+    for part in _parts(written):
+        inferred = await _infer_part(part, value, sampler)
+        value = (*value, inferred)
     return value
 
 
-def _parts(value: object) -> tuple[object, ...]:
-    return cast("tuple[object, ...]", value) if isinstance(value, tuple) else (value,)
+class _IndexSampler:
+    """Reads single entries of an index."""
+
+    def __init__(self, finder: Finder, index: Index[Any, Any]) -> None:
+        self._finder = finder
+        self._index = index
+
+    async def has(self, prefix: _Parts) -> bool:
+        """Return whether any entry's value begins with these parts."""
+        return bool(await self._first(prefix))
+
+    async def examples_after(self, prefix: _Parts) -> list[object]:
+        """Return what follows a prefix in its last and its first entry. If it has none, use the index's last entry."""
+        values = await self._first(prefix, reverse=True)
+        values += await self._first(prefix)
+        if not values:
+            values = await self._first((), reverse=True)
+        position = len(prefix)
+        return [value[position] for value in values if len(value) > position]
+
+    async def _first(self, prefix: _Parts, *, reverse: bool = False) -> list[_Parts]:
+        """Return a list of at most one value: the first that begins with a prefix."""
+        entries = self._finder.find(
+            self._index, prefix, start=None, stop=None, reverse=reverse, after=None, limit=1, stale_ok=True
+        )
+        return [_parts(entry.value) async for entry in entries]
 
 
-def _parsed(text: str) -> object:
-    """Parse a value as JSON, in which ``{"date": "2026-01-31"}`` stands for a date; or else a plain text."""
+async def _infer_part(part: object, prefix: _Parts, sampler: _IndexSampler) -> object:
+    """Return what the part after `prefix` stands for. Of several candidates, one that the index has is preferred."""
+    if await sampler.has((*prefix, part)):
+        return part
+    candidates = _candidates(part, await sampler.examples_after(prefix))
+    if len(candidates) > 1:
+        present = [candidate for candidate in candidates if await sampler.has((*prefix, candidate))]
+        if present:
+            return present[0]
+    return candidates[0]
 
-    def typed(found: object) -> object:
-        if isinstance(found, list):
-            return tuple(map(typed, cast("list[object]", found)))
-        if isinstance(found, dict):
-            tagged = list(cast("dict[str, object]", found).items())
-            if len(tagged) != 1 or tagged[0][0] not in _TAGS:
-                raise ValueError(f"an object has one of the keys {', '.join(_TAGS)}")
-            return _TAGS[tagged[0][0]](tagged[0][1])
-        return found
 
+def _parts(value: object) -> _Parts:
+    return cast("_Parts", value) if isinstance(value, tuple) else (value,)
+
+
+def _parse(text: str) -> object:
+    """Parse an argument as JSON. One that is not JSON is a string."""
     try:
         try:
-            found = json.loads(text, parse_float=_Float)
+            data = json.loads(text, parse_float=_WrittenFloat)
         except ValueError:
             return text
-        return typed(found)
+        return _from_json(data)
     except RecursionError:
         raise ValueError("a value is nested too deeply") from None
 
 
-def _readings(part: object, examples: list[object]) -> list[object]:
-    """Return what a part may stand for among such values, the likeliest first."""
-    is_number = isinstance(part, int | float)
-    if any(type(one) is type(part) is not tuple or (is_number and type(one) in (int, float)) for one in examples):
+def _from_json(data: object) -> object:
+    """Convert arrays to tuples, and objects to the types that their `_TAGS` name."""
+    if isinstance(data, list):
+        return tuple(map(_from_json, cast("list[object]", data)))
+    if not isinstance(data, dict):
+        return data
+    match list(cast("dict[str, object]", data).items()):
+        case [(tag, content)] if tag in _TAGS:
+            return _TAGS[tag](content)
+        case _:
+            raise ValueError(f"a JSON object must have exactly one of the keys {', '.join(_TAGS)}")
+
+
+def _candidates(part: object, examples: list[object]) -> list[object]:
+    """Return the values that a part may stand for, the most likely first. There is at least one."""
+    if any(_has_type_of(part, example) for example in examples):
         return [part]
-    found: list[object] = []
+    converted: list[object] = []
     for example in examples:
-        with contextlib.suppress(ValueError, ArithmeticError):
-            found += _like(part, example)
-    return [one for one in found if one == one] or [part]
+        with contextlib.suppress(ValueError, ArithmeticError):  # `Decimal` raises the latter.
+            converted += _convert(part, example)
+    without_nan = [value for value in converted if value == value]
+    return without_nan or [part]
 
 
-def _like(part: object, example: object) -> list[object]:
+def _has_type_of(part: object, example: object) -> bool:
+    """Return whether a part needs no conversion. A tuple may need one for its elements."""
+    if isinstance(part, int | float) and type(example) in (int, float):
+        return True
+    return type(part) is type(example) and type(part) is not tuple
+
+
+def _convert(part: object, example: object) -> list[object]:
+    """Return the values of the example's type that a part may stand for."""
     if isinstance(example, Enum):
-        members: Any = type(example).__members__
-        names = str(part).split("|")
-        if all(name in members for name in names):
-            return [functools.reduce(lambda flags, name: flags | members[name], names[1:], members[names[0]])]
-        return _readings(part, [example.value])
+        return _convert_to_enum(part, example)
     if isinstance(part, tuple) and isinstance(example, tuple):
-        inner = _parts(cast("object", example))
-        return [tuple(_readings(one, [*inner[at : at + 1]])[0] for at, one in enumerate(_parts(cast("object", part))))]
-    if not isinstance(part, str | int | float):
-        return []
-    return _of_text(part if isinstance(part, str) else getattr(part, "text", json.dumps(part)), example)
+        return [_convert_tuple(cast("_Parts", part), cast("_Parts", example))]
+    if isinstance(part, str):
+        return _convert_text(part, example)
+    if isinstance(part, _WrittenFloat):
+        return _convert_text(part.text, example)
+    if isinstance(part, int | float):
+        return _convert_text(json.dumps(part), example)
+    return []
 
 
-def _of_text(text: str, example: object) -> list[object]:
+def _convert_to_enum(part: object, example: Enum) -> list[object]:
+    """Read a member's name, or the names of flags as in ``READ|WRITE``, or else a member's value."""
+    members: Any = type(example).__members__
+    names = str(part).split("|")
+    if all(name in members for name in names):
+        return [functools.reduce(operator.or_, [members[name] for name in names])]
+    return _candidates(part, [example.value])
+
+
+def _convert_tuple(elements: _Parts, example: _Parts) -> _Parts:
+    converted: list[object] = []
+    for position, element in enumerate(elements):
+        examples = [example[position]] if position < len(example) else []
+        converted.append(_candidates(element, examples)[0])
+    return tuple(converted)
+
+
+def _convert_text(text: str, example: object) -> list[object]:
     match example:
         case str():
             return [text]
+        case bytes() if _HEXADECIMAL.fullmatch(text):  # Bytes are printed as hexadecimal or as UTF-8.
+            return [bytes.fromhex(text), text.encode()]
         case bytes():
-            return [*([bytes.fromhex(text)] if re.fullmatch("([0-9a-f]{2})*", text) else []), text.encode()]
+            return [text.encode()]
         case date() | time():
             return [type(example).fromisoformat(text)]
-        case timedelta() if found := _ISO_DURATION.fullmatch(text) or _PRINTED_DURATION.fullmatch(text):
-            years, days, hours, minutes, seconds = (float(one or 0) for one in found.groups()[1:])
-            return [timedelta(365 * years + days, seconds, minutes=minutes, hours=hours) * (-1 if found[1] else 1)]
+        case timedelta():
+            return [_parse_duration(text)]
         case UUID():
             return [UUID(text)]
-        case int() | float() | Decimal():
-            return [float(text) if isinstance(example, float) else Decimal(text)]
+        case float():
+            return [float(text)]
+        case int() | Decimal():
+            return [Decimal(text)]
         case _:
             return []
+
+
+def _parse_duration(text: str) -> timedelta:
+    """Parse ``P1DT2H`` or ``1 day, 2:00:00``, or raise `ValueError`."""
+    match = _ISO_DURATION.fullmatch(text) or _PYTHON_DURATION.fullmatch(text)
+    if match is None:
+        raise ValueError(f"{text!r} is not a duration")
+    fields = match.groupdict(default="0")
+    duration = timedelta(
+        days=365 * float(fields.get("years", "0")) + float(fields["days"]),
+        hours=float(fields["hours"]),
+        minutes=float(fields["minutes"]),
+        seconds=float(fields["seconds"]),
+    )
+    return -duration if fields.get("sign") else duration

@@ -1,18 +1,16 @@
-"""Shows operators a node's unsent messages and failed runs, and retries or drops them."""
+"""Shows operators a node's undelivered messages and failed runs, and retries or drops them.
+
+They come from four places: the outboxes of active actors, the lists of failed runs, transactional enqueue, and the rows
+of inactive senders (see `orphaned_messages`). An entry is *stuck* if it is dead-lettered or holds up its channel.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.errors import RingcastError
-
-from ....actors.ref import is_spawned
-from ...transport import rpc
-from ..rows.row_names import actor_of_row
 from .orphaned_messages import OrphanedMessages
 
 if TYPE_CHECKING:
@@ -24,14 +22,18 @@ if TYPE_CHECKING:
     from ..workflows.lifecycle.failed_runs import FailedRuns
     from ..workflows.node_workflows import NodeWorkflows
 
-PEER_TIMEOUT = 0.5
-"""Seconds that a search for orphaned messages waits for the other members."""
-
 ACTORS_AT_ONCE = 32
 """How many actors a retry or a drop works on concurrently, so that a backlog does not crowd out live calls."""
 
 LISTED = 1000
 """The most messages that a node lists for an operator."""
+
+
+class _Result(NamedTuple):
+    """The ids that were retried or dropped in one place, and why any others there were not."""
+
+    ids: list[str]
+    error: str | None
 
 
 class Unsent:
@@ -46,106 +48,131 @@ class Unsent:
         self._relay = relay
         self._runs = runs
 
-    @property
-    def _holders(self) -> list[Outbox | FailedRuns]:
-        return [*self._relay.outboxes, *self._runs.failed.values()]
-
     def stats(self) -> dict[str, int]:
-        """Return counts, by name."""
-        stored = self._enqueuing.survey
+        """Return the counts of messages for `Node.stats`. Failed runs count as dead-lettered messages."""
+        enqueued = self._enqueuing.survey
+        waiting = sum(outbox.waiting for outbox in self._relay.outboxes)
+        dead_lettered = sum(len(holder.dead_lettered) for holder in self._holders())
         return {
             "messages_sent": self._relay.delivered,
-            "messages_unsent": sum(outbox.waiting for outbox in self._relay.outboxes) + stored.waiting,
-            "messages_put_aside": sum(len(holder.dead_lettered) for holder in self._holders) + stored.put_aside,
+            "messages_unsent": waiting + enqueued.waiting,
+            "messages_put_aside": dead_lettered + enqueued.put_aside,
         }
 
-    def troubles(self, limit: int) -> list[dict[str, Any]]:
-        """Describe up to `limit` messages that are put aside, or that hold up their channel."""
-        of_outboxes = chain.from_iterable(outbox.describe_stuck() for outbox in self._relay.outboxes)
-        lists = self._runs.failed.values()
-        # Reports also show failed runs in groups, so thousands of those must not hide the others.
-        single = (run for runs in lists for run in runs.describe_stuck() if not run["is_grouped"])
-        grouped = (run for runs in lists for run in runs.describe_stuck() if run["is_grouped"])
-        return list(islice(chain(of_outboxes, self._enqueuing.survey.troubles, single, grouped), limit))
+    def describe_stuck(self, limit: int) -> list[dict[str, Any]]:
+        """Describe up to `limit` stuck messages and runs."""
+        # Runs that reports also show in groups come last, so that thousands of them do not hide the others.
+        single_runs = (run for run in self._stuck_runs() if not run["is_grouped"])
+        grouped_runs = (run for run in self._stuck_runs() if run["is_grouped"])
+        return list(islice(chain(self._stuck_messages(), single_runs, grouped_runs), limit))
 
-    def count_troubles(self) -> int:
-        """Return how many messages and runs are put aside, or hold up their channel."""
-        of_outboxes = chain.from_iterable(outbox.describe_stuck() for outbox in self._relay.outboxes)
-        retried = sum(not one["is_put_aside"] for one in chain(of_outboxes, self._enqueuing.survey.troubles))
-        return retried + self.stats()["messages_put_aside"]
+    def count_stuck(self) -> int:
+        """Return the number of stuck messages and runs."""
+        still_retried = sum(not message["is_put_aside"] for message in self._stuck_messages())
+        return still_retried + self.stats()["messages_put_aside"]
+
+    async def senders(self, rows: list[str]) -> list[str]:
+        """Answer `rpc.SENDERS`: return those of some rows whose outbox is open on this node."""
+        open_rows = {outbox.row for outbox in self._relay.outboxes}
+        return list(open_rows.intersection(rows))
 
     async def answer(
         self, what: str, ids: list[str] | None, on_progress: Callable[[int], None] | None = None
     ) -> dict[str, Any]:
-        """Answer ``unsent``, or ``retry sent`` or ``drop sent`` for these ids, or for all that are put aside.
+        """Answer a command, which asks every member.
 
-        `on_progress` is given if the command waits for as long as the work takes. It gets each actor's count.
+        Args:
+            what: ``unsent``, ``retry sent`` or ``drop sent``.
+            ids: The messages and runs to retry or drop, or None for all that are dead-lettered.
+            on_progress: Called with the number of changes after each actor. A command that passes it waits for as long
+                as the work takes.
         """
-        orphaned = OrphanedMessages(self._host, self._store, self._inactive)
-        members = self._host.members
-        if min((id for id, member in members.items() if member.store), default=None) == self._host.node_id:
-            await orphaned.search(is_patient=on_progress is not None)
+        orphaned = OrphanedMessages(self._host, self._store)
+        if self._answers_for_inactive_senders():
+            await orphaned.search(has_time_limit=on_progress is None)
         if what == "unsent":
-            orphaned.errors += await self._enqueuing.refresh()
-            stats = self.stats()
-            listed = orphaned.described()
-            for message in listed:
-                stats["messages_put_aside" if message["is_put_aside"] else "messages_unsent"] += 1
-            stats["runs_put_aside"] = sum(len(runs.dead_lettered) for runs in self._runs.failed.values())
-            messages = sorted(self.troubles(LISTED) + listed, key=lambda one: one.get("is_grouped", False))[:LISTED]
-            omitted = max(self.count_troubles() + len(listed) - len(messages), 0)
-            return {"messages": messages, "omitted": omitted, "errors": orphaned.errors, **stats}
+            return await self._list(orphaned)
         wanted = None if ids is None else frozenset(ids)
-        holders = iter([holder for holder in self._holders if holder.has_any(wanted)])
-        is_retry = what == "retry sent"
+        return await self._retry_or_drop(wanted, orphaned, on_progress, is_retry=what == "retry sent")
+
+    def _answers_for_inactive_senders(self) -> bool:
+        """Return whether this is the one member that searches the store, so that no message is reported twice."""
+        with_store = [node for node, member in self._host.members.items() if member.store]
+        return min(with_store, default=None) == self._host.node_id
+
+    async def _list(self, orphaned: OrphanedMessages) -> dict[str, Any]:
+        errors = orphaned.errors + await self._enqueuing.refresh()
+
+        stats = self.stats()
+        orphaned_messages = orphaned.describe()
+        for message in orphaned_messages:
+            counter = "messages_put_aside" if message["is_put_aside"] else "messages_unsent"
+            stats[counter] += 1
+        stats["runs_put_aside"] = sum(len(runs.dead_lettered) for runs in self._runs.failed.values())
+
+        entries = self.describe_stuck(LISTED) + orphaned_messages
+        entries.sort(key=lambda entry: entry.get("is_grouped", False))  # Grouped runs stay last.
+        listed = entries[:LISTED]
+        total = self.count_stuck() + len(orphaned_messages)
+        omitted = max(total - len(listed), 0)
+        return {"messages": listed, "omitted": omitted, "errors": errors, **stats}
+
+    async def _retry_or_drop(
+        self,
+        ids: frozenset[str] | None,
+        orphaned: OrphanedMessages,
+        on_progress: Callable[[int], None] | None,
+        *,
+        is_retry: bool,
+    ) -> dict[str, Any]:
+        # These are collected first, because an actor's list of failed runs is rebuilt when it is activated.
         run_ids = {id for runs in self._runs.failed.values() for id in runs.dead_lettered}
-        # Taken now, because an actor's list is rebuilt when it is activated.
-        blocked = {
-            run["id"] for runs in self._runs.failed.values() for run in runs.describe_stuck() if run["is_blocked"]
+        blocked_ids = {run["id"] for run in self._stuck_runs() if run["is_blocked"]}
+
+        results = await self._retry_or_drop_in_actors(ids, on_progress, is_retry=is_retry)
+        changed_ids = [id for result in results for id in result.ids]
+        errors = [result.error for result in results if result.error]
+
+        remaining_ids = None if ids is None else ids.difference(changed_ids)
+        if remaining_ids is None or remaining_ids:
+            enqueued_ids, error = await self._enqueuing.resolve(remaining_ids, is_retry=is_retry)
+            changed_ids += enqueued_ids
+            if error:
+                errors.append(error)
+
+        changed_ids += await orphaned.retry_or_drop(ids, is_retry=is_retry)
+        return {
+            "ids": changed_ids,
+            "runs": len(run_ids.intersection(changed_ids)),
+            "blocked": len(blocked_ids.difference(changed_ids)),
+            "errors": errors + orphaned.errors,
         }
-        results: list[tuple[list[str], str | None]] = []
+
+    async def _retry_or_drop_in_actors(
+        self, ids: frozenset[str] | None, on_progress: Callable[[int], None] | None, *, is_retry: bool
+    ) -> list[_Result]:
+        holders = iter([holder for holder in self._holders() if holder.has_any(ids)])
+        results: list[_Result] = []
 
         async def work() -> None:
             for holder in holders:  # All workers share this iterator.
-                changed, why_not = await holder.retry_or_drop(wanted, is_retry=is_retry)
-                results.append((changed, why_not))
+                changed_ids, error = await holder.retry_or_drop(ids, is_retry=is_retry)
+                results.append(_Result(changed_ids, error))
                 if on_progress is not None:
-                    on_progress(len(changed))
+                    on_progress(len(changed_ids))
 
         await asyncio.gather(*(work() for _ in range(ACTORS_AT_ONCE)))
-        resolved = {id for found, _ in results for id in found}
-        if wanted is None or wanted - resolved:
-            results.append(await self._enqueuing.resolve(wanted and wanted - resolved, is_retry=is_retry))
-        done = [id for found, _ in results for id in found] + await orphaned.resolve(wanted, is_retry=is_retry)
-        errors = [why for _, why in results if why] + orphaned.errors
-        return {
-            "ids": done,
-            "runs": len(run_ids.intersection(done)),
-            "blocked": len(blocked - set(done)),
-            "errors": errors,
-        }
+        return results
 
-    async def senders(self, rows: list[str]) -> list[str]:
-        """Return those of some rows whose outboxes are on this node."""
-        return list({outbox.row for outbox in self._relay.outboxes}.intersection(rows))
+    def _holders(self) -> list[Outbox | FailedRuns]:
+        """Return the outboxes and the lists of failed runs of this node's actors."""
+        return [*self._relay.outboxes, *self._runs.failed.values()]
 
-    async def _inactive(self, rows: list[str]) -> list[str]:
-        """Return those of some rows whose outboxes are on no member. One that does not answer may have any."""
-        active: set[str] = set()
+    def _stuck_messages(self) -> Iterator[dict[str, Any]]:
+        for outbox in self._relay.outboxes:
+            yield from outbox.describe_stuck()
+        yield from self._enqueuing.survey.troubles
 
-        async def ask(node: str) -> None:
-            with contextlib.suppress(RingcastError, TimeoutError):
-                async with asyncio.timeout(PEER_TIMEOUT):
-                    active.update(await self._store.call(node, rpc.SENDERS(rows)))
-                return
-            classes = self._host.classes
-            for row in rows:
-                name, key = actor_of_row(row) or ("", "")
-                if is_spawned(key) or (
-                    classes.is_known(name) and classes.owner_or_none(classes.named(name), key) == node
-                ):
-                    active.add(row)
-
-        if rows:
-            await asyncio.gather(*map(ask, self._host.members))
-        return [row for row in rows if row not in active]
+    def _stuck_runs(self) -> Iterator[dict[str, Any]]:
+        for runs in self._runs.failed.values():
+            yield from runs.describe_stuck()
