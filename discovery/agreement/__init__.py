@@ -1,1 +1,38 @@
-"""Consensus on membership views (Paxos), and the leases that let a node act under a view. No I/O."""
+"""Consensus on membership views (Paxos), and the leases that let a node act under a view. No I/O.
+
+A *view* is a numbered list of members, each of which is one *incarnation* of a node. A *generation* is a chain of
+views, each decided by the *voters* of the one before. A member acts only while it has a *lease* from the voters. They
+remove it only after that lease has expired or was released, or the member is proven dead. So within a generation, a
+removed member has stopped before others take over its actors.
+
+The classes take messages and the time, and return effects for their caller to carry out. docs/internals/agreement.md
+explains the protocol.
+
+Read these first:
+
+* `agreement` is the entry point. A node is either `joining`, or takes part in a `generation`.
+* `lease` renews a member's lease, and `view_log` keeps the recent views.
+
+Deciding the next view:
+
+* `next_view` computes its members, and `proposal_turn` says who proposes it when.
+* `proposer` and `voter` are the two sides of Paxos, and `voting` connects them.
+* `quorum` defines voters and quorums. `spread` spreads the voters, and `losses` says which failures they would survive.
+
+Detecting faults:
+
+* `death_proofs` proves that an incarnation has ended, and `death_checks` verifies another node's proof.
+* `entry_check` tests a newcomer's network paths, and `path_watch` a member's. `broken_paths` chooses who stands by.
+* `duplicate_id` and `id_conflicts` handle two processes with the same id.
+
+The cluster's row in the store:
+
+* `arbiter` decides by the row which generation serves, from what `row_watch` has seen of it.
+* `guard` lets members continue without the voters, and `takeover_backoff` delays the takeover of a stale row.
+* `guests` proves that a newcomer uses the same store, and not a copy.
+
+Without a majority:
+
+* `continuing` has the rule of ``split_brain="continue"``, and `stranded` that for callers whose hosts have vanished.
+* `waiting_reason` explains to an operator why a node is not serving.
+"""

@@ -1,1 +1,20 @@
-"""Calls from processes outside the cluster: the client, and the listener that serves it on a node."""
+"""Calls from processes outside the cluster: the client, and the listener that serves it on a node.
+
+A client connects to one node, its *gateway*, which makes the calls on its behalf. (The HTTP gateway is in
+`runtime.http`.) Clients are authenticated but not trusted: they never use pickle, and the memory and time that they can
+take on a node are limited. Arguments and replies are *sealed*: the gateway passes them on without decoding them.
+
+In the client's process:
+
+* `client` is the public class; read it first. `blocking` runs one on a thread, for code without asyncio.
+* `uplink` is the connection, with failover. `announcements` finds nodes, and `credentials` loads the credential.
+* `queries`, `queues`, `topics` and `enqueue` are the client's side of those features.
+
+On the gateway, in the order in which a call passes them:
+
+* `listener` accepts connections, and `handshakes` computes their TLS handshakes on a thread.
+* `client_link` serves one connection. `pace` shares the event loop among connections, `call_frame` validates their
+  frames, and `budget` counts what each client uses.
+* `relayed_call` takes a call to its actor, and `query_service` a query to a host of its class.
+* `notices` keeps the reports of failed tells until the client has read them.
+"""

@@ -1,1 +1,23 @@
-"""The replicated registry of spawned actors: where each one runs, and how to restart it on another node."""
+"""The replicated registry of spawned actors: where each one runs, and how to restart it on another node.
+
+The ring places a keyed actor, but a spawned one can run anywhere, so the cluster keeps a *row* for it, with its
+arguments, its parent and its *host*. These rows are in the members' memory, and unrelated to those of the store. They
+are divided into partitions, with a whole supervision tree in one. Each partition has up to three *holders*: a *leader*,
+which alone writes, and its *followers*. An actor starts only after all holders have its row.
+
+The rules, without I/O or a clock. Read these first:
+
+* `rows` defines a row, and `claim_ids` the field that identifies its spawn.
+* `leader` decides when actors start, move and end. It returns `decisions`, and `host_choice` picks the nodes.
+* `replicas` keeps the holders in sync, with `messages`.
+* `running` lists this node's own actors, from which a partition is rebuilt if all its holders are lost.
+
+The code that carries them out:
+
+* `registry` is the entry point, and executes the leader's decisions.
+* `requests` sends requests to a row's leader, and `serving` answers them there.
+* `starting` has a host start an actor. `class_fetch` fetches a class that is sent by value.
+* `locator` holds the messages for an actor whose host is not known.
+
+`runtime.supervision` decides whether an actor restarts after its own failure.
+"""
