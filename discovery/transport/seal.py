@@ -67,7 +67,7 @@ OVERHEAD_BYTES_MAX = _HEADER.size + _TAG_BYTES
 class Unopened(enum.Enum):
     """Why a datagram was not opened."""
 
-    UNSEALED = "not sealed for this run of this node, or damaged"
+    UNSEALED = "not sealed for this incarnation of this node, or damaged"
     FOREIGN_KEY = "sealed with a key that is not among those in use"
     REPLAYED = "opened before, or too old to tell"
 

@@ -34,7 +34,7 @@ WORKER_TIMEOUT = 0.5
 
 
 class Scraper:
-    """Answers the scrapes of one run of a node."""
+    """Answers the scrapes of one instance of a node."""
 
     def __init__(self, vitals: Callable[[], Vitals], port_identity: str | None = None) -> None:
         """With a `port_identity`, answer for all members that announce it, and let them ask this node."""

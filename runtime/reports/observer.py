@@ -79,11 +79,11 @@ class ClusterObserver:
             self._totals.clear()
         self._looked = now
         has_rates = bool(self._earlier)
-        runs = [(member["id"], member["started_ms"]) for member, _ in answers]
-        self._earlier = {run: self._earlier.get(run, deque(maxlen=8)) for run in runs}
+        incarnations = [(member["id"], member["started_ms"]) for member, _ in answers]
+        self._earlier = {incarnation: self._earlier.get(incarnation, deque(maxlen=8)) for incarnation in incarnations}
         loads = [
-            (member, answer if isinstance(answer, NoAnswerError) else _load(self._earlier[run], answer))
-            for run, (member, answer) in zip(runs, answers, strict=True)
+            (member, answer if isinstance(answer, NoAnswerError) else _load(self._earlier[incarnation], answer))
+            for incarnation, (member, answer) in zip(incarnations, answers, strict=True)
         ]
         self._seen = {node: seen for node, seen in self._seen.items() if now - seen[1] < RECENT}
         self._seen |= {member["id"]: (member, now) for member, _ in answers}

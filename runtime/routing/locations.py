@@ -2,7 +2,7 @@
 
 A keyed actor's node follows from its key, but a spawned actor runs wherever it was started, and the registry records
 that. Its ref names the node where it ran when the ref was created. That is only a hint, and the cache takes precedence.
-An entry is ignored once that run of its node has left the cluster; the actor is then looked up in the registry.
+An entry is ignored once that incarnation of its node has left; the actor is then looked up in the registry.
 """
 
 from __future__ import annotations

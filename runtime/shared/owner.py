@@ -73,11 +73,11 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
         if self._timer is not None:
             self._timer.cancel()
 
-    async def exchange(self, node: str, run: int, view_number: int, packet: list[Any]) -> list[Any] | None:
+    async def exchange(self, node: str, incarnation: int, view_number: int, packet: list[Any]) -> list[Any] | None:
         """Take a member's requests and return its notices, or None if it has to ask again."""
         rules = self._rules
         # Under the member's newer view the shard may have another owner, which only the member's retry activates.
-        if view_number > self._view_number or not rules.receive(node, run, packet, monotonic()):
+        if view_number > self._view_number or not rules.receive(node, incarnation, packet, monotonic()):
             return None
         rules.notified.pop(node, None)
         self._act()
@@ -88,8 +88,8 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
         if self._cell.life.is_ending or number < self._rules.epoch >> 32:
             return  # an activation can begin just before the event loop has installed its view
         members = {member.id: member.incarnation for member in self._shared.members}
-        for node, run in self._rules.members.items():
-            if members.get(node) != run and (task := self._tasks.pop((node, run), None)) is not None:
+        for node, incarnation in self._rules.members.items():
+            if members.get(node) != incarnation and (task := self._tasks.pop((node, incarnation), None)) is not None:
                 task.cancel()
         self._view_number = number
         self._rules.set_members(members, monotonic())
@@ -119,17 +119,18 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
         if not self._cell.life.is_ending and (job not in self._tasks or self._tasks[job].done()):
             self._tasks[job] = self._cell.host.background(work(*args))
 
-    async def _serve(self, node: str, run: int) -> None:
+    async def _serve(self, node: str, incarnation: int) -> None:
         """Get a member's report and send it its notices. Only a view without the member ends the attempts."""
         rules = self._rules
         if node not in rules.channels:
-            answer = await self._call(node, rpc.ROLL_CALL(run, self._cell.key, rules.epoch))
-            rules.answered(node, run, answer, monotonic())
+            answer = await self._call(node, rpc.ROLL_CALL(incarnation, self._cell.key, rules.epoch))
+            rules.answered(node, incarnation, answer, monotonic())
             self._act()
         while node in rules.notified:
             del rules.notified[node]
-            reply = await self._call(node, rpc.NOTIFY(run, self._cell.key, rules.channels[node].packet(rules.epoch)))
-            rules.receive(node, run, reply, monotonic())
+            packet = rules.channels[node].packet(rules.epoch)
+            reply = await self._call(node, rpc.NOTIFY(incarnation, self._cell.key, packet))
+            rules.receive(node, incarnation, reply, monotonic())
             self._act()
 
     async def _call(self, node: str, request: rpc.RpcRequest[list[Any] | None]) -> list[Any]:
@@ -157,7 +158,7 @@ class OwnerLink(Generic[S]):
         self._message = actor_type(cls).messages["exchange"]
         self._is_asking = False
         self._call: asyncio.Future[Any] | None = None
-        self._run = 0
+        self._incarnation = 0
         """This node's incarnation when it last asked."""
         self._must_ask = False
         self.retry: asyncio.TimerHandle | None = None
@@ -188,8 +189,8 @@ class OwnerLink(Generic[S]):
             return None
         self._is_asking = True
         self._must_ask = False
-        self._run = service.peers.incarnation
-        args = host.node_id, self._run, host.view_number, state.channel.packet(state.epoch)
+        self._incarnation = service.peers.incarnation
+        args = host.node_id, self._incarnation, host.view_number, state.channel.packet(state.epoch)
         context = contextvars.Context()  # empty, because the ask does not belong to the caller's turn
         try:
             call = context.run(service.shared.router.ask, self.ref, self._message, args, {})
@@ -223,7 +224,8 @@ class OwnerLink(Generic[S]):
         state = self.state
         service = self._service
         host = service.host
-        is_taken = reply is not None and self._run == service.peers.incarnation and state.receive(reply, monotonic())
+        is_same_incarnation = self._incarnation == service.peers.incarnation
+        is_taken = reply is not None and is_same_incarnation and state.receive(reply, monotonic())
         self._is_asking = False
         self.changed()
         if is_taken:
@@ -267,13 +269,13 @@ class OwnedService(SharedObjectService, Generic[S]):
             link = self.links[shard] = OwnerLink(self, shard, self._new_state())
         return link
 
-    async def _roll_call(self, run: int, shard: int, epoch: int) -> list[Any] | None:
-        return self.link(shard).state.answer(epoch, monotonic()) if run == self.peers.incarnation else None
+    async def _roll_call(self, incarnation: int, shard: int, epoch: int) -> list[Any] | None:
+        return self.link(shard).state.answer(epoch, monotonic()) if incarnation == self.peers.incarnation else None
 
-    async def _notify(self, run: int, shard: int, packet: list[Any]) -> list[Any] | None:
+    async def _notify(self, incarnation: int, shard: int, packet: list[Any]) -> list[Any] | None:
         link = self.link(shard)
         state = link.state
-        if run != self.peers.incarnation or not state.receive(packet, monotonic()):
+        if incarnation != self.peers.incarnation or not state.receive(packet, monotonic()):
             return None
         link.changed()
         # A leaving node retires its owners, and an immediate ask would keep activating them again.

@@ -78,7 +78,7 @@ class Rules(ABC):
     @property
     def missing(self) -> dict[str, int]:
         """The incarnations of the members that have not answered, by node id."""
-        return {node: run for node, run in self.members.items() if node not in self.channels}
+        return {node: incarnation for node, incarnation in self.members.items() if node not in self.channels}
 
     def set_members(self, members: Mapping[str, int], now: float) -> None:
         """Follow a view, given as the incarnation of each node."""
@@ -91,9 +91,9 @@ class Rules(ABC):
             self._drop(gone, now)
         self._open_if_complete(now)
 
-    def answered(self, node: str, run: int, answer: list[Any], now: float) -> None:
+    def answered(self, node: str, incarnation: int, answer: list[Any], now: float) -> None:
         """Take the result of a member's `MemberState.answer`."""
-        if self.members.get(node) == run and node not in self.channels:
+        if self.members.get(node) == incarnation and node not in self.channels:
             position, report = answer
             self.channels[node] = RollCallChannel(position)
             self._join(node, report, now)
@@ -107,10 +107,10 @@ class Rules(ABC):
             self.notified = dict.fromkeys(self.channels)
             self._open(now)
 
-    def receive(self, node: str, run: int, packet: list[Any], now: float) -> bool:
+    def receive(self, node: str, incarnation: int, packet: list[Any], now: float) -> bool:
         """Apply a member's packet. Return False if it has to be sent again after the roll call."""
         channel = self.channels.get(node)
-        if channel is None or not self.is_open or packet[0] != self.epoch or self.members[node] != run:
+        if channel is None or not self.is_open or packet[0] != self.epoch or self.members[node] != incarnation:
             return False
         for request in channel.take(packet):
             self._apply(node, request, now)

@@ -2,7 +2,7 @@
 
 A shared object consists of up to three pieces, all listed in `catalog` and imported on first use:
 
-* A *handle* is what the application holds. It keeps the `Shared`, so it works in every run of its node.
+* A *handle* is what the application holds. It keeps the `Shared`, so it still works after its node is restarted.
 * A *built-in actor* owns a name. It is an ordinary keyed actor, durable or not, whose class is named ``ringcast:…``.
   Members host these classes regardless of ``hosts=``; see `Groups`.
 * A `SharedObjectService` holds one node's state for all objects of a kind, follows views, and answers other nodes.
@@ -47,7 +47,7 @@ _WARNED_MAX = 1000
 
 
 class SharedObjectService:
-    """One node's state for a kind of shared object, for one run of the node."""
+    """One node's state for a kind of shared object, from the node's start until it stops."""
 
     name: ClassVar[str]
     """The service's name in the catalog, on the wire and in snapshots."""
@@ -84,7 +84,7 @@ class SharedObjectService:
 
 
 class Shared:
-    """A node's shared objects. One instance serves all runs of the node."""
+    """A node's shared objects. It outlives restarts of the node."""
 
     def __init__(self) -> None:
         """Start detached; `attach` must be called before use."""
@@ -160,7 +160,7 @@ class Shared:
         return cast(A, self.host.classes.ref(cls, key))
 
     def service(self, cls: type[S]) -> S:
-        """Return this run's instance of a service, creating it on first use."""
+        """Return the running node's service of a class, creating it on first use."""
         found = self._services.get(cls.name)
         if found is None:
             found = self._services[cls.name] = cls(self)

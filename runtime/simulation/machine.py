@@ -200,7 +200,8 @@ class Process:
         app: The application's loop.
         loops: All loops, starting with `app`.
         number: The process id.
-        run: 1 for the machine's first process, 2 for its second, and so on.
+        run: 1 for the machine's first process, 2 for its second, and so on. A node that rejoins has several
+            incarnations in one process.
         is_paused: Whether the process is stopped, by SIGSTOP or because its machine sleeps.
         has_ended: Whether the process has ended.
     """

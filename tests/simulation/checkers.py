@@ -28,7 +28,7 @@ class Checker:
       generation.
     * No effect of an activation follows an effect of an activation from a later view.
     * A member installs every view of its generation in order, so it cannot miss a view that excludes it.
-    * A node id never goes back to an older run.
+    * A node id never goes back to an older incarnation.
     """
 
     def __init__(self) -> None:
@@ -57,13 +57,13 @@ class Checker:
         self.views = len(self._views)
 
     def _check_runs(self, view: View) -> None:
-        """Check that no node id goes back to an older run within a generation."""
+        """Check that no node id goes back to an older incarnation within a generation."""
         for number, step in ((view.number - 1, 1), (view.number + 1, -1)):
             other = self._views.get((view.lineage, number))
             for member in other.members if other is not None else ():
                 held = view.member(member.id)
                 if held is not None and (held.incarnation - member.incarnation) * step < 0:
-                    raise Violation(f"{member.id} goes back to an older run in view {max(number, view.number)}")
+                    raise Violation(f"{member.id} goes back to an older incarnation in view {max(number, view.number)}")
 
     def on_lease(self, name: str, who: Identity, view: View | None, now: float, until: float) -> None:
         self._leases.pop(name, None)

@@ -25,7 +25,7 @@ def increment(count: int) -> int:
     return count + 1
 
 
-def run_of(node: Node) -> tuple[str, int]:
+def incarnation_of(node: Node) -> tuple[str, int]:
     return node.id, node._parts.peers.incarnation
 
 
@@ -74,11 +74,11 @@ class Workload:
             await asyncio.sleep(self.sim.rng.uniform(0, 0.8))
 
     async def _handle(self, kind: str, number: int, node: Node) -> None:
-        run = run_of(node)
+        incarnation = incarnation_of(node)
         await asyncio.sleep(self.sim.rng.uniform(0, 0.3))
         if kind == "queue" and self.sim.rng.random() < 0.1:
             raise ValueError("try again")
-        self.handled.setdefault((kind, number), []).append(run)
+        self.handled.setdefault((kind, number), []).append(incarnation)
 
     async def _serve(self, node: Node) -> None:
         await node.queue("jobs", tries=100).serve(lambda number: self._handle("queue", number, node), at_once=2)
@@ -95,11 +95,11 @@ class Workload:
         return all(one in self.handled for one, how in self.outcomes.items() if how == "stored" and one[0] != "dict")
 
     async def check(self) -> None:
-        living = set(map(run_of, self.sim.nodes.values()))
-        for one, runs in self.handled.items():
+        living = set(map(incarnation_of, self.sim.nodes.values()))
+        for one, incarnations in self.handled.items():
             assert self.outcomes[one] != "refused", f"{one} was refused, and handled"
-            assert len(set(runs)) == len(runs), f"{one} was handled twice by one node"
-            assert len(living.intersection(runs)) <= 1, f"{one} was handled twice"
+            assert len(set(incarnations)) == len(incarnations), f"{one} was handled twice by one node"
+            assert len(living.intersection(incarnations)) <= 1, f"{one} was handled twice"
         counts = await self.sim.ask("a", lambda node: node.dict("counts", int).get_many(range(4)))
         updates = Counter(how for (kind, _), how in self.outcomes.items() if kind == "dict")
         assert 0 < updates["stored"] <= sum(counts.values()) <= updates["stored"] + updates["unknown"]

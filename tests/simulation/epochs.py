@@ -26,7 +26,7 @@ from ringcast.runtime.simulation.simulation import Simulation
 Key = tuple[str, str]
 """The class name as written in marks, and the actor's key."""
 
-Run = tuple[str, int]
+ProcessId = tuple[str, int]
 """A process: its machine's name and its `Process.run`."""
 
 _MARK = re.compile(rb"<effect (\S+) (\S+) (\d+)>")
@@ -42,7 +42,7 @@ def mark(name: str, key: object, epoch: int) -> str:
 class Activation:
     """The process, generation and world time in which an activation was created."""
 
-    run: Run
+    process: ProcessId
     generation: str
     since: float
 
@@ -52,7 +52,7 @@ class Latest:
     """The newest epoch that was seen, and where."""
 
     epoch: int
-    run: Run
+    process: ProcessId
     now: float
 
 
@@ -70,8 +70,8 @@ class Epochs(Checker):
         super().__init__()
         self.made = self.turns = self.effects = 0
         self._sim = sim
-        self._active: dict[tuple[str, Any], dict[Run, Activation]] = {}
-        self._generations: dict[tuple[Run, Key, int], str] = {}
+        self._active: dict[tuple[str, Any], dict[ProcessId, Activation]] = {}
+        self._generations: dict[tuple[ProcessId, Key, int], str] = {}
         self._turns: dict[tuple[str, Key], Latest] = {}
         self._effects: dict[tuple[str, Key], Latest] = {}
         sim.world.on_write = self._wrote
@@ -132,19 +132,19 @@ class Epochs(Checker):
     def _compare(
         self, latest: dict[tuple[str, Key], Latest], loop: VirtualLoop, key: Key, epoch: int, what: str
     ) -> None:
-        run = (loop.process.machine.name, loop.process.run)
-        generation = self._generations.get((run, key, epoch))
+        process = (loop.process.machine.name, loop.process.run)
+        generation = self._generations.get((process, key, epoch))
         if generation is None:
             return
         now = self._sim.now
         known = latest.get((generation, key))
-        if known is not None and (epoch < known.epoch or (epoch == known.epoch and run != known.run)):
+        if known is not None and (epoch < known.epoch or (epoch == known.epoch and process != known.process)):
             self.objections.append(
-                f"{now:.6f}: {key[0]}({key[1]!r}) on {run[0]} {what} of epoch {_shown(epoch)}, after one of epoch "
-                f"{_shown(known.epoch)} on {known.run[0]} at {known.now:.6f}"
+                f"{now:.6f}: {key[0]}({key[1]!r}) on {process[0]} {what} of epoch {_shown(epoch)}, after one of epoch "
+                f"{_shown(known.epoch)} on {known.process[0]} at {known.now:.6f}"
             )
         else:
-            latest[generation, key] = Latest(epoch, run, now)
+            latest[generation, key] = Latest(epoch, process, now)
 
 
 def _shown(epoch: int) -> str:

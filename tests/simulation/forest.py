@@ -57,7 +57,7 @@ class Place:
     """An actor's current or last location.
 
     Attributes:
-        host: The node's run, according to its own view.
+        host: The node's incarnation, according to its own view.
         machine: The node's machine.
         is_up: Whether the actor is still active there.
     """
@@ -113,10 +113,10 @@ class Forest(Checker):
             return
         if len(places) == 1:
             return  # a declared child may start although its supervisor was just lost
-        runs = {member.identity for member in view.members}
+        incarnations = {member.identity for member in view.members}
         parents = self._places.get((above._type_name, above._key[1]), {})
         is_being_made = self._machines((above._type_name, above._key[1]))  # it starts its children before it is up
-        if not is_being_made and not any(place.host in runs for place in parents.values()):
+        if not is_being_made and not any(place.host in incarnations for place in parents.values()):
             self._object(now, f"{cell.name} is made on {machine}, and its supervisor is nowhere yet")
 
     def _object(self, now: float, what: str) -> None:

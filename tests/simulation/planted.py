@@ -116,7 +116,7 @@ def half_without_proof(patch: Patch) -> None:
     patch.setattr(quorum, "is_small", is_small)
 
 
-def restarted_run_counted(patch: Patch) -> None:
+def restarted_incarnation_counted(patch: Patch) -> None:
     def is_small(view: View, answers: Collection[Identity], dead: Collection[Identity]) -> bool:
         voters = {voter.id for voter in quorum.voters_of(view)}
         named = {voter.identity for voter in quorum.voters_of(view)}
@@ -150,7 +150,7 @@ def listener_closed_before_the_turns_ended(patch: Patch) -> None:
     def kill_and_linger(self: World, name: str) -> None:
         process = self.machines[name].process
         if process is not None:
-            self.zombies.add(process.run)
+            self.zombies.add(process.serial)
         kill(self, name)
 
     patch.setattr(World, "kill", kill_and_linger)
@@ -183,7 +183,7 @@ PLANTED: dict[str, Callable[[Patch], None]] = {
     "12 double join": double_join,
     "14 gate before batching": gate_before_batching,
     "half of the voters without proof": half_without_proof,
-    "restarted run counted": restarted_run_counted,
+    "restarted incarnation counted": restarted_incarnation_counted,
     "proof after the votes": proof_after_the_votes,
     "listener closed before the turns ended": listener_closed_before_the_turns_ended,
     "orphan not finished": orphan_not_finished,

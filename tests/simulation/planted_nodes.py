@@ -144,7 +144,7 @@ def listener_closed_before_the_turns_ended(patch: Patch) -> None:
 
 
 def no_fence_acknowledgement(patch: Patch) -> None:
-    """A new run's lease opens the gate before the loop has ended the previous run's turns."""
+    """A new incarnation's lease opens the gate before the loop has ended the previous incarnation's turns."""
 
     def shut(self: Gate) -> None:
         with self._lock:

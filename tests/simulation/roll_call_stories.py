@@ -26,9 +26,9 @@ class World(ABC, Generic[R, S]):
         self._rules, self._new_state = rules, state
         self.nodes = list("abcd"[: self.rng.randint(2, 4)])
         self.states = {node: state() for node in self.nodes}
-        self.runs = dict.fromkeys(self.nodes, 1)
+        self.incarnations = dict.fromkeys(self.nodes, 1)
         self.rates = {node: self.rng.uniform(0.995, 1.005) for node in self.nodes}
-        self.view, self.number = dict(self.runs), 1
+        self.view, self.number = dict(self.incarnations), 1
         self.paused: set[str] = set()
         self.owners: list[tuple[str, R]] = []
         self.network: list[Callable[[], object]] = []
@@ -69,7 +69,7 @@ class World(ABC, Generic[R, S]):
         return True
 
     def _rejoin(self, node: str, *, was_killed: bool) -> None:
-        self.runs[node] = self.view[node] = self.runs[node] + 1
+        self.incarnations[node] = self.view[node] = self.incarnations[node] + 1
         if was_killed:
             self.states[node] = self._new_state()
         else:
@@ -81,20 +81,20 @@ class World(ABC, Generic[R, S]):
             rules.set_members(dict(self.view), self.clock(home))
         if rules.deadline <= self.clock(home):
             rules.tick(self.clock(home))
-        if (run := rules.members.get(node)) is not None:
+        if (incarnation := rules.members.get(node)) is not None:
             packet = rules.channels[node].packet(rules.epoch) if node in rules.channels else None
-            self.network.append(partial(self._arrive, home, rules, node, run, packet))
+            self.network.append(partial(self._arrive, home, rules, node, incarnation, packet))
 
-    def _arrive(self, home: str, rules: R, node: str, run: int, packet: list[Any] | None) -> None:
+    def _arrive(self, home: str, rules: R, node: str, incarnation: int, packet: list[Any] | None) -> None:
         state = self.states[node]
-        if run != self.runs[node] or node in self.paused:
+        if incarnation != self.incarnations[node] or node in self.paused:
             return
         if packet is not None:
             state.receive(packet, self.clock(node))
             reply = state.channel.packet(state.epoch)
-            self.network.append(lambda: rules.receive(node, run, reply, self.clock(home)))
+            self.network.append(lambda: rules.receive(node, incarnation, reply, self.clock(home)))
         elif (answer := state.answer(rules.epoch, self.clock(node))) is not None:
-            self.network.append(lambda: rules.answered(node, run, answer, self.clock(home)))
+            self.network.append(lambda: rules.answered(node, incarnation, answer, self.clock(home)))
 
     def _step(self) -> None:
         rng = self.rng

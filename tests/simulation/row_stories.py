@@ -172,7 +172,7 @@ class RowWorld(World):
         match effect:
             case AskStore(new):
                 self.requests += 1
-                request = _Request(self._seen.get(process.run), new)
+                request = _Request(self._seen.get(process.serial), new)
                 self._later(
                     partial(self._do, machine, process, partial(self._fail, machine, process, request)), ROW_TIMEOUT
                 )
@@ -223,7 +223,7 @@ class RowWorld(World):
         self, machine: Machine, process: Process, request: _Request, row: ClusterRowContents | None, *, is_swapped: bool
     ) -> None:
         if request.is_open and machine.process is process:
-            request.is_open, self._seen[process.run] = False, row
+            request.is_open, self._seen[process.serial] = False, row
             row = row if type(process.core) is Agreement else as_released(row)
             self.perform(machine, process, process.core.row_answered(row, self.local(machine), is_swapped=is_swapped))
             self._wake(machine)

@@ -85,8 +85,8 @@ def leased_under_the_view_before() -> None:
     recover(world)
 
 
-def application_of_an_older_run() -> None:
-    """A delayed join request arrives after a newer run of the node has joined."""
+def application_of_an_older_incarnation() -> None:
+    """A delayed join request arrives after a newer incarnation of the node has joined."""
     world = settled(2, 1, has_disk=True)
     late: list[tuple[Apply, MemberClaim]] = []
 
@@ -102,7 +102,7 @@ def application_of_an_older_run() -> None:
     world.kill("2")
     world.start("2")
     until(world, lambda: not world.trouble())
-    # A voter that has not heard of the newer run yet, and then one whose ballots nobody disturbs.
+    # A voter that has not heard of the newer incarnation yet, and then one whose ballots nobody disturbs.
     world.drop = lambda source, target, message: (source, target) == ("2", "3")
     world.add("3", has_disk=True)
     world.start("3")
@@ -170,8 +170,8 @@ def recover_all(world: World, *names: str) -> None:
 SCHEDULES: dict[str, Callable[[], None]] = {
     "3 no promise": excluded_while_leased,
     "4 no seal and no carry-over": leased_under_the_view_before,
-    "12 double join": application_of_an_older_run,
-    "restarted run counted": a_voter_that_came_back,
+    "12 double join": application_of_an_older_incarnation,
+    "restarted incarnation counted": a_voter_that_came_back,
     "proof after the votes": proof_that_came_late,
     "orphan not finished": accepted_and_forgotten,
 }

@@ -32,7 +32,7 @@ STORY = os.environ.get("STORY", "usual")
 FOUND = [
     # SWIM messages to an earlier node at this node's own address ended the membership.
     ("brief", 6),
-    # A call was sent on an unclosed connection to an ended run.
+    # A call was sent on an unclosed connection to an ended incarnation.
     ("brief", 45),
     # A link waited for TCP to try again, long after the network was whole.
     ("minute", 13),

@@ -60,7 +60,7 @@ def test_a_newcomer_that_met_a_dead_copy_still_joins_the_original() -> None:
     network.run(0.01)
     network.kill("0c")
     network.run(1.0)
-    # The newcomer sees the copy as the later run, and so the original's messages as outdated.
+    # The newcomer sees the copy as the later incarnation, and so the original's messages as outdated.
     newcomer.participant.found(address_of("0"), network.now)
     assert network.run(10.0, network.is_whole) < 10.0
     network.run(10.0)

@@ -44,7 +44,7 @@ class Twins(Network):
         """Perform effects. A duplicate that must stop exits without sending anything."""
         for effect in effects:
             if isinstance(effect, Excluded):
-                if effect.member != host.run[0] and host.views:
+                if effect.member != host.identity[0] and host.views:
                     continue  # a peer's refusal does not stop a node that has started
                 self.ended[host.name] = effect.why
                 self.kill(host.name)
@@ -95,7 +95,7 @@ def run_story(seed: int) -> Outcome:
     one = rng.choice(names)
     copies = [f"{name}c" for name in names]
     seeds = [*names, *copies] if rng.random() < 0.6 else [name for name in names if name != one] or names
-    runs = {name: network.hosts[name].participant.me.identity for name in names}
+    incarnations = {name: network.hosts[name].participant.me.identity for name in names}
     match kind:
         case "later":
             network.copy(one, f"{one}c", seeds, has_key=has_key)
@@ -136,7 +136,9 @@ def run_story(seed: int) -> Outcome:
     assert ids == names, f"{outcome.faults}: {ids} are left of {names}"
     if kind == "later":
         for name in names:
-            assert network.hosts[name].participant.me.identity == runs[name], f"{outcome.faults}: {name} was disturbed"
+            assert network.hosts[name].participant.me.identity == incarnations[name], (
+                f"{outcome.faults}: {name} was disturbed"
+            )
     return outcome
 
 

@@ -69,11 +69,11 @@ class Write:
 
 @dataclass(slots=True)
 class Process:
-    """One run of a node: the state that a crash loses."""
+    """One process of a node: the state that a crash loses."""
 
     core: Agreement
     handoff: Handoff
-    run: int
+    serial: int
     who: Identity
     view: View | None = None
     lease_until: float = float("-inf")
@@ -149,7 +149,7 @@ class World:
         self._trusts_refusal = trusts_refusal
         self._queue: list[tuple[float, int, Callable[[], None]]] = []
         self._order = itertools.count()
-        self._runs = itertools.count(1)
+        self._serials = itertools.count(1)
         self._trace = hashlib.blake2b(digest_size=16)
 
     # Machines and processes
@@ -180,7 +180,7 @@ class World:
     def start(self, name: str, founding: Founding | None = None) -> Process:
         machine = self.machines[name]
         assert machine.process is None
-        run = next(self._runs)
+        serial = next(self._serials)
         self.note("start", name)
         wall = WALL_MS + int(self.now * 1000)
         record = machine.disk
@@ -188,7 +188,7 @@ class World:
         if machine.has_disk:
             record = replace(record, incarnation=incarnation) if record is not None else Record(incarnation)
             machine.disk = record
-        node_id = name if machine.has_disk else f"{name}.{run}"
+        node_id = name if machine.has_disk else f"{name}.{serial}"
         me = Member(
             node_id, machine.address, {}, incarnation, has_record=machine.has_disk, features=self.features_of(name)
         )
@@ -202,7 +202,7 @@ class World:
             trusts_refusal=self._trusts_refusal,
         )
         handoff = Handoff(shares_of, self.profile, random.Random(self.rng.random()))
-        process = machine.process = Process(core, handoff, run, me.identity, written=record)
+        process = machine.process = Process(core, handoff, serial, me.identity, written=record)
         self._sense(machine, process)
         self._later(partial(self._act, machine, process), TURN_INTERVAL)
         self._wake(machine)
@@ -221,7 +221,7 @@ class World:
         self._stop(machine)
         for other in self.machines.values():
             held = other.process.connections.get(name) if other.process is not None else None
-            if held is not None and held[1] == process.run and not machine.is_silent:
+            if held is not None and held[1] == process.serial and not machine.is_silent:
                 self._later(partial(self._lose_connection, other, other.process, name), self._latency())
 
     def silence(self, name: str) -> None:
@@ -458,7 +458,7 @@ class World:
             process.inbox.append(partial(self._end_turn, machine, process, partition))
             return
         turn = process.turns.pop(partition, None)
-        if turn is None or (machine.process is not process and process.run not in self.zombies):
+        if turn is None or (machine.process is not process and process.serial not in self.zombies):
             return
         if self._may_release(machine, process):
             generation, opened_in = turn
@@ -597,7 +597,7 @@ class World:
     def _sense_one(self, machine: Machine, process: Process, other: Machine) -> None:
         held = process.connections.get(other.name)
         there = other.process
-        if held is not None and (there is None or there.run != held[1]):
+        if held is not None and (there is None or there.serial != held[1]):
             self._lose_connection(machine, process, other.name)
             held = None
         if there is None or there.is_paused:
@@ -606,7 +606,7 @@ class World:
         if held is None or held[0] != who:
             if held is not None:
                 process.core.death_proofs.ended(held[0], self.local(machine), by_peer=False)
-            process.connections[other.name] = who, there.run
+            process.connections[other.name] = who, there.serial
             process.core.death_proofs.connected(who, other.address)
         keepalive_limit = self.rng.uniform(*self.keepalive_limit)
         ignored_until = self.now + self.rng.uniform(0.2, 2.0) if self.rng.random() < self.mistakes else 0.0

@@ -309,7 +309,7 @@ class LiveTopic(Topic[T]):
         self._topics: Topics | None = None
 
     def connect(self) -> Topics:
-        """Return the service of the node's current run."""
+        """Return the service of the node's current instance."""
         self._shared.require_member(f"topic {self.name!r}")
         self._topics = self._shared.service(Topics)
         self._topics.kept.check_plain(self.name)

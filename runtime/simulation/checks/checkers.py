@@ -44,7 +44,7 @@ class OneViewPerNumber(Checker):
         super().__init__()
         self.views: dict[tuple[str, int], tuple[str, tuple[tuple[str, int], ...]]] = {}
         self._latest: dict[tuple[str, int], tuple[str, int, Identity | None]] = {}
-        self._runs: dict[Identity, tuple[str, int]] = {}
+        self._process_of: dict[Identity, tuple[str, int]] = {}
 
     def viewed(self, now: float, machine: str, run: int, view: View, node_id: str) -> None:
         """Compare a view with the other nodes' views and with this node's previous view."""
@@ -55,8 +55,8 @@ class OneViewPerNumber(Checker):
             self.objections.append(f"{now:.6f}: view {number} is {known} on {first} and {members} on {machine}")
         member = view.member(node_id)
         me = member.identity if member is not None else None
-        if me is not None and self._runs.setdefault(me, (machine, run)) != (machine, run):
-            self.objections.append(f"{now:.6f}: {machine} is {me}, as {self._runs[me]} was before")
+        if me is not None and self._process_of.setdefault(me, (machine, run)) != (machine, run):
+            self.objections.append(f"{now:.6f}: {machine} is {me}, as {self._process_of[me]} was before")
         generation, before, was = self._latest.get((machine, run), (view.lineage, -1, None))
         if generation == view.lineage and (
             view.number <= before or (was == me and before >= 0 and view.number > before + 1)

@@ -24,7 +24,7 @@ def test_the_gate_is_open_while_the_lease_runs() -> None:
     assert gate.grant(boot_time() + 60)
 
 
-def test_a_new_runs_lease_waits_until_the_loop_acknowledges_the_fence() -> None:
+def test_a_new_incarnations_lease_waits_until_the_loop_acknowledges_the_fence() -> None:
     gate = Gate()
     gate.grant(boot_time() + 60)
     gate.shut()

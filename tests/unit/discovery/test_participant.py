@@ -156,7 +156,7 @@ def test_a_record_must_show_the_key_that_was_proved() -> None:
         assert bench.core.objection(MembershipPacket(claim(C), message), KEYS["d"], NOW) is not None
 
 
-def test_another_key_is_taken_for_a_later_run_only_when_the_one_before_is_not_there() -> None:
+def test_another_key_is_taken_for_a_later_incarnation_only_when_the_one_before_is_not_there() -> None:
     bench = member(B)
     later = MembershipPacket(replace(claim(B), incarnation=9), Gossip())
     bench.core.connected(B.identity, "b:1", NOW)
@@ -282,7 +282,7 @@ def test_every_member_is_watched_by_every_voter() -> None:
     assert member(*many).core.watched == []  # the first seven vote, and this node is the last
 
 
-# Closed connections and ended runs
+# Closed connections and ended incarnations
 
 
 def test_a_closed_connection_and_a_refused_dial_prove_a_death() -> None:
@@ -300,7 +300,7 @@ def test_a_closed_connection_and_a_refused_dial_prove_a_death() -> None:
     assert bench.core.stats()["proven_dead"] == 1
 
 
-def test_another_run_at_the_address_starts_a_proof_and_alive_cancels_it() -> None:
+def test_another_incarnation_at_the_address_starts_a_proof_and_alive_cancels_it() -> None:
     bench = member(B, C)
     bench.core.connected(B.identity, "b:1", NOW)
     bench.core.ended(B.identity, NOW, by_peer=True)
@@ -310,7 +310,7 @@ def test_another_run_at_the_address_starts_a_proof_and_alive_cancels_it() -> Non
     assert bench.core.stats()["proven_dead"] == 0
 
 
-def test_a_later_run_of_this_node_ends_the_current_run() -> None:
+def test_a_later_incarnation_of_this_node_ends_the_current_incarnation() -> None:
     bench = member(B)
     later = replace(claim(ME), incarnation=50)
     effects = bench.hear(B, Gossip(), later)
@@ -388,7 +388,7 @@ TWIN = replace(ME, address="twin:1", incarnation=9)
 
 
 @pytest.mark.parametrize("status", [Status.ALIVE, Status.DEAD])
-def test_a_reported_run_of_this_node_at_another_address_is_probed(status: Status) -> None:
+def test_a_reported_incarnation_of_this_node_at_another_address_is_probed(status: Status) -> None:
     bench = member(B)
     bench.hear(B, Exchange(False), claim(TWIN, status))
     assert Send(TWIN.address, Exchange(True)) in bench.run(0.01)

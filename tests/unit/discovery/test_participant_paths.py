@@ -181,7 +181,7 @@ def test_beside_an_earlier_release_an_unchecked_applicant_is_admitted() -> None:
     assert words(bench.run(0.5), Prepare)
 
 
-def test_a_delayed_unchecked_application_changes_no_record_and_readmits_no_run() -> None:
+def test_a_delayed_unchecked_application_changes_no_record_and_readmits_no_incarnation() -> None:
     bench, delayed = member(B, C), Apply(X, 4, with_paths(C, Paths.UNCHECKED), CHARTER)
     assert words(bench.hear(C, delayed), Decided)
     assert words(bench.run(0.5), Prepare) == []
@@ -205,7 +205,7 @@ def test_a_voter_without_a_lease_heeds_no_report() -> None:
     assert words(serve(member(B, C), 4.0, Unreached(X, (C.identity,)), has_lease=False), Prepare) == []
 
 
-def test_reports_about_other_runs_or_beside_an_earlier_release_remove_nobody() -> None:
+def test_reports_about_other_incarnations_or_beside_an_earlier_release_remove_nobody() -> None:
     assert words(serve(member(B, C), 4.0, Unreached(X, (("c", 1), D.identity))), Prepare) == []
     assert words(serve(member(B, scripted.C), 4.0, Unreached(X, (ME.identity,))), Prepare) == []
 

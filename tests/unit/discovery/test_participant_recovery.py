@@ -39,7 +39,7 @@ def test_a_node_without_a_view_records_only_its_incarnation() -> None:
     assert bench.core.record == Record(ME.incarnation)
 
 
-def test_a_view_with_this_run_at_another_address_is_not_entered() -> None:
+def test_a_view_with_this_incarnation_at_another_address_is_not_entered() -> None:
     bench = joining(ME)
     effects = bench.hear(B, Decided(X, (view(5, replace(ME, address="a:1"), B),)))
     assert of(InstallView, effects) == []
@@ -78,7 +78,7 @@ def test_a_caller_watches_the_voters() -> None:
 MOVER, PEER = (replace(one, features={FORMER: ""}) for one in (ME, B))
 
 
-def test_a_single_node_changes_its_address_within_its_run() -> None:
+def test_a_single_node_changes_its_address_within_its_incarnation() -> None:
     bench = Bench(MOVER, is_alone=True)
     bench.run(0)
     effects = [*bench.core.move("new:1", bench.now), *bench.run(1.0)]
@@ -88,7 +88,7 @@ def test_a_single_node_changes_its_address_within_its_run() -> None:
     ]
 
 
-def test_a_member_changes_its_address_as_a_new_run_that_proves_the_end_of_the_old_one() -> None:
+def test_a_member_changes_its_address_as_a_new_incarnation_that_proves_the_end_of_the_old_one() -> None:
     bench = joining(MOVER)
     bench.hear(B, Decided(X, (view(5, MOVER, PEER),)))
     for address in ("new:1", "newer:1"):

@@ -93,15 +93,15 @@ class Host:
     """A simulated node: its state machine, and the events that it has reported.
 
     Attributes:
-        run: The node's current identity, according to its effects.
-        dialled: The run and process at the other end of each outgoing connection, by host name.
+        identity: The node's current identity, according to its effects.
+        dialled: The incarnation and process at the other end of each outgoing connection, by host name.
         lease_until: When the lease ends.
         writes: Pending records, with the messages that wait for them.
     """
 
     name: str
     participant: Participant
-    run: Identity
+    identity: Identity
     disk: Disk
     has_disk: bool
     seal: Seal
@@ -132,14 +132,14 @@ class Host:
 class Network:
     """Hosts, and the messages between them, driven from one seed.
 
-    Datagrams are sealed as they really are: whoever is not the run of the node that one is for loses it,
+    Datagrams are sealed as they really are: whoever is not the incarnation of the node that one is for loses it,
     and a duplicate is refused. What comes by TCP shows the sender's key. Of connections only the ends are
     modelled: each host has one to everybody who has answered it, and is told when a process at one is gone.
 
     Checks as it goes:
 
     * what is sent can be decoded to the same, and datagrams keep their budget;
-    * equal `(generation, number)` means equal members, and a run installs the views of a generation one by one;
+    * equal `(generation, number)` means equal members, and an incarnation installs a generation's views one by one;
     * no two hosts of one generation hold one partition, each under a lease, at the same time.
     """
 
@@ -268,11 +268,11 @@ class Network:
         """Whether all hosts that are up follow one view of exactly themselves."""
         views = [host.participant.view for host in self.up()]
         first = views[0]
-        runs = sorted(host.participant.me.identity for host in self.up())
+        incarnations = sorted(host.participant.me.identity for host in self.up())
         return (
             first is not None
             and all(view == first for view in views)
-            and sorted(member.identity for member in first.members) == runs
+            and sorted(member.identity for member in first.members) == incarnations
         )
 
     def is_whole(self) -> bool:
@@ -318,8 +318,8 @@ class Network:
                 case SelfFence(why, me):
                     assert host.lease_until == float("-inf")
                     assert host.share.open == host.share.opening == host.share.draining == 0
-                    assert me.incarnation > host.run[1]
-                    host.run = me.identity
+                    assert me.incarnation > host.identity[1]
+                    host.identity = me.identity
                     host.fences.append(why)
                     for partition in host.turns:
                         host.share.leave(partition)
@@ -349,11 +349,11 @@ class Network:
         return data
 
     def _check_view(self, host: Host, view: View) -> None:
-        before = self._installed.get(host.run)
+        before = self._installed.get(host.identity)
         if before is not None and before.lineage == view.lineage:
             assert view.number == before.number + 1
-        self._installed[host.run] = view
-        assert host.run in {member.identity for member in view.members}
+        self._installed[host.identity] = view
+        assert host.identity in {member.identity for member in view.members}
         assert view.members == tuple(sorted(view.members, key=lambda member: member.seniority))
         known = self._members_of.setdefault((view.lineage, view.number), view.members)
         assert known == view.members
@@ -377,11 +377,11 @@ class Network:
             host.turns.remove(partition)
             self._later(partial(self._end_turn, host, partition, host.participant.me), self.rng.uniform(0.0, 0.5))
         if host.is_leaving and not host.has_departed and not host.turns and not host.share.draining:
-            member = host.views[-1].member(host.run[0])
+            member = host.views[-1].member(host.identity[0])
             if member is None or member.leaving:
                 self._later(partial(self._release, host))
 
-    def _end_turn(self, host: Host, partition: int, run: Member) -> None:
+    def _end_turn(self, host: Host, partition: int, member: Member) -> None:
         def end() -> None:
             if host.share.leave(partition):
                 self.perform(host, host.participant.emptied(self.now))

@@ -232,7 +232,7 @@ def test_a_newcomer_takes_over_the_lease_of_the_generation() -> None:
     assert LeaseUntil(bench.now + 4.0) in bench.hear(B, Renewed(X, 4, renew.round))
 
 
-def test_a_run_that_was_admitted_and_removed_takes_a_new_incarnation() -> None:
+def test_an_incarnation_that_was_admitted_and_removed_takes_a_new_incarnation() -> None:
     bench = Bench()
     bench.hear(B, Meet(X, 4, 1, True, True, ("b:1",)))
     assert bench.hear(B, Spent(X, ("m", 0))) == []
@@ -361,7 +361,7 @@ def test_applicants_are_answered_until_they_are_in() -> None:
     assert bench.said(older, Apply(X, 0, older, CHARTER)) == []
 
 
-def test_a_newer_run_is_proof_that_the_older_one_is_over() -> None:
+def test_a_newer_incarnation_is_proof_that_the_older_one_is_over() -> None:
     for sent in (Apply(X, 0, replace(B, incarnation=9), CHARTER), Seeking(replace(B, incarnation=9), "", True)):
         bench = member(B, C)
         bench.hear(replace(B, incarnation=9), sent)
@@ -544,7 +544,7 @@ def test_a_restarted_voter_goes_back_to_its_generation() -> None:
     assert of(InstallView, effects) == [InstallView(view(9, B, C, again))]
 
 
-def test_a_restarted_voter_that_was_replaced_applies_as_a_new_run() -> None:
+def test_a_restarted_voter_that_was_replaced_applies_as_a_new_incarnation() -> None:
     again = replace(ME, has_record=True, incarnation=9)
     bench = Bench(again, Record(1, view(5, ME, B, C)))
     effects = bench.hear(B, Decided(X, (view(6, B, C),)))
@@ -668,7 +668,7 @@ def test_messages_of_another_generation_are_answered_with_meet() -> None:
     assert seeking.said(D, Renewed("other", 4, 1)) == []
 
 
-def test_a_message_of_an_older_run_is_ignored() -> None:
+def test_a_message_of_an_older_incarnation_is_ignored() -> None:
     bench = member(B, C)
     bench.hear(replace(B, incarnation=9), Renew(X, 5, 1))
     assert bench.said(B, Renew(X, 5, 1)) == []

@@ -45,11 +45,11 @@ def test_checks_slow_down_after_a_few_attempts() -> None:
     assert [round(seconds, 3) for seconds in at] == [0.0, 0.2, 0.4, 1.4, 2.4]
 
 
-def test_another_run_at_the_address_is_as_good_as_a_refusal() -> None:
+def test_another_incarnation_at_the_address_is_as_good_as_a_refusal() -> None:
     assert ended().answered(AT, AGAIN, NOW) == [X]
 
 
-def test_an_answer_by_the_same_run_prevents_a_proof() -> None:
+def test_an_answer_by_the_same_incarnation_prevents_a_proof() -> None:
     death_proofs = ended()
     assert death_proofs.answered(AT, X, NOW) == []
     assert death_proofs.refused(AT, NOW) == []
@@ -95,7 +95,7 @@ def test_a_new_connection_cancels_the_proof() -> None:
     assert death_proofs.refused(AT, NOW) == []
 
 
-def test_a_newer_run_or_a_proposers_proof_counts_without_trusting_refusals() -> None:
+def test_a_newer_incarnation_or_a_proposers_proof_counts_without_trusting_refusals() -> None:
     death_proofs = DeathProofs(LOCAL, trusts_refusal=False)
     death_proofs.connected(X, AT)
     death_proofs.prove(X, NOW)
@@ -113,7 +113,7 @@ def test_proof_is_withdrawn_and_gathered_again() -> None:
     assert death_proofs.proven == {}
     assert death_proofs.tick(NOW + 1 + LOCAL.lease) == [Check(AT)]
     assert death_proofs.refused(AT, NOW + 3) == [X]
-    # No proof starts for a run whose connection never closed.
+    # No proof starts for an incarnation whose connection never closed.
     death_proofs.prove(("y", 1), NOW)
     death_proofs.withdraw(("y", 1), NOW)
     assert death_proofs.proven == {}

@@ -73,7 +73,7 @@ def test_a_duplicate_is_probed_as_long_as_it_answers() -> None:
     assert one.next_deadline() == float("inf")
 
 
-def test_a_gossiped_run_is_probed_before_it_counts_as_ended() -> None:
+def test_a_gossiped_incarnation_is_probed_before_it_counts_as_ended() -> None:
     one = DuplicateId(LOCAL)
     assert one.pop_unanswered(NOW) is None
     one.on_report(LATER, NOW)
@@ -105,7 +105,7 @@ def test_a_third_node_points_a_duplicate_to_the_member_and_warns_when_certain() 
     conflicts.resolve(held.identity)
     conflicts.resolve(LATER.identity)
     assert not conflicts.is_refused(LATER.identity, NOW + WAIT_LIMIT)
-    # A claim by an older run needs no reconnection to the member, which is the later run.
+    # A claim by an older incarnation needs no reconnection to the member, which is the later incarnation.
     assert conflicts.refuse(OLDER, held, NOW) == [Send("m:4", Exchange(False), (ME,))]
 
 

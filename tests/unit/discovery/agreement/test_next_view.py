@@ -96,7 +96,7 @@ def test_a_members_conflicting_store_is_left_out_of_the_view() -> None:
     assert made.desired({mine.identity}, NOW) == (A, late)  # no other member has a store any more
 
 
-def test_no_run_is_admitted_twice_nor_an_older_one() -> None:
+def test_no_incarnation_is_admitted_twice_nor_an_older_one() -> None:
     log = ViewLog([View("x", 3, (A, B, D))])
     made = NextViewPlanner(A, LOCAL, log, NOW)
     assert made.apply(replace(D, labels={"x": "1"}), NOW)
@@ -118,7 +118,7 @@ def test_a_record_changes_and_a_leave_is_not_taken_back() -> None:
     assert not made.apply(replace(B, key=b"other"), NOW)
 
 
-def test_a_newer_run_takes_the_place_of_the_older_one_if_the_key_is_the_same() -> None:
+def test_a_newer_incarnation_takes_the_place_of_the_older_one_if_the_key_is_the_same() -> None:
     newer = replace(B, incarnation=7)
     made = planner()
     made.apply(newer, NOW)
@@ -170,7 +170,7 @@ def test_a_gossiped_address_is_used_until_the_node_sends_a_message() -> None:
     assert made.address_of(B) == "b:2"
     assert made.heard(claim(replace(moved, address="b:3", incarnation=8)), NOW)
     assert made.address_of(B) == "b:3"
-    # An earlier run's address does not apply to the run in the view.
+    # An earlier incarnation's address does not apply to the incarnation in the view.
     assert made.address_of(replace(B, incarnation=9, address="b:4")) == "b:4"
 
 

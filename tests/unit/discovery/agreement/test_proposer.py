@@ -91,11 +91,11 @@ def test_a_quorum_of_promises_starts_the_vote_and_a_quorum_of_votes_decides() ->
     bench = Bench().begun()
     assert bench.promised(A) == []
     asked = bench.promised(B)
-    desired_runs = View("x", 4, (A, B))
-    assert asked == [Accept("x", 4, FIRST, desired_runs, ())] * 3
+    desired_incarnations = View("x", 4, (A, B))
+    assert asked == [Accept("x", 4, FIRST, desired_incarnations, ())] * 3
     assert bench.promised(C) == []
     assert bench.accepted(A) is None
-    assert bench.accepted(C) == desired_runs
+    assert bench.accepted(C) == desired_incarnations
 
 
 def test_the_vote_of_the_highest_ballot_is_taken_over() -> None:

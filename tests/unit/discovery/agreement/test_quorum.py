@@ -26,11 +26,11 @@ def test_voters_are_the_first_seven_that_stay() -> None:
 def test_a_majority_by_node_id_is_a_quorum() -> None:
     assert not is_full(view(4), [("0", 0), ("1", 1)])
     assert is_full(view(4), [("0", 0), ("1", 1), ("3", 99)])
-    # The same voter twice, a stranger, and a run older than the view's count for nothing.
+    # The same voter twice, a stranger, and an incarnation older than the view's count for nothing.
     assert not is_full(view(3), [("2", 2), ("2", 5), ("9", 9), ("1", 0)])
 
 
-def test_half_is_a_quorum_only_with_death_proofs_and_the_same_runs() -> None:
+def test_half_is_a_quorum_only_with_death_proofs_and_the_same_incarnations() -> None:
     four, dead = view(4), [("3", 3)]
     assert is_small(four, [("0", 0), ("1", 1)], dead)
     assert is_quorum(four, [("0", 0), ("1", 1)], dead)

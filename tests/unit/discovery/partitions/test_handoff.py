@@ -154,7 +154,7 @@ def test_a_drained_report_is_repeated_until_acknowledged() -> None:
     assert NOW + 0.75 * LOCAL.retry <= due <= NOW + 1.5 * LOCAL.retry
     assert core.tick(NOW) == []
     assert core.receive(DrainedSeen(ME.identity, 1), B.identity) == []
-    # This acknowledgement was for an earlier run at the same address.
+    # This acknowledgement was for an earlier incarnation at the same address.
     core.receive(DrainedSeen(("m", 0), 5), C.identity)
     assert core.tick(due) == [Tell(C, Drained("x", 2, 1, 0))]
     core.receive(DrainedSeen(ME.identity, 1), C.identity)
@@ -187,7 +187,7 @@ def test_a_newcomer_keeps_a_report_that_precedes_its_first_view() -> None:
     assert opened(core.install(view(2, ME, C), ME.identity, NOW)) == []
 
 
-def test_a_new_run_and_a_new_generation_begin_with_nothing() -> None:
+def test_a_new_incarnation_and_a_new_generation_begin_with_nothing() -> None:
     again = Member("m", "m:1", {}, 9)
     core = settled()
     core.install(view(2, again, B), again.identity, NOW)

@@ -59,7 +59,7 @@ def test_a_member_alone_waits_for_nobody() -> None:
     assert core.release(KEY) == [KEY]
 
 
-def test_a_new_run_must_learn_the_pins_and_a_departed_one_is_not_awaited() -> None:
+def test_a_new_incarnation_must_learn_the_pins_and_a_departed_one_is_not_awaited() -> None:
     cores = members(A, B)
     cores[A].pin(KEY)
     update = cores[A].update_for(B)

@@ -180,7 +180,7 @@ def test_the_environment_names_a_store(tmp_path: Path) -> None:
     assert store_option(given, "x", False, {"RINGCAST_STORE": "memory:"}) is given
 
 
-def test_beyond_the_loopback_there_is_no_default() -> None:
+def test_a_node_on_a_network_has_no_default_store() -> None:
     make = store_option(None, "x", False, {})
     assert callable(make)
     with pytest.raises(ConfigError, match=r"no default.*Several machines can share postgresql://"):

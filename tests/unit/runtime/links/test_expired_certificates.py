@@ -37,7 +37,7 @@ async def test_a_node_whose_certificate_has_ended_stands_back_until_it_is_renewe
             await eventually(lambda: [one.leaving for one in member.members] == [False, False], 10)
             assert guest._membership.me.incarnation > incarnation
             async with asyncio.timeout(5):
-                while True:  # others end the connections of its earlier run, and what is asked on them
+                while True:  # others end the connections of its earlier incarnation, and what is asked on them
                     with contextlib.suppress(Unreachable):
                         assert {await guest.ref(Report, key).say() for key in range(20)} == {"said"}
                         break

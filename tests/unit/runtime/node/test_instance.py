@@ -1,4 +1,4 @@
-"""A node's runs: each is made anew, and its services hear of its life in one order."""
+"""A node's instances: each is made anew, and its services hear of its life in one order."""
 
 from __future__ import annotations
 

@@ -342,7 +342,7 @@ def test_a_non_leader_says_so_and_early_requests_wait() -> None:
     assert all(token in world.answers for token in tokens)
 
 
-def test_a_run_that_is_over_answers_nobody_and_forgets() -> None:
+def test_an_incarnation_that_is_over_answers_nobody_and_forgets() -> None:
     world = World(FIVE)
     world.homeless.add(A.id)
     world.claim(A)

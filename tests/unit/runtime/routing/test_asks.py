@@ -159,7 +159,7 @@ async def test_replies_are_isolated(place: Place) -> None:
     assert await keeper.kept() == [1]
 
 
-async def test_isolation_can_be_given_up() -> None:
+async def test_copy_local_false_passes_arguments_by_reference() -> None:
     async with a_place(LOCAL, copy_local=False) as place:
         keeper = place.node.ref(Keeper, "k")
         mine = [1]
