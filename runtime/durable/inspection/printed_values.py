@@ -8,9 +8,7 @@ converted to the type of some *examples*: the parts that the index's entries hav
 from __future__ import annotations
 
 import contextlib
-import functools
 import json
-import operator
 import re
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -174,9 +172,12 @@ def _convert_to_enum(part: object, example: Enum) -> list[object]:
     """Read a member's name, or the names of flags as in ``READ|WRITE``, or else a member's value."""
     members: Any = type(example).__members__
     names = str(part).split("|")
-    if all(name in members for name in names):
-        return [functools.reduce(operator.or_, [members[name] for name in names])]
-    return _candidates(part, [example.value])
+    if not all(name in members for name in names):
+        return _candidates(part, [example.value])
+    combined = members[names[0]]
+    for name in names[1:]:
+        combined |= members[name]
+    return [combined]
 
 
 def _convert_tuple(elements: _Parts, example: _Parts) -> _Parts:
