@@ -117,7 +117,7 @@ def describe_risks(info: Mapping[str, str]) -> str:
         messages.append(f"this Redis server may lose acknowledged state: set {', '.join(found)}, or use postgresql://")
     if hidden:
         messages.append(
-            f"this Redis server does not report all of its settings: make sure that it has {', '.join(hidden)}"
+            f"this Redis server does not tell all of its settings: make sure that it has {', '.join(hidden)}"
         )
     if info.get("connected_slaves", "0") != "0":
         messages.append(
