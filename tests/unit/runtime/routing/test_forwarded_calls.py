@@ -15,7 +15,7 @@ import pytest
 from ringcast import MAYBE_EXECUTED, Actor, Client, Node, Unreachable, handler, tell, using
 from ringcast.http import gateway
 from ringcast.runtime.links import outbound
-from ringcast.testing import Cluster, ClusterClient, ClusterNode, cluster, simulated
+from ringcast.testing import Cluster, ClusterClient, ClusterNode, Quality, cluster, simulated
 
 TELLS = 3
 AS_TELL = {"Prefer": "respond-async"}
@@ -41,6 +41,10 @@ class Mill(Actor, expose=True):
     async def flour(self, seconds: float) -> AsyncIterator[float]:
         await asyncio.sleep(seconds)
         yield seconds
+
+    async def sacks(self, count: int) -> AsyncIterator[int]:
+        for number in range(count):
+            yield number
 
 
 async def tell_over_http(method: str, node: Node, **arguments: object) -> None:
@@ -189,6 +193,74 @@ async def test_a_stream_without_a_limit_ends_if_its_reader_had_gone_before_it_be
         assert await reading is MAYBE_EXECUTED
         await asyncio.sleep(10)
         assert owner.stats()["streams_open"] == 0
+
+
+@simulated
+async def test_a_stream_without_a_limit_ends_if_it_is_forwarded_to_the_node_of_its_gone_reader() -> None:
+    async with cluster(2) as c:
+        owner = c.owner(c.ref(Mill, "wheat"))
+        [other] = (node for node in c.nodes if node is not owner)
+        await tell(c.ref(Mill, "wheat").grind, 3.0)
+        reading = asyncio.ensure_future(other.run(partial(follow, how="stream")))
+        await asyncio.sleep(0.5)
+        await c.reset(0, 1)
+        assert await reading is MAYBE_EXECUTED
+
+        await c.leave(owner)
+        await c.until(lambda: other.stats()["streams_open"] == 1, 5, "the forwarded stream begins")
+        await c.until(lambda: other.stats()["streams_open"] == 0, 10, "the stream is stopped")
+
+
+@simulated
+async def test_a_stream_continues_if_its_items_arrive_before_the_news_of_its_move() -> None:
+    count = 200  # more than a producer may send before its reader asks for more
+
+    async def read(node: Node) -> list[int]:
+        return [number async for number in node.ref(Mill, "wheat").sacks(count)]
+
+    async with cluster(1, hosts=[]) as c:
+        for _ in range(2):
+            await c.add(hosts=[__name__])
+        await c.settled()
+        old = c.owner(c.ref(Mill, "wheat"))
+        await tell(c.ref(Mill, "wheat").grind, 1.0)
+        reading = asyncio.ensure_future(c.node(0).run(read))
+        await asyncio.sleep(0.1)
+
+        await c.degrade(old, 0, Quality(delay=0.2))
+        await c.leave(old)
+        assert await reading == list(range(count))
+
+
+@simulated
+async def test_a_forwarded_call_fails_if_its_node_is_removed_before_it_connects_to_the_new_owner() -> None:
+    async with cluster(1, hosts=[]) as c:
+        hosts = [await c.add(hosts=[__name__]) for _ in range(3)]
+        await c.settled()
+        # The timeout is too short for the members to be searched for the call.
+        mill = using(c.ref(Mill, "wheat"), timeout=50)
+        old = c.owner(mill)
+        others = [node for node in hosts if node is not old]
+        await tell(mill.grind, 1.0)
+        call = asyncio.ensure_future(mill.grind(0))
+        await asyncio.sleep(0.1)
+        leaving = asyncio.ensure_future(c.leave(old))
+        await asyncio.sleep(0.4)
+
+        # The caller hears of the move, but has no connection to the new owner whose end would fail the call.
+        for node in others:
+            await c.reset(0, node)
+            await c.cut(0, node)
+        await leaving
+        await c.pause(0)
+        await c.until(lambda: len(others[0].members) == len(others), 30, "the caller's node is removed")
+        assert not call.done()
+
+        await c.heal()
+        await c.resume(0)
+        with pytest.raises(Unreachable, match="was removed from the cluster") as raised:
+            await asyncio.wait_for(call, 10)
+        assert raised.value.certainty is MAYBE_EXECUTED
 
 
 @simulated(tls=True)
