@@ -57,6 +57,24 @@ async def test_a_cancellation_that_comes_just_after_the_last_turn_spares_the_dea
     assert {stops for node, stops in after if node != first_node} == {1}
 
 
+@simulated
+async def test_an_actor_moves_if_it_is_cancelled_between_a_reader_and_the_next_turn() -> None:
+    async def ask_behind_readers(node: Node) -> list[tuple[str, int]]:
+        diaries = [using(node.ref(Diary, key), timeout=60) for key in KEYS]
+        # Some readers end just as the move becomes overdue, and their mailboxes have not continued yet.
+        reading = asyncio.gather(*(diaries[key].read(key % ITERATIONS) for key in KEYS), return_exceptions=True)
+        asking = asyncio.gather(*(diary.stops() for diary in diaries))
+        while not reading.done():
+            time.sleep(ITERATION)  # noqa: ASYNC251
+            await asyncio.sleep(0)
+        return await asking
+
+    async with cluster(1) as c:
+        await asyncio.gather(*(c.ref(Diary, key).stops() for key in KEYS))
+        answers, new = await asyncio.gather(c.node(0).run(ask_behind_readers), c.add())
+        assert {stops for node, stops in answers if node == new.id} == {1}
+
+
 class Watcher(Diary, name="overdue.Watcher"):
     @handler(background=True)
     async def watch(self, cleanup: float) -> None:

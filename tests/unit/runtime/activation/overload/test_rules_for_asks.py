@@ -36,6 +36,8 @@ class Load:
         route: The seconds for which its caller computes first.
         other_work: The seconds for which another task computes in each iteration, while calls arrive.
         bunch: How many calls arrive together.
+        follows_a_lull: Whether a short burst and two idle seconds come first. The node then times its turns, but its
+            unused time hides the excess of work for a while.
     """
 
     times: float
@@ -47,6 +49,7 @@ class Load:
     route: float = 0
     other_work: float = 0
     bunch: int = 1
+    follows_a_lull: bool = False
 
     def play(self) -> Outcomes:
         outcomes = Outcomes()
@@ -59,6 +62,9 @@ class Load:
         return outcomes
 
     async def offer(self, node: Node, outcomes: Outcomes) -> None:
+        if self.follows_a_lull:
+            await Load(1, seconds=0.4, wait=0.02, bunch=20).offer(node, Outcomes())
+            await asyncio.sleep(2)
         rng = random.Random(1)
         began = time.monotonic()
         async with asyncio.TaskGroup() as calls:
@@ -106,6 +112,16 @@ def test_a_few_actors_with_long_mailboxes_are_a_long_queue() -> None:
 
 def test_calls_that_expire_in_mailboxes_start_the_pacing() -> None:
     assert len(Load(5, wait=0.02, keys=20).play().answered) > 180
+
+
+def test_a_call_that_expires_in_the_queue_starts_the_pacing_even_if_it_was_alone_in_its_mailbox() -> None:
+    outcomes = Load(1.5, seconds=3, timeout=0.5, keys=60, wait=0.001, bunch=10, follows_a_lull=True).play()
+    assert len(outcomes.answered) > 70
+
+
+def test_calls_that_expire_while_turns_hold_up_the_probe_start_the_pacing() -> None:
+    outcomes = Load(4, seconds=3, keys=60, wait=0.001, bunch=30, follows_a_lull=True).play()
+    assert len(outcomes.answered) > 70
 
 
 def test_a_call_does_not_start_without_the_time_for_its_awaits() -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from benchmarks.overload.goodput import Desk, compute
-from ringcast import CallError, Node, NodeConfig, tell, using
+from ringcast import CallError, MailboxFull, Node, NodeConfig, tell, using
 from ringcast.testing import cluster, simulated
 
 TURN = 0.01
@@ -78,6 +80,35 @@ async def test_held_calls_are_not_rejected_while_all_meet_their_deadlines() -> N
         burst = asyncio.gather(*(desk.serve(0.05, 0) for _ in range(180)))
         await asyncio.sleep(5)
         await asyncio.gather(burst, desk.serve(0, 0))
+
+    async with cluster(1, config=NodeConfig(link_in_flight_bytes=65_536)) as c:
+        caller = await c.add(hosts=[])
+        await c.settled()
+        await caller.run(make_calls)
+
+
+@simulated
+async def test_a_call_that_has_grown_old_at_its_caller_gives_way_once_another_has_expired_there() -> None:
+    async def make_calls(node: Node) -> None:
+        desk = using(node.ref(Desk, "slow"), timeout=600)
+        await desk.serve(0, 0)
+        # Another actor keeps the link under backpressure throughout.
+        blocked = using(node.ref(Desk, "blocked"), timeout=600)
+        await tell(blocked.serve, 15, 0)
+        await asyncio.gather(*(tell(blocked.serve, 0, 0) for _ in range(100)))
+        await asyncio.sleep(0.5)
+
+        # These use up the few messages that the actor may still get, so further calls are held for 8 s.
+        ahead = asyncio.gather(desk.serve(8, 0), *(desk.serve(0, 0) for _ in range(20)))
+        await asyncio.sleep(0.1)
+        old_call = asyncio.ensure_future(using(desk, timeout=10).serve(0, 0))
+        with pytest.raises(MailboxFull, match="within its time limit"):
+            await using(desk, timeout=6).serve(0, 0)
+
+        await desk.serve(0, 0)
+        with pytest.raises(MailboxFull):
+            await old_call
+        await ahead
 
     async with cluster(1, config=NodeConfig(link_in_flight_bytes=65_536)) as c:
         caller = await c.add(hosts=[])
