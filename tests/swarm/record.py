@@ -316,6 +316,7 @@ class FunctionJob(Operation):
     """A `@job` whose first attempts fail, and each of whose attempts enqueues a follow-up."""
 
     failures: int
+    delay: float
     follow_ups: dict[str, int] = field(default_factory=dict[str, int])
     """By the id of each follow-up that has run, the attempt that has enqueued it."""
 

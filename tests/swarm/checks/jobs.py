@@ -21,7 +21,8 @@ def follow_ups() -> Iterator[Violation]:
     for job in record.function_jobs.values():
         is_wrong = list(job.follow_ups.values()) not in ([], [job.failures + 1])
         # As for a workflow's sleep, a wait that has begun while the date was ahead lasts that much longer.
-        is_misdated = max(record.date_steps(job.sent, record.now), default=0) > 0
+        has_wait = job.delay > 0 or job.failures > 0
+        is_misdated = has_wait and max(record.date_steps(job.sent, record.now), default=0) > 0
         if is_wrong or (job.is_owed and not is_misdated):
             yield Violation("job-follow-up", job)
 

@@ -32,10 +32,10 @@ async def report(id: int, by_attempt: int) -> None:
 
 
 async def enqueue(node: Node, rng: Random) -> None:
-    planned = FunctionJob(failures=rng.choice([0, 0, 1, 2]))
+    planned = FunctionJob(failures=rng.choice([0, 0, 1, 2]), delay=rng.choice([0, 2]))
     record.function_jobs[planned.id] = planned
     with attempt(planned):
-        await node.enqueue(convert.using(delay=rng.choice([0, 2])), planned.id, planned.failures, rng.choice([0, 0.3]))
+        await node.enqueue(convert.using(delay=planned.delay), planned.id, planned.failures, rng.choice([0, 0.3]))
 
 
 async def wait_for_jobs() -> None:
