@@ -1,6 +1,6 @@
 """Decides which runs of a queue start. No clock, and no I/O but the reads of a `QueueStorage`.
 
-A queue may hold millions of runs, so only its summary and its holders are in memory. An update reads a number of items
+A queue may hold millions of runs, so an update is given only its summary and its holders. It reads a number of items
 that depends on its own size and on the limit, and never on the length of the queue. The stored items are:
 
 * ``@w<group><priority><arrival>``: a waiting run. Those of one group sort in the order in which they start.

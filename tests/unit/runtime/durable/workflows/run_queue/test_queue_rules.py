@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+from ringcast.runtime.durable.workflows.run_queue import head_cache
 from ringcast.runtime.durable.workflows.run_queue.rules import (
     NO_GROUP,
     Item,
@@ -23,11 +24,13 @@ from tests.simulation.jobs.model import ModelJob, QueueModel
 
 
 class StoredQueue:
-    def __init__(self) -> None:
+    def __init__(self, *, is_cached: bool = False) -> None:
+        self.cache = head_cache.HeadCache(self) if is_cached else None
         self.items: dict[str, bytes] = {}
         self.summary = QueueSummary()
         self.holders: dict[str, QueuedRun] = {}
         self.items_read = 0
+        self.ranges_read = 0
 
     async def find(self, keys: Sequence[str]) -> dict[str, bytes]:
         self.items_read += len(keys)
@@ -35,17 +38,24 @@ class StoredQueue:
 
     async def first(self, ranges: Sequence[KeyRange]) -> list[list[Item]]:
         self.items_read += sum(one.most for one in ranges)
+        self.ranges_read += len(ranges)
         return [
             sorted(item for item in self.items.items() if item[0].startswith(prefix) and item[0] > after)[:most]
             for prefix, after, most in ranges
         ]
 
-    async def update(self, limits: QueueLimits, added: Sequence[ModelJob], released: Sequence[ModelJob]) -> list[int]:
-        update = QueueUpdate(self.summary, self.holders, self)
+    async def update(
+        self, limits: QueueLimits, added: Sequence[ModelJob], released: Sequence[ModelJob], *, is_saved: bool = True
+    ) -> list[int]:
+        update = QueueUpdate(self.summary, self.holders, self.cache or self)
         update.set_limits(limits)
         await update.enqueue([entry(job) for job in added])
         await update.release(str(job.number) for job in released)
         started = await update.assign_slots()
+        if not is_saved:
+            return []
+        if self.cache is not None:
+            self.cache.saved(update.changes)
         self.items = {key: value for key, value in (self.items | update.changes).items() if value is not None}
         self.summary = update.summary
         self.holders = update.holders
@@ -57,9 +67,12 @@ def entry(job: ModelJob) -> QueuedRun:
 
 
 @pytest.mark.parametrize("seed", range(10))
-async def test_batches_follow_the_model(seed: int) -> None:
+@pytest.mark.parametrize("read_ahead", [None, 1, 3, head_cache.READ_AHEAD])
+async def test_batches_follow_the_model(seed: int, read_ahead: int | None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(head_cache, "READ_AHEAD", read_ahead)
+    monkeypatch.setattr(head_cache, "HEADS_MAX", 6)
     rng = Random(seed)
-    queue = StoredQueue()
+    queue = StoredQueue(is_cached=read_ahead is not None)
     model = QueueModel(3)
     priorities = [0, 0, 1, -(2**63), 2**63 - 1]
     jobs = [ModelJob(number, str(rng.randrange(1 + 2 * seed)), rng.choice(priorities)) for number in range(60)]
@@ -70,6 +83,8 @@ async def test_batches_follow_the_model(seed: int) -> None:
         # Among these are repetitions, and tickets that the queue does not have.
         added = rng.choices(jobs, k=rng.randrange(10))
         released = rng.choices(jobs, k=rng.randrange(4)) + [job for job in model.running if rng.random() < 0.5]
+        if rng.random() < 0.1:
+            await queue.update(QueueLimits(9), rng.choices(jobs, k=5), rng.choices(jobs, k=20), is_saved=False)
         for job in added:
             if job not in model.running + model.queued:
                 model.add(job)
@@ -89,6 +104,25 @@ async def test_a_long_queue_takes_few_reads(groups: int) -> None:
     await queue.update(QueueLimits(2), jobs, [])
     assert await queue.update(QueueLimits(2), [], jobs[:2]) == [2, 3]
     assert queue.items_read == 4
+
+
+@pytest.mark.parametrize("groups", [1, 5])
+async def test_most_slots_are_assigned_without_a_read(groups: int) -> None:
+    queue = StoredQueue(is_cached=True)
+    jobs = [ModelJob(number, str(number % groups), 0) for number in range(200)]
+    await queue.update(QueueLimits(1), jobs, [])
+    for job in jobs[:-1]:
+        assert await queue.update(QueueLimits(1), [], [job]) == [job.number + 1]
+    assert queue.ranges_read <= 3 + 2 * groups
+
+
+async def test_groups_that_do_not_fit_in_memory_are_not_read_ahead() -> None:
+    queue = StoredQueue(is_cached=True)
+    jobs = [ModelJob(number, str(number % 100), 0) for number in range(300)]
+    await queue.update(QueueLimits(1), jobs, [])
+    for job in jobs:
+        await queue.update(QueueLimits(1), [], [job])
+    assert queue.items_read <= 2 * len(jobs)
 
 
 async def test_a_limit_for_groups_spares_the_runs_from_before_there_were_groups() -> None:
