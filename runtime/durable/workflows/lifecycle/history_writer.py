@@ -61,7 +61,7 @@ class HistoryWriter:
         self.envelope = Envelope(_writer_message(cell.actor_class.name), (self,), reply_to=self)
         self._cell = cell
         self._table = table
-        self._on_unwritable = on_unwritable
+        self._on_unwritable: Callable[[WorkflowRun, Exception], None] | None = on_unwritable
         self._waiting: list[tuple[Change, WorkflowRun | None, asyncio.Future[None] | None]] = []
         """Each unsaved change, in order, with its run and the future for its write."""
         self._staged_count = 0
@@ -104,6 +104,11 @@ class HistoryWriter:
         for _, _, saved in self._waiting:
             if saved is not None:
                 saved.cancel()
+
+    def break_cycles(self) -> None:
+        """Drop the references that lead back to a stopped writer. Only its turns need them, and it takes no more."""
+        self.envelope = Envelope(self.envelope.message)
+        self._on_unwritable = None
 
     # ---- getting a turn ----
 
@@ -158,7 +163,7 @@ class HistoryWriter:
             try:
                 change()
             except Exception as error:
-                if run is None:
+                if run is None or self._on_unwritable is None:
                     raise
                 # It would raise again in each later turn, and so hold up the other runs for ever.
                 del self._waiting[self._staged_count]

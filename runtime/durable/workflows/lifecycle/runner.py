@@ -96,7 +96,7 @@ class WorkflowRunner(TurnParticipant):
         self.callers = WaitingCallers(cell)
         self.finisher = RunFinisher(cell, self.table, self.writer, self.callers, self.queues, node.parents)
         self.is_closed = False
-        self._resumer = RunResumer(self)
+        self._resumer: RunResumer | None = RunResumer(self)
         self._forced_ends = ForcedEnds(self.actor, self.finisher)
         self._failed_runs = FailedRuns(node, cell.actor_class, cell.key)
         self._state_at_last_write = b""
@@ -137,7 +137,8 @@ class WorkflowRunner(TurnParticipant):
         for run in list(self.table):
             self.slots.follow(run)
             self.end_if_forced(run)  # The last activation may have ended between the request and the run's end.
-        await self._resumer.resume_all()
+        if self._resumer is not None:
+            await self._resumer.resume_all()
 
     # ---- starting and stopping one run ----
 
@@ -383,7 +384,8 @@ class WorkflowRunner(TurnParticipant):
             run.execution.evict()
             run.execution = None
             self.hold(run)
-        self._resumer.run_saved(run)
+        if self._resumer is not None:
+            self._resumer.run_saved(run)
         self.queues.update(run)
         self.slots.follow(run)
         self._update_failed_runs(run)
@@ -451,12 +453,22 @@ class WorkflowRunner(TurnParticipant):
         self.writer.stop()
         self.wakeups.stop()
         self.slots.close()
-        self._resumer.close()
+        if self._resumer is not None:
+            self._resumer.close()
         for run in self.table:
             if run.execution is not None:
                 run.execution.evict()
         self.finisher.close()
         self.release_streams()
+
+    def break_cycles(self) -> None:
+        """Drop what refers back to this object, once the closed activation has been removed.
+
+        Each job has two activations, and a busy node would spend much of its time collecting them as garbage. The parts
+        keep their own references, so a late callback of one still finds all that it needs.
+        """
+        self._resumer = None
+        self.writer.break_cycles()
 
     def release_streams(self) -> None:
         """End the streams of handles that would only keep the activation from ending. `ActorWorkflows` has those."""

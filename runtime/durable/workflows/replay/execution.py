@@ -60,7 +60,7 @@ class EngineTurn(Turn):
     Its callbacks and timers go to the real event loop, and it may call actors.
 
     Attributes:
-        workflow: What the handler's own code will get as `BetweenSteps.steps`.
+        workflow: What the handler's own code will get as `BetweenSteps.steps`. None once the run has ended.
     """
 
     workflow: object = None
@@ -207,6 +207,12 @@ class Execution:
             step.wake()
         if self.task is not None and not self.task.cancelling():
             self.task.cancel()
+
+    def break_cycles(self) -> None:
+        """Let reference counting free an execution whose handler has ended, unless tasks of it are still unwinding."""
+        if not self.steps and not self.scheduler.tasks.alive:
+            self.engine_turn.workflow = None
+            self.scheduler.forget_owner()
 
     def _is_calling_at_end_of_history(self, step: ActiveStep) -> bool:
         """Return whether a step has begun to call a function or another actor, and is not inserted into the past."""

@@ -105,7 +105,7 @@ class ReplayScheduler:
         self.look_ahead: RollbackGuard | None = None
         self.is_closed = False
         self._loop = loop
-        self._owner = owner
+        self._owner: SchedulerOwner | None = owner
         self._records = records
         self._history = outline
         self._reached = reached
@@ -183,6 +183,10 @@ class ReplayScheduler:
         self._recorded_timers.clear()
         self._steps.known.clear()
         self._steps.new.clear()
+
+    def forget_owner(self) -> None:
+        """Break the cycle with the execution. Only `_advance` needs the owner, and it is not called after `close`."""
+        self._owner = None
 
     # ---- what steps ask and report ----
 
@@ -288,6 +292,7 @@ class ReplayScheduler:
 
     def _deliver_cancellation(self, record: StepRecord) -> None:
         """Called when it is a cancellation's turn: make `RunCancelled` pending in each task, and stop the steps."""
+        assert self._owner is not None
         tasks = self.tasks
         if tasks.unwinding is None:
             tasks.unwinding = Unwinding(
@@ -314,7 +319,7 @@ class ReplayScheduler:
 
         The ready queue calls this whenever it has run empty. After True it runs the tasks, and then calls this again.
         """
-        if self.locks_awaited or not self.tasks.alive or not self._owner.may_continue:
+        if self.locks_awaited or not self.tasks.alive or self._owner is None or not self._owner.may_continue:
             return False
 
         # In a cancelled run, tasks may have been waiting for just this moment, at which none can run.
@@ -517,6 +522,7 @@ class ReplayScheduler:
 
     def _skip(self) -> None:
         """Give up on the next recorded outcome, and on the inserted steps that were thought to lead to it."""
+        assert self._owner is not None
         still_waiting = list(self._steps.inserted)
         self._steps.inserted.clear()
         for step in still_waiting:
@@ -596,6 +602,7 @@ class ReplayScheduler:
 
     def _fire_and_record(self, timer: WorkflowTimer) -> None:
         """Fire a timer for the first time, and add that to the history."""
+        assert self._owner is not None
         # Unlike a step's outcome, it is delivered before it is saved. It may be the timeout of a step that holds the
         # actor's turn, and nothing can be saved until that step ends.
         self._fire(timer)
