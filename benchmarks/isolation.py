@@ -39,6 +39,8 @@ class Figure(NamedTuple):
 
     value: float
     detail: str
+    microseconds: tuple[float, float] = (0.0, 0.0)
+    """The median times of the two sides, if the value is a speedup."""
 
 
 class ObjectOwner(Actor, name="benchmarks.ObjectOwner", idle_after=None):
@@ -79,7 +81,8 @@ async def _speedup(ours: Side, other: Side, repeats: int, clock: Clock) -> Figur
     await other()
     rounds = [(await timed(ours), await timed(other)) for _ in range(ROUNDS)]
     our_ms, other_ms = (1000 * median(seconds) for seconds in zip(*rounds, strict=True))
-    return Figure(median(second / first for first, second in rounds), f"{our_ms:.3f} ms against {other_ms:.3f} ms")
+    speedup = median(second / first for first, second in rounds)
+    return Figure(speedup, f"{our_ms:.3f} ms against {other_ms:.3f} ms", (1000 * our_ms, 1000 * other_ms))
 
 
 async def _echo(value: object, repeats: int, clock: Clock) -> Figure:

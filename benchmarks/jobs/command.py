@@ -1,25 +1,29 @@
-"""Time a job queue on PostgreSQL, compared with DBOS and Procrastinate: ``python -m benchmarks jobs``.
+"""Time job queues, compared with PgQueuer, Celery, Procrastinate and DBOS: ``python -m benchmarks jobs``.
 
-Each job inserts one row through the same asyncpg pool, and 16 run at a time in one process. Each case has a server of
-its own. Its backlog is enqueued first, and then up to 3,000 jobs are timed. CPU time includes the database's, and a
-busy machine disturbs it less. Missing peers are installed first, and run only in a network namespace that has nothing
-but the loopback. The exit code is 1 if a case fails, and does not depend on the goals.
+Each job inserts one row, and 16 run at a time. Each case has servers of its own. Most cases time single inserts, and
+then bursts from the first insert to the last job. The cases short, medium, groups and long instead enqueue a whole
+backlog first, and time up to 3,000 of its jobs. CPU time includes the servers', and a busy machine disturbs it less.
+
+Missing peers are installed first, and run only in a network namespace that has nothing but the loopback. The exit code
+is 1 if a case fails, and does not depend on the goals.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import NamedTuple
 
 from benchmarks.calls.peers import DURABLE_PEERS, ROOT, Peer
 from benchmarks.harness import page
-from benchmarks.harness.comparison import markdown
+from benchmarks.harness.comparison import duration, markdown, rate
 from benchmarks.harness.machine import machine
-from benchmarks.servers import postgresql_server
+from benchmarks.servers import postgresql_server, redis_server
 from tests import namespaces
 
 CASE_SECONDS = 1200
@@ -28,100 +32,131 @@ CASE_SECONDS = 1200
 _DBOS = DURABLE_PEERS["dbos"].version
 _FOR_THE_LOAD = ("asyncpg", "psutil", "psycopg[binary,pool]")
 PEERS = {
-    "DBOS": Peer("dbos-queue", _DBOS, 11, (f"dbos=={_DBOS}", *_FOR_THE_LOAD)),
-    "Procrastinate": Peer("procrastinate", "3.10.0", 11, ("procrastinate==3.10.0", *_FOR_THE_LOAD)),
+    "pgqueuer": Peer("pgqueuer", "1.6.0", 11, ("pgqueuer==1.6.0", "asyncpg", "psutil")),
+    "celery": Peer("celery", "5.7.0", 11, ("celery[redis]==5.7.0", "hiredis", *_FOR_THE_LOAD)),
+    "procrastinate": Peer("procrastinate", "3.10.0", 11, ("procrastinate==3.10.0", *_FOR_THE_LOAD)),
+    "dbos": Peer("dbos-queue", _DBOS, 11, (f"dbos=={_DBOS}", *_FOR_THE_LOAD)),
 }
 
 Figures = dict[str, float]
 
 
-class JobCase(NamedTuple):
-    system: str
+class LongQueue(NamedTuple):
     jobs: int
     groups: int = 1
 
-    def __str__(self) -> str:
-        return f"{self.system}, {self.jobs:,} queued" + (f" in {self.groups:,} groups" if self.groups > 1 else "")
-
-    def shortened(self) -> JobCase:
-        return JobCase(self.system, max(self.jobs // 50, 300), max(self.groups // 50, 1))
+    def shortened(self) -> LongQueue:
+        return LongQueue(max(self.jobs // 50, 300), max(self.groups // 50, 1))
 
 
-CASES = {
-    "dbos": JobCase("DBOS", 1000),
-    "procrastinate": JobCase("Procrastinate", 1000),
-    "short": JobCase("ringcast", 1000),
-    "medium": JobCase("ringcast", 10_000),
-    "groups": JobCase("ringcast", 20_000, 10_000),
-    "long": JobCase("ringcast", 100_000),
+BURSTS = {
+    "queue": "`Queue`",
+    "async": "Async `@job`",
+    "plain": "Plain `@job`",
+    "workflow": "Workflow",
+    "pgqueuer": "PgQueuer",
+    "celery": "Celery",
+    "procrastinate": "Procrastinate",
+    "dbos": "DBOS",
 }
-PACE_GOALS = [("short", "dbos", 2), ("short", "procrastinate", 1), ("long", "short", 0.8), ("groups", "short", 0.8)]
+LONG_QUEUES = {
+    "short": LongQueue(1000),
+    "medium": LongQueue(10_000),
+    "groups": LongQueue(20_000, 10_000),
+    "long": LongQueue(100_000),
+}
+CASES = [*BURSTS, *LONG_QUEUES]
+BURST_GOALS = [("queue", "pgqueuer", 0.8), ("queue", "celery", 3), ("workflow", "dbos", 2)]
+PACE_GOALS = [("long", "short", 0.8), ("groups", "short", 0.8)]
 
 
-def measure(case: JobCase) -> Figures:
-    python = str(PEERS[case.system].python) if case.system in PEERS else sys.executable
-    with postgresql_server() as server:
+def measure(case: str, is_quick: bool) -> Figures:
+    with ExitStack() as stack:
+        server = stack.enter_context(postgresql_server())
         assert server.process is not None
-        arguments = map(str, (server.address, server.process.pid, case.jobs, case.groups))
-        command = [python, "-m", f"benchmarks.jobs.with_{case.system.lower()}", *arguments]
-        output = subprocess.check_output(command, cwd=ROOT, timeout=CASE_SECONDS)
+        environment = {"RINGCAST_LOG": "error", **os.environ, "BENCHMARK_DATABASE": server.address}
+        if case == "celery":
+            environment["BENCHMARK_BROKER"] = stack.enter_context(redis_server(settings={"appendonly": "no"})).address
+
+        if case in LONG_QUEUES:
+            queue = LONG_QUEUES[case].shortened() if is_quick else LONG_QUEUES[case]
+            module = "long_queue"
+            arguments = [str(server.process.pid), str(queue.jobs), str(queue.groups)]
+        else:
+            module = f"with_{case}" if case in PEERS else "with_ringcast"
+            arguments = ["50" if is_quick else "1000", case]
+        python = str(PEERS[case].python) if case in PEERS else sys.executable
+        command = [python, "-m", f"benchmarks.jobs.{module}", server.address, *arguments]
+        output = subprocess.check_output(command, cwd=ROOT, env=environment, timeout=CASE_SECONDS)
     figures: Figures = json.loads(output.splitlines()[-1])
+    print(f"  {case}: {figures}", file=sys.stderr)
     return figures
 
 
-def _comparisons(cases: dict[str, JobCase], results: dict[str, Figures]) -> Iterator[list[str]]:
-    for one, other, goal in PACE_GOALS:
-        if one in results and other in results:
+def _comparisons(results: dict[str, Figures]) -> Iterator[list[str]]:
+    for one, other, goal in [*BURST_GOALS, *PACE_GOALS]:
+        if one not in results or other not in results:
+            continue
+        if one in BURSTS:  # These figures are times, and the others are rates.
+            elapsed, cpu = (results[other][figure] / results[one][figure] for figure in ("burst", "burst_cpu"))
+        else:
             elapsed, cpu = (results[one][figure] / results[other][figure] for figure in ("drained", "drained_cpu"))
-            yield [f"Pace: {cases[one]} / {cases[other]}", f"{elapsed:.2f}; by CPU time {cpu:.2f}", f"at least {goal}"]
+        yield [f"Speed: {one} / {other}", f"{elapsed:.2f}; by CPU time {cpu:.2f}", f"at least {goal}"]
     if "long" in results and "medium" in results:
         growth = results["long"]["peak_bytes"] / results["medium"]["peak_bytes"]
-        yield [f"Memory: {cases['long']} / {cases['medium']}", f"{growth:.2f}", "at most 1.3"]
+        yield ["Memory: long / medium", f"{growth:.2f}", "at most 1.3"]
     if "long" in results:
-        what = f"The free slot that a new tenant gets, behind {cases['long'].jobs:,} jobs"
+        what = "The free slot that a new tenant gets, once the long backlog has been delivered"
         yield [what, f"{results['long']['newcomer_slot']:.0f}", "at most 2"]
 
 
-def _tables(cases: dict[str, JobCase], results: dict[str, Figures]) -> str:
-    heads = ["Case", "Jobs run per second", "Per CPU second", "Jobs enqueued per CPU second", "Peak memory"]
-    rows: list[list[str]] = []
-    for name, figures in results.items():
-        paces = (f"{figures[figure]:,.0f}" for figure in ("drained", "drained_cpu", "enqueued_cpu"))
-        rows.append([str(cases[name]), *paces, f"{figures['peak_bytes'] / 2**20:.0f} MiB"])
-    comparisons = markdown(["Comparison", "Result", "Goal"], list(_comparisons(cases, results)))
-    return f"{markdown(heads, rows)}\n\n{comparisons}"
+def _tables(results: dict[str, Figures]) -> str:
+    bursts: list[list[str]] = []
+    long_queues: list[list[str]] = []
+    for case, figures in results.items():
+        if case in BURSTS:
+            cells = [duration(figures["insert"]), rate(figures["burst"]), duration(figures["burst_cpu"])]
+            bursts.append([BURSTS[case], *cells])
+        else:
+            cells = [f"{figures[figure]:,.0f}" for figure in ("drained", "drained_cpu", "enqueued_cpu")]
+            long_queues.append([case, *cells, f"{figures['peak_bytes'] / 2**20:.0f} MiB"])
+    tables = [
+        (["System", "Insert", "Insert to end", "CPU time per job"], bursts),
+        (["Backlog", "Jobs run per second", "Per CPU second", "Delivered per CPU second", "Peak memory"], long_queues),
+        (["Comparison", "Result", "Goal"], list(_comparisons(results))),
+    ]
+    return "\n\n".join(markdown(heads, rows) for heads, rows in tables if rows)
 
 
 def main(arguments: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks jobs", description=__doc__)
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"of {', '.join(CASES)}; default all")
-    parser.add_argument("--quick", action="store_true", help="use queues of at most 2,000 jobs")
+    parser.add_argument("--quick", action="store_true", help="use bursts of 50 jobs, and queues of at most 2,000")
     options = parser.parse_args(arguments)
     if unknown := set(options.cases) - set(CASES):
         parser.error(f"no such case: {', '.join(sorted(unknown))}; there are {', '.join(CASES)}")
-    cases = {name: CASES[name].shortened() if options.quick else CASES[name] for name in options.cases or CASES}
+    cases: list[str] = options.cases or CASES
 
-    for case in cases.values():
-        if case.system in PEERS and not PEERS[case.system].python.exists() and not namespaces.is_apart():
-            PEERS[case.system].install()
+    for case in cases:
+        if case in PEERS and not PEERS[case].python.exists() and not namespaces.is_apart():
+            PEERS[case].install()
     if (code := namespaces.run_apart([sys.executable, "-m", "benchmarks", "jobs", *arguments])) is not None:
         return code
 
     results: dict[str, Figures] = {}
     notes: list[str] = []
     has_failed = False
-    for name, case in cases.items():
-        if peer := PEERS.get(case.system):
+    for case in cases:
+        if peer := PEERS.get(case):
             if not (peer.python.exists() and namespaces.is_apart()):
-                notes.append(f"{case.system} was left out: it is not installed, or no network namespace can be made.")
+                notes.append(f"{case} was left out: it is not installed, or no network namespace can be made.")
                 continue
-            notes.append(f"{case.system} has version {peer.version}.")
+            notes.append(f"{case} has version {peer.version}.")
         try:
-            results[name] = measure(case)
-            print(f"{case}: {results[name]}", file=sys.stderr)
+            results[case] = measure(case, options.quick)
         except subprocess.SubprocessError as error:
-            notes.append(f"The case {name} failed with {type(error).__name__}.")
+            notes.append(f"The case {case} failed with {type(error).__name__}.")
             has_failed = True
-    text = f"{_tables(cases, results)}\n\n{page.paragraph(' '.join(notes))}"
+    text = f"{_tables(results)}\n\n{page.paragraph(' '.join(notes))}"
     print(text, f"{machine()}.", sep="\n")
     return int(has_failed)

@@ -1,4 +1,4 @@
-"""The job that all systems run, and the measurement of one worker process. It also runs in the peers' environments."""
+"""Holds jobs back until a long queue is complete, and then times a part of it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ import psutil
 
 from benchmarks.harness.machine import seconds_used_by
 
-AT_ONCE = 16
+from .burst import AT_ONCE
+
 WINDOW = 3000
 """The most jobs that are timed. The rest of a longer queue stays in the database."""
 

@@ -7,7 +7,8 @@ import uuid
 
 from ringcast import Concurrency, DurableActor, Node, handler, run
 
-from .load import AT_ONCE, JobLoad
+from .burst import AT_ONCE
+from .load import JobLoad
 
 SEND = """
 SELECT count(ringcast_send('benchmarks.Job', n, 'work', jsonb_build_object('number', n, 'tenant', n % $3)))

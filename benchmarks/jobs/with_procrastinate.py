@@ -1,31 +1,36 @@
-"""A Procrastinate worker with async tasks and a connection for each slot. The jobs are deferred in one batch."""
+"""A Procrastinate worker with async tasks and a connection for each slot. A burst is deferred in one batch."""
 
 import asyncio
 import logging
+import os
 
 import uvloop
 from procrastinate import App, PsycopgConnector
 
-from .load import AT_ONCE, JobLoad
+from .burst import AT_ONCE, Burst
 
 
 async def main():
     logging.getLogger("procrastinate").setLevel(logging.ERROR)
-    load = JobLoad()
-    await load.open()
-    app = App(connector=PsycopgConnector(conninfo=load.database, min_size=AT_ONCE + 1, max_size=AT_ONCE + 1))
+    burst = Burst()
+    await burst.open()
+    app = App(connector=PsycopgConnector(conninfo=burst.database, min_size=AT_ONCE + 1, max_size=AT_ONCE + 1))
 
     @app.task(name="work")
     async def work(number):
-        await load.job(number)
+        await burst.job(number)
 
-    async with app.open_async():
+    async def defer_all(numbers):
+        await work.batch_defer_async(*({"number": number} for number in numbers))
+        await burst.pool.execute("ANALYZE procrastinate_jobs")  # so that the worker's query is planned for a backlog
+
+    async with app.open_async(), asyncio.TaskGroup() as tasks:
         await app.schema_manager.apply_schema_async()
-        load.begin_timing()
-        await work.batch_defer_async(*({"number": number} for number in range(load.jobs)))
-        load.end_timing("enqueued", load.jobs)
+        await burst.time_inserts(lambda number: work.defer_async(number=number))
         worker = app.run_worker_async(concurrency=AT_ONCE, fetch_job_polling_interval=0.01, listen_notify=False)
-        await asyncio.gather(worker, load.drain())
+        tasks.create_task(worker)
+        await burst.time_bursts(defer_all)
+        os._exit(0)
 
 
 if __name__ == "__main__":

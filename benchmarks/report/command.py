@@ -62,6 +62,8 @@ TABLES = {
     "web": Table("staged:web", software=("PostgreSQL", "asyncpg", "FastAPI", "uvicorn", "httptools")),
     "queries": Table("queries:table"),
     "checkpoints": Table("checkpoints:table", software=()),
+    "isolation": Table("processes:isolated_objects", software=()),
+    "arrays": Table("processes:large_arrays", (PEERS["xoscar"],), ("numpy",)),
     "backlogs": Table("stored_work:backlogs"),
     "overload": Table("overload:plot", software=()),
 }
@@ -88,12 +90,16 @@ def _version(software: str) -> str:
 
 def _caption(name: str, is_quick: bool) -> str:
     table = TABLES[name]
-    software = [f"ringcast {__version__} at commit {_commit()}"]
+    software = [f"ringcast {__version__} at {_commit()}"]
     software += [f"{peer.name.removesuffix('-queue')} {peer.version}" for peer in table.peers]
     software += [f"{one} {_version(one)}" for one in table.software]
-    command = f"python -m benchmarks page {name}{' --quick' if is_quick else ''}"
+    command = f"page {name}{' --quick' if is_quick else ''}"
+    return page.paragraph(f"*`{command}`: {', '.join(software)}.*")
+
+
+def _describe_machine() -> str:
     build = "the same optimized build" if is_optimized() else "the same build"
-    return page.paragraph(f"*`{command}`: {', '.join(software)}. All Python processes ran {build} of {machine()}.*")
+    return page.paragraph(f"All Python processes ran {build} of {machine()}.")
 
 
 def _install(peer: Peer) -> None:
@@ -116,17 +122,18 @@ def _measure(table: Table, is_quick: bool) -> str:
         return result.read_text(encoding="utf-8")
 
 
-def _write(name: str, root: Path, is_quick: bool) -> None:
+def _write(name: str, root: Path, is_quick: bool, machine_text: str) -> None:
     table = TABLES[name]
     for peer in table.peers:
         _install(peer)
-    caption = _caption(name, is_quick)  # before the table's own work raises the load average
+    caption = _caption(name, is_quick)
     text = _measure(table, is_quick)
     if name == "overload":
         (root / OVERLOAD_PLOT).write_text(text, encoding="utf-8")
         return
     print(text)
     page.replace_section(root / PAGE, name, f"{text}\n\n{caption}")
+    page.replace_section(root / PAGE, "machine", machine_text)
     headlines.update(root)
 
 
@@ -151,13 +158,14 @@ def main(arguments: list[str]) -> int:
     root = options.output or (ROOT / "build/benchmarks" if options.quick else ROOT)
     _copy_missing_pages(root)
 
+    machine_text = _describe_machine()  # before the tables raise the load average
     outcomes: list[str] = []
     has_failed = False
     for name in options.tables or TABLES:
         print(f"\nMeasuring {name}", flush=True)
         began = time.monotonic()
         try:
-            _write(name, root, options.quick)
+            _write(name, root, options.quick, machine_text)
             outcome = "written"
         except Exception as error:  # Whatever went wrong, the remaining tables are still worth measuring.
             outcome = f"FAILED: {error}"

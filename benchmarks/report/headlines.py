@@ -20,14 +20,22 @@ SOURCES = {
     "Concurrent remote calls": ("actors", "Concurrent remote calls"),
     "Remote calls with 50 pydantic models": ("nested", "Remote calls with 50 models each way"),
     "Failover when a node is killed": ("failover", "One of three nodes is killed"),
-    "Failover when a node stops responding": ("failover", "One of three nodes stops responding"),
+    "Failover when one of three nodes stops responding": ("failover", "One of three nodes stops responding"),
+    "Failover when one of two stops responding, with a database": (
+        "failover",
+        'One of two nodes stops responding, with `split_brain="store"`',
+    ),
+    "Failover when one of two stops responding, without a database": (
+        "failover",
+        'One of two nodes stops responding, with `split_brain="continue"`',
+    ),
     "Durable calls to one actor": ("sql", "One key"),
     "Durable calls to one actor, sharing commits": ("sql", "One key, with `shares_commit`"),
     "Durable calls to 10,000 actors": ("sql", "10,000 keys"),
     "Ten-step workflows in the caller's process": ("dbos", "Concurrent ten-step workflows"),
     "Ten-step workflows in another process": ("restate", "Concurrent ten-step workflows"),
-    "Running jobs": ("jobs", "Running jobs"),
-    "Enqueuing jobs": ("jobs", "Enqueuing jobs"),
+    "Async jobs, end-to-end": ("jobs", "Async `@job`, end-to-end"),
+    "Queue items, end-to-end": ("jobs", "`Queue`, end-to-end"),
 }
 """For each headline, its table and the title of its rows there."""
 

@@ -1,6 +1,6 @@
 """The tables of job queues and of backlogs."""
 
-from benchmarks.harness.comparison import Comparison, comparison_table, markdown
+from benchmarks.harness.comparison import duration, markdown, rate, relative_speed
 from benchmarks.jobs import command as job_queues
 from benchmarks.overload import backlog
 from benchmarks.servers import postgresql_server
@@ -15,21 +15,18 @@ BACKLOG_SECONDS = 10
 
 
 def jobs(is_quick: bool) -> str:
-    results: dict[str, job_queues.Figures] = {}
-    for name in ("short", "dbos", "procrastinate", "groups"):
-        case = job_queues.CASES[name]
-        results[name] = job_queues.measure(case.shortened() if is_quick else case)
-
-    def compare(title: str, figure: str, ours: str, alternative: str, theirs: str) -> Comparison:
-        return Comparison(title, 1e6 / results[ours][figure], alternative, 1e6 / results[theirs][figure])
-
-    comparisons = [
-        compare(title, figure, "short", peer, peer.lower())
-        for title, figure in (("Running jobs", "drained"), ("Enqueuing jobs", "enqueued"))
-        for peer in job_queues.PEERS
-    ]
-    long_queue = compare("Running jobs, 20,000 queued in 10,000 groups", "drained", "groups", "1,000 queued", "short")
-    return comparison_table([*comparisons, long_queue])
+    titles = job_queues.BURSTS
+    peers = job_queues.PEERS
+    results = {case: job_queues.measure(case, is_quick) for case in titles}
+    our_cases = [case for case in titles if case not in peers]
+    lines: list[list[str]] = []
+    for what, figure, show in (("insert", "insert", duration), ("end-to-end", "burst", rate)):
+        peer_times = [results[peer][figure] for peer in peers]
+        for case in our_cases:
+            ours = results[case][figure]
+            cells = [f"{show(theirs)} ({relative_speed(ours, theirs)})" for theirs in peer_times]
+            lines.append([f"{titles[case]}, {what}", show(ours), *cells])
+    return markdown(["Workload", "ringcast", *(titles[peer] for peer in peers)], lines)
 
 
 def backlogs(is_quick: bool) -> str:

@@ -31,20 +31,20 @@ def test_wins_and_losses_reach_the_readme_and_the_chart(tmp_path: Path) -> None:
     for path in (PAGE, CHART):
         (tmp_path / path).parent.mkdir(parents=True)
     rows = [
-        Comparison("Running jobs", 10, "A", 20),
-        Comparison("Running jobs", 10, "B & C", 5),
-        Comparison("Enqueuing jobs", 10, "A", 0.1),
+        Comparison("Async `@job`, end-to-end", 10, "A", 20),
+        Comparison("Async `@job`, end-to-end", 10, "B & C", 5),
+        Comparison("`Queue`, end-to-end", 10, "A", 0.1),
     ]
     page.replace_section(tmp_path / PAGE, "jobs", comparison_table(rows))
     headlines.update(tmp_path)
-    assert "| Running jobs | 100,000 /s | 2.0× A, 0.50× B & C |" in (tmp_path / README).read_text(encoding="utf-8")
+    assert "| Async jobs, end-to-end | 100,000 /s | 2.0× A, 0.50× B & C |" in (tmp_path / README).read_text(encoding="utf-8")
     drawn = ElementTree.parse(tmp_path / CHART).getroot()
     assert [one.get("stroke") for one in drawn if one.get("stroke-width")] == [chart.FASTER, chart.SLOWER, chart.SLOWER]
 
 
 def test_a_renamed_row_does_not_silently_leave_the_readme() -> None:
-    table = comparison_table([Comparison("Running jobs", 1, "A", 1)])
-    with pytest.raises(LookupError, match="Enqueuing jobs"):
+    table = comparison_table([Comparison("Async `@job`, end-to-end", 1, "A", 1)])
+    with pytest.raises(LookupError, match="`Queue`, end-to-end"):
         headlines.read(f"<!-- begin jobs -->\n{table}\n<!-- end jobs -->")
 
 
