@@ -14,7 +14,8 @@ async def main():
     logging.getLogger("procrastinate").setLevel(logging.ERROR)
     burst = Burst()
     await burst.open()
-    app = App(connector=PsycopgConnector(conninfo=burst.database, min_size=AT_ONCE + 1, max_size=AT_ONCE + 1))
+    # The pool grows with the worker. Until then, the single inserts reuse one connection, as in the other systems.
+    app = App(connector=PsycopgConnector(conninfo=burst.database, min_size=1, max_size=AT_ONCE + 1))
 
     @app.task(name="work")
     async def work(number):
