@@ -37,7 +37,8 @@ def test_wins_and_losses_reach_the_readme_and_the_chart(tmp_path: Path) -> None:
     ]
     page.replace_section(tmp_path / PAGE, "jobs", comparison_table(rows))
     headlines.update(tmp_path)
-    assert "| Async jobs, end-to-end | 100,000 /s | 2.0× A, 0.50× B & C |" in (tmp_path / README).read_text(encoding="utf-8")
+    readme = (tmp_path / README).read_text(encoding="utf-8")
+    assert "| Async jobs, end-to-end | 100,000 /s | 2.0× A, 0.50× B & C |" in readme
     drawn = ElementTree.parse(tmp_path / CHART).getroot()
     assert [one.get("stroke") for one in drawn if one.get("stroke-width")] == [chart.FASTER, chart.SLOWER, chart.SLOWER]
 
