@@ -35,6 +35,7 @@ _SEEN_MAX = 1024
 _DISBELIEF_MAX = 12
 """How many times T a slow applicant disbelieves refusals at most. Its store may take no writes at all."""
 
+# Nodes send this text to each other and compare it, also across releases, so it must not change.
 COPY = (
     "its store is a copy, a branch or a restore of theirs: what it writes does not arrive there. To run beside them, "
     "give it its own RINGCAST_CLUSTER or RINGCAST_SECRET. To move the service to the copy, stop all its nodes first"

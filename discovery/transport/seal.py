@@ -67,7 +67,7 @@ OVERHEAD_BYTES_MAX = _HEADER.size + _TAG_BYTES
 class Unopened(enum.Enum):
     """Why a datagram was not opened."""
 
-    UNSEALED = "not sealed for this run of this node, or damaged"
+    UNSEALED = "not sealed for this incarnation of this node, or damaged"
     FOREIGN_KEY = "sealed with a key that is not among those in use"
     REPLAYED = "opened before, or too old to tell"
 
@@ -132,7 +132,7 @@ class Seal:
         """
         counter = self._counter
         if counter >= _COUNTERS:
-            raise OverflowError("this node has sent 2^64 datagrams; it must be started anew to send more")
+            raise OverflowError("this node has sent 2^64 datagrams; it must be started anew (restarted) to send more")
         self._counter = counter + 1
         header = _HEADER.pack(VERSION, self._sealing_id, self._start, counter)
         return header + self._sealing.encrypt(

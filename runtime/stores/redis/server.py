@@ -41,13 +41,13 @@ SETTINGS = (*_SAFE, *_SAFE_DEFAULTS, "maxmemory")
 _ADVICE = (
     (
         ("OOM", "maxmemory"),
-        "the server's memory is full: raise its maxmemory, or make room by working off or clearing queues and dicts",
+        "the server's memory is full: raise its maxmemory, or free memory by consuming or clearing queues and dicts",
     ),
     (
         ("CERTIFICATE_VERIFY_FAILED",),
         "add ?ssl_ca_certs=FILE with the host's CA. If it has none, as Heroku, ?ssl_cert_reqs=none trusts any server",
     ),
-    (("READONLY", "read only replica"), "the server is a read-only replica: let the address lead to its master"),
+    (("READONLY", "read only replica"), "the server is a read-only replica: use the address of its master"),
     (
         ("NOPERM", "no permissions", "permission", "can't run this command"),
         "give the user of the address all commands but the administrative ones, on all keys that begin with ringcast: "
