@@ -4,10 +4,12 @@ Every `POLL_INTERVAL` seconds, the node queries the rows that are due soon. It s
 that it owns; an active actor fires its own reminders. If two nodes both consider themselves the owner, the claim of the
 row decides. The same loop starts the hourly clean-up of the store.
 
-Two situations change what a poll reads:
+Three situations change what a poll reads:
 
 * A backlog stays due in the store for a long time, and its keys are already in memory. While there is a large one, most
   polls skip the rows that were overdue at the previous poll.
+* Failed runs stay due until an operator acts, but only a new owner has to find them. While the view stays the same,
+  most polls read no more than one page of them.
 * After the wall clock has jumped back, repeating reminders may be scheduled too far ahead. The next poll looks further
   ahead and activates those actors at once, so that they reschedule their reminders.
 """
@@ -32,7 +34,7 @@ from .access import scan
 from .reminders.alarms import LOOKAHEAD
 from .reminders.clock_mark import ClockMark
 from .retention.time_to_live import TimeToLive
-from .rows.row_items import AFTER_PARKED, AT_ONCE, PARKED
+from .rows.row_items import AFTER_FAILED, AFTER_PARKED, AT_ONCE, ONLY_FAILED, PARKED
 from .rows.row_names import actor_of_row
 
 if TYPE_CHECKING:
@@ -55,6 +57,12 @@ LARGE_BACKLOG = 2000
 
 SKIPPING_POLLS = 11
 """How many polls skip the overdue rows between two that read them all."""
+
+POLLS_AFTER_VIEW_CHANGE = 12
+"""How many polls read all failed runs after a change of the view. A former owner may still be saving some."""
+
+POLLS_PER_READ_OF_FAILED = 60
+"""After those, one poll in so many reads them all. It finds any that a node outside the cluster has left."""
 
 PRUNE_INTERVAL = 3600.0
 """Seconds between clean-ups of the store."""
@@ -102,6 +110,8 @@ class Poll:
         """The Unix time at which the last successful poll began."""
         self._skips_left = 0
         """How many more polls may skip a large backlog."""
+        self._polls_in_view = 0
+        """How many polls have succeeded since the view changed."""
         self._poll_now = asyncio.Event()
         """Set when the view or the clock has changed."""
         host.wall_clock.listen(self._on_clock_jump)
@@ -109,6 +119,7 @@ class Poll:
     def view_changed(self) -> None:
         """Poll at once, for the actors that this node may have gained."""
         self._clock_mark.view_changed()
+        self._polls_in_view = 0
         self._poll_now.set()
 
     def _on_clock_jump(self, seconds_back: float) -> None:
@@ -185,12 +196,18 @@ class Poll:
             self._recheck_until = 0.0
 
     async def _due_pages(self, store: Store, before: float, after: tuple[float, str] | None) -> AsyncIterator[_DuePage]:
-        """Yield the rows that are due before a time, except those of a large backlog that is already in memory."""
+        """Yield the rows that are due before a time, except a large backlog and failed runs that are in memory."""
         began = time.time()
         backlog_size = sum(count for _, count, _ in self._runs.alarms.describe_held())
         may_skip = backlog_size >= LARGE_BACKLOG and self._skips_left > 0
 
-        async for page in scan.due_rows(store, before, after, PAGE):
+        polls = self._polls_in_view
+        if polls < POLLS_AFTER_VIEW_CHANGE or polls % POLLS_PER_READ_OF_FAILED == 0:
+            pages = scan.due_rows(store, before, after, PAGE)
+        else:
+            pages = _scan_past_failed_runs(store, before, after)
+
+        async for page in pages:
             yield page
             # Parked rows and the clock mark sort before `AT_ONCE`, and are never skipped.
             if may_skip and page and AT_ONCE <= _last_due(page) < self._last_poll_began:
@@ -204,6 +221,7 @@ class Poll:
         else:
             self._skips_left = SKIPPING_POLLS
         self._last_poll_began = began
+        self._polls_in_view += 1
 
     def _set_alarms(self, page: _DuePage, class_of: _ClassLookup, ambiguous_rows: list[_AmbiguousRow]) -> Job:
         """Set the alarms for a page of rows, in slices that do not block the event loop.
@@ -250,6 +268,20 @@ class Poll:
         if due <= self._recheck_until:
             due = min(due, time.time())
         self._runs.alarms.expect(actor_class, key, due)
+
+
+def _scan_past_failed_runs(
+    store: Store, before: float, after: tuple[float, str] | None
+) -> scan.Scan[tuple[float, str]]:
+    """Scan like `scan.due_rows`, but once a page ends among the rows that have only failed runs, skip the others."""
+
+    async def read(cursor: tuple[float, str] | None) -> tuple[_DuePage, tuple[float, str] | None]:
+        page = await store.due(before, cursor, PAGE)
+        if len(page) < PAGE:
+            return page, None
+        return page, AFTER_FAILED if _last_due(page) == ONLY_FAILED else page[-1]
+
+    return scan.Scan(read, after)
 
 
 def _last_due(page: _DuePage) -> float:

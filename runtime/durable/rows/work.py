@@ -1,7 +1,7 @@
 """Reads from a payload what work its row holds. No I/O.
 
 A row's `due` says when its actor needs an activation, but not why. It may be the time of the first reminder, a run's
-deadline, `AT_ONCE`, `PARKED`, or the time at which the state expires. Only the payload gives the reason.
+deadline, a marker such as `AT_ONCE`, or the time at which the state expires. Only the payload gives the reason.
 """
 
 from __future__ import annotations

@@ -99,7 +99,10 @@ async def fill(node: Node, numbers: range) -> None:
 )
 @testing.simulated
 async def test_an_idle_day_costs_requests_by_pages(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each hour is skipped but for ten seconds, which have the hourly pass and two of the 720 identical polls."""
+    """Each hour is skipped but for ten seconds, which have the hourly pass and two of the 720 polls.
+
+    `test_polls_with_failed_runs` counts the requests of the polls in between.
+    """
     store = MemoryStore()
     counts = count_requests(monkeypatch)
 
