@@ -1,4 +1,4 @@
-"""The statements that a job costs after its end, on the real stores."""
+"""The statements that a job costs after its end, and those of an idle node, on the real stores."""
 
 from __future__ import annotations
 
@@ -12,14 +12,17 @@ import pytest
 from ringcast import Node, NodeConfig, job
 from ringcast.runtime.durable import poll
 from ringcast.runtime.durable.access import scan
+from ringcast.runtime.durable.rows.row_items import ONLY_FAILED
 from ringcast.runtime.durable.workflows.handles import expiry
 from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
 from ringcast.runtime.stores.redis.store import RedisStore
 from ringcast.stores import with_removal
+from tests.unit.runtime.durable.retention import test_idle_day as idle_day
 from tests.unit.runtime.places import WAIT_LIMIT, new_cluster
 from tests.unit.runtime.stores.conftest import address, empty
 
 RUNS = 300
+IDLE_ROWS_OF_EACH_KIND = 100
 DAY = 86_400.0
 
 
@@ -65,7 +68,7 @@ async def run_hourly_pass(node: Node) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["sqlite", "postgresql", "redis"])
+@pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.smoke), "redis"])
 async def test_archived_runs_are_kept_and_removed_with_few_statements(
     kind: str, statements: list[object], request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -102,3 +105,38 @@ async def test_archived_runs_are_kept_and_removed_with_few_statements(
     print(f"statements for each run on {kind}: {hourly:.3f} in an hourly pass, {at_expiry:.3f} at its expiry")
     assert 0 < hourly <= 0.05
     assert 0 < at_expiry <= 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql", "redis"])
+async def test_an_idle_node_sends_no_statement_for_each_row(
+    kind: str, statements: list[object], request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """One poll and one hourly pass over the rows of `test_idle_day`, which can simulate its day only in memory."""
+    where = address(kind, request, tmp_path)
+    await empty(where)
+    monkeypatch.setattr(poll, "POLL_INTERVAL", DAY)
+    monkeypatch.setattr("ringcast.runtime.durable.retention.collector.RECEIPT_DELAY", 0.1)
+    monkeypatch.setattr("ringcast.runtime.durable.retention.collector.PAUSE_MAX", 0.1)
+    monkeypatch.setattr("ringcast.runtime.durable.retention.collector.PAUSE_MAX_WITH_SCANS", 0.1)
+    config = NodeConfig(task_slots=0, drain_timeout=0.1)  # The job that holds the slot never ends.
+
+    async with Node(cluster=new_cluster(), discovery=[], store=where, hosts=[idle_day.__name__], config=config) as node:
+        await idle_day.fill(node, range(IDLE_ROWS_OF_EACH_KIND))
+        classes = node._parts.host.classes
+        async with asyncio.timeout(WAIT_LIMIT):
+            while classes.named("day.Account").cells or classes.named("day.Order").cells:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+        await run_hourly_pass(node)  # This also waits for the removal of what the activations have left.
+        store = await node._parts.store.opened()
+        due_times = [due for due, _ in await store.due(DAY, None, 1000)]
+        assert due_times.count(ONLY_FAILED) == IDLE_ROWS_OF_EACH_KIND  # Most polls can skip these.
+
+        statements.clear()
+        await node._parts.durable._poll._poll_once(store)
+        await run_hourly_pass(node)
+        count = len(statements)
+
+    print(f"statements of an idle node on {kind}: {count}")
+    # The count includes periodic checks, of which a slow machine has more. One statement for each row would exceed it.
+    assert 0 < count < IDLE_ROWS_OF_EACH_KIND

@@ -23,11 +23,15 @@ ARGUMENTS = {
     "SMALL_RANGES": "'{999}', '{a}', '{z}'",
     "READ_ROWS": "'{999}', 'k'",
     "LEFTOVERS": "'', 2",
+    "HEADS": "'', '', 2",
+    "ENTRIES": "'index', '', 'z', 2",
+    "COUNT_ENTRIES": "'index', '999', '9991'",
 }
 
 FILL = """
     INSERT INTO ringcast_state SELECT n, 1, '', 1, '', NULL, 1, NULL, n FROM generate_series({0}, {1}) AS n;
     INSERT INTO ringcast_item SELECT n, 'k', '' FROM generate_series({0}, {1}) AS n;
+    INSERT INTO ringcast_item SELECT 'index', n, n::text::bytea FROM generate_series({0}, {1}) AS n;
     INSERT INTO ringcast_reply SELECT n, 'k', 1, '', n FROM generate_series({0}, {1}) AS n;
 """
 
@@ -50,7 +54,8 @@ async def test_no_lookup_scans_a_table_that_has_grown(postgresql: Server) -> Non
     try:
         await connection.execute(FILL.format(1, 8) + "ANALYZE ringcast_state, ringcast_item, ringcast_reply")
         for name, arguments in ARGUMENTS.items():
-            await connection.execute(f"PREPARE {name} AS {getattr(statements, name)}; EXECUTE {name}({arguments})")
+            statement = getattr(statements, name).replace("{0}", "DESC")  # the order of an index's entries
+            await connection.execute(f"PREPARE {name} AS {statement}; EXECUTE {name}({arguments})")
         await connection.execute(FILL.format(9, 2000))
         for name, arguments in ARGUMENTS.items():
             explained = await connection.fetchval(f"EXPLAIN (ANALYZE, FORMAT JSON) EXECUTE {name}({arguments})")
