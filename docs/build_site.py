@@ -94,6 +94,9 @@ def collect(source: Path) -> None:
         add_toctree(front_page, entries, caption)
     for parent, entries in subpages.items():
         add_toctree(source / f"{parent}.md", entries)
+    # Few readers need this page, so only a link leads to it. Sphinx warns about any other page outside the sidebar.
+    unlisted = source / "tests/integration/outside_suites.md"
+    unlisted.write_text("---\norphan: true\n---\n" + unlisted.read_text("utf-8"), "utf-8")
 
 
 def build(site: str) -> int:
