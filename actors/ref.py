@@ -59,7 +59,10 @@ class _RefMarker:
 def _validate_field(expected: object, value: object) -> ActorRef:
     """Check the value of a ``Ref[expected]`` field. Raise `ValueError`, which pydantic reports."""
     if not isinstance(value, ActorRef):
-        raise ValueError(f"expected a ref to an actor, not {type(value).__name__}")
+        raise ValueError(
+            f"expected a ref to an actor, not {type(value).__name__}: "
+            "give this field a ref, such as node.ref(Counter, 'hits')"
+        )
     actor = value._actor_type
     if actor and isinstance(expected, type) and issubclass(expected, Actor) and not issubclass(actor.cls, expected):
         raise ValueError(f"expected a ref to a {expected.__qualname__}, not {value!r}")

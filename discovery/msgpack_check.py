@@ -74,9 +74,9 @@ def check_msgpack(data: bytes | memoryview, depth: int = LEVELS) -> int:
             unpacker.skip()
             values += 1
     except _msgpack.OutOfData:
-        raise ValueError("the data ends in the middle of a value") from None
+        raise ValueError("the received or stored data is malformed: the data ends in the middle of a value") from None
     except ValueError as error:
-        raise ValueError(f"the data is not valid msgpack: {error!r}") from None
+        raise ValueError(f"the received or stored data is not valid msgpack: {error!r}") from None
     if depth < LEVELS:
         _look_at_depth(data, depth)
     return values
@@ -90,6 +90,8 @@ def _look_at_depth(data: bytes | memoryview, depth: int) -> None:
     try:
         unpacker.skip()
     except _msgpack.StackError:
-        raise ValueError(f"the data holds lists and dicts more than {depth} levels deep") from None
+        raise ValueError(
+            f"the received or stored data holds lists and dicts more than {depth} levels deep; use a flatter value"
+        ) from None
     except _msgpack.OutOfData:
         return

@@ -214,6 +214,10 @@ class RemoteError(RingcastError):
 class CodecError(RingcastError):
     """A value cannot be serialized, or received bytes cannot be decoded.
 
+    If the message calls a frame or a value *malformed*, the bytes are damaged, or were written by another program or by
+    incompatible code. Compare the versions of ringcast and of your classes on both sides. If they match, and nothing
+    else has written the data, report a bug in ringcast.
+
     Attributes:
         path: The value's position in the arguments, such as ``args[0]['file']``, if known.
     """

@@ -79,7 +79,7 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         """Return how many batches can run at once."""
         if n_jobs == 0:
-            raise ValueError("n_jobs == 0 in Parallel has no meaning")
+            raise ValueError("n_jobs == 0 in Parallel has no meaning: give a positive number, or -1 for all slots")
         if n_jobs == 1 or WorkerMain.is_this_process:  # a task must not wait for the slot that it holds
             return 1
         if multiprocessing.current_process().daemon and not self._has_own_executor():
@@ -99,7 +99,11 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
             raise FallbackToBackend(own)
         options = self._defaults | options
         if ignored := sorted(options.keys() - _OPTIONS - _ALWAYS_PASSED):
-            warnings.warn(f"joblib's backend 'ringcast' ignores {', '.join(ignored)}", stacklevel=2)
+            warnings.warn(
+                f"joblib's backend 'ringcast' ignores {', '.join(ignored)}; "
+                "the loop still runs, so remove these options to silence this warning",
+                stacklevel=2,
+            )
         setup = options.get("initializer"), options.get("initargs", ()), options.get("maxtasksperchild")
         self._setup = checked_workers(None, *setup)
         count = self.effective_n_jobs(n_jobs)

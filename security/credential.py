@@ -117,10 +117,10 @@ class Credential:
         certificates = [block for label, block, _ in blocks if label == "CERTIFICATE"]
         keys = [block for label, block, _ in blocks if label == "PRIVATE KEY"]
         if len(keys) != 1 or len(certificates) < 2:
-            raise ValueError("a certificate or the key is missing")
+            raise ValueError("the credential is damaged: a certificate or the key is missing")
         leaf = x509.load_pem_x509_certificate(certificates[0])
         if fingerprint(load_pem_private_key(keys[0], None).public_key()) != fingerprint(leaf.public_key()):
-            raise ValueError("the key is not the certificate's")
+            raise ValueError("the credential is damaged: the key is not the certificate's")
         by_role: dict[str, list[bytes]] = {NODE: [], CLIENT: []}
         for pem in certificates[1:]:
             subject = x509.load_pem_x509_certificate(pem).subject.rfc4514_string()
@@ -275,5 +275,5 @@ def _block(label: str, data: bytes) -> bytes:
 
 def _sealing(data: bytes) -> tuple[bytes, bytes, bytes]:
     if len(data) != 4 + 32 + 16:
-        raise ValueError("a gossip key in it was cut off")
+        raise ValueError("the credential is damaged: a gossip key in it was cut off")
     return data[:4], data[4:36], data[36:]

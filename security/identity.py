@@ -132,7 +132,7 @@ def identity_of(der: bytes) -> Identity:
         allow = _allowed(certificate)
         signer = [str(part.value) for part in certificate.issuer.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
     except Exception as error:  # the parser raises many exception types for malformed input
-        raise HandshakeRefused(f"the certificate cannot be read: {error}") from error
+        raise HandshakeRefused(f"the certificate cannot be read: {error}; replace that certificate") from error
     if len(ours) != 1:
         raise HandshakeRefused(
             f"the certificate has {len(ours)} names of the form ringcast://CLUSTER/node/NAME; it needs one"
@@ -170,8 +170,8 @@ def _allowed(certificate: x509.Certificate) -> tuple[str, ...] | None:
     assert isinstance(extension, x509.UnrecognizedExtension)
     patterns: object = json.loads(extension.value)
     if not isinstance(patterns, list):
-        raise ValueError("the allowed calls are not a list")
+        raise ValueError("the credential is damaged: its allow patterns are not a list")
     found = tuple(pattern for pattern in cast("list[object]", patterns) if isinstance(pattern, str))
     if len(found) != len(cast("list[object]", patterns)) or len(found) > PATTERNS_MAX:
-        raise ValueError("the allowed calls are not strings, or are too many")
+        raise ValueError("the credential is damaged: its allow patterns are not strings, or are too many")
     return found

@@ -66,7 +66,13 @@ class _StreamProtocol(asyncio.StreamReaderProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
         if not self.opened.done():
-            self.opened.set_exception(exc or ConnectionAbortedError("closed at once"))
+            self.opened.set_exception(
+                exc
+                or ConnectionAbortedError(
+                    "the connection to the peer was closed at once, before its handshake had finished; "
+                    "check that a ringcast node is running at that address"
+                )
+            )
             self.opened.exception()  # mark as retrieved: the waiter may have been cancelled
 
     async def streams(self, raw: asyncio.Transport) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

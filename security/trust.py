@@ -297,7 +297,10 @@ class Trust:
         """
         agreed = connection.selected_alpn_protocol()
         if agreed != ALPN[channel]:
-            raise HandshakeRefused(f"the TLS handshake negotiated {agreed!r}, but this connection is {ALPN[channel]!r}")
+            raise HandshakeRefused(
+                f"the TLS handshake negotiated {agreed!r}, but this connection is {ALPN[channel]!r}: "
+                "check that the peer is ringcast, and that no proxy terminates TLS"
+            )
         der = connection.getpeercert(True)
         if der is None:
             raise HandshakeRefused("the peer presented no certificate: give it the cluster's secret or a credential")
@@ -395,7 +398,9 @@ def admitted(der: bytes, channel: bytes, cluster: str, expected: str | None = No
     identity = identity_of(der)
     wanted = CLIENT if channel == CLIENTS and expected is None else NODE
     if identity.role != wanted:
-        raise HandshakeRefused(f"the peer is {identity}, and only a {wanted} may use this channel")
+        raise HandshakeRefused(
+            f"the peer is {identity}, and only a {wanted} may use this channel: give it a credential with that role"
+        )
     if identity.cluster != cluster:
         raise HandshakeRefused(
             f"the peer is {identity}, and this is cluster {cluster!r}: give both the same name, or keep them apart"

@@ -478,5 +478,8 @@ async def _literal(host: str) -> IPv4Address | IPv6Address:
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, family=socket.AF_INET)
     except UnicodeError as error:
-        raise OSError(f"{host!r} is not a valid host name") from error
+        raise OSError(
+            f"this node cannot announce itself by multicast: {host!r} is not a valid host name; "
+            "check advertise= and listen="
+        ) from error
     return ip_address(found[0][4][0])

@@ -36,5 +36,8 @@ def decode_record(data: bytes) -> Record:
     """
     version, incarnation, view, promised, vote = array_of(unpack_checked(data, "the record of the voter"), 5)
     if version != _VERSION:
-        raise ValueError(f"the record of the voter has version {version}, and this is {_VERSION}")
+        raise ValueError(
+            "another release of ringcast wrote this file: "
+            f"the record of the voter has version {version}, and this is {_VERSION}"
+        )
     return Record(number_of(incarnation), maybe(VIEW).read(view), maybe(BALLOT).read(promised), maybe(VOTE).read(vote))

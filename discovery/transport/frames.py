@@ -51,7 +51,10 @@ class Frames:
             return None
         end = HEAD_BYTES + int.from_bytes(self._held[:HEAD_BYTES], "big")
         if end - HEAD_BYTES > self.limit:
-            raise ValueError(f"a frame of {end - HEAD_BYTES} bytes, but the limit is {self.limit}")
+            raise ValueError(
+                "a peer sent a malformed membership message: "
+                f"a frame of {end - HEAD_BYTES} bytes, but the limit is {self.limit}"
+            )
         if len(self._held) < end:
             return None
         frame = bytes(memoryview(self._held)[HEAD_BYTES:end])

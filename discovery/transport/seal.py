@@ -96,7 +96,10 @@ class Seal:
             ValueError: If there is no key, or a key, an id or the start has the wrong length.
         """
         if len(start) != _START_BYTES:
-            raise ValueError(f"a start takes {_START_BYTES} bytes, not {len(start)}")
+            raise ValueError(
+                f"gossip cannot be encrypted: the id of this node's start takes {_START_BYTES} bytes, "
+                f"not {len(start)}; report this as a bug in ringcast"
+            )
         self._start = start
         self._counter = 0
         self._senders: OrderedDict[bytes, _Sender] = OrderedDict()
@@ -114,10 +117,16 @@ class Seal:
             ValueError: If a key or an id has another length, or there is no key.
         """
         if not keys:
-            raise ValueError("a seal takes at least one gossip key")
+            raise ValueError(
+                "gossip cannot be encrypted without at least one gossip key: check the node's secret or credential"
+            )
         for key_id, key in keys:
             if len(key_id) != _KEY_ID_BYTES or len(key) != _KEY_BYTES:
-                raise ValueError(f"a gossip key takes an id of {_KEY_ID_BYTES} bytes and {_KEY_BYTES} bytes")
+                raise ValueError(
+                    "the node's secret or credential is damaged: "
+                    f"a gossip key takes an id of {_KEY_ID_BYTES} bytes and {_KEY_BYTES} bytes of key; "
+                    "copy the file again"
+                )
         self._keys = dict(keys)
         self._sealing_id = keys[0][0]
         self._sealing = _derived(keys[0][1], self._start)

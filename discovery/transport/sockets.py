@@ -282,7 +282,9 @@ async def connected(address: str) -> socket.socket:
             raise
         else:
             return connection
-    raise trouble or OSError(f"{host!r} has no address")
+    raise trouble or OSError(
+        f"cannot connect to a peer, because its host name {host!r} has no address; check the name and DNS"
+    )
 
 
 async def _resolved(host: str, port: int) -> Sequence[tuple[int, int, int, str, tuple[Any, ...]]]:

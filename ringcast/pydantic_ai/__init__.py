@@ -595,7 +595,9 @@ def _raise_if_empty(payload: Any) -> None:
     has_output = any(part["part_kind"] != "text" or part["content"] for part in parts)
     if response.get("finish_reason") == "error" and not has_output:
         model = response.get("model_name") or "unknown"
-        raise exceptions.ModelEmptyResponseError(model, "the response has ended with an error, and is empty")
+        raise exceptions.ModelEmptyResponseError(
+            model, "the model's response has ended with an error at its provider, and is empty; retry the request"
+        )
 
 
 def _tool_calls_in(payload: Any) -> list[ToolCall]:

@@ -66,7 +66,10 @@ async def connect_socket(host: str, port: int) -> socket.socket:
     reasons = dict.fromkeys(map(str, errors))
     if len(reasons) == 1:
         raise errors[0]
-    raise OSError(f"no address of {host} accepts a connection: {', '.join(reasons)}")
+    raise OSError(
+        f"no address of {host} accepts a connection: {', '.join(reasons)}; "
+        "check the port, and that the server is running"
+    )
 
 
 async def _connect_to(address: AddressInfo) -> socket.socket:

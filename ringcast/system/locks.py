@@ -37,7 +37,10 @@ if sys.platform == "win32":
         where = _Overlapped(offset=_FAR + offset)
         if not _lock_file(msvcrt.get_osfhandle(descriptor), flags, 0, 1, 0, ctypes.byref(where)):
             if ctypes.get_last_error() == _LOCK_VIOLATION:
-                raise BlockingIOError(errno.EAGAIN, "another process has locked it")
+                raise BlockingIOError(
+                    errno.EAGAIN,
+                    "a file cannot be locked, because another process has locked it; wait for that process, or stop it",
+                )
             raise win32.last_error()
 
     def _release(descriptor: int, offset: int) -> None:

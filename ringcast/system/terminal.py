@@ -75,7 +75,10 @@ def print_utf8() -> None:
 def write_some(descriptor: int, data: bytes, timeout: float) -> int:
     """Write a part of `data` to a stream, and return its length; 0 if there is no room for `timeout` seconds."""
     if sys.platform == "win32":
-        raise OSError("Windows cannot wait for room in a pipe")
+        raise OSError(
+            "log output cannot be written with a timeout, because Windows cannot wait for room in a pipe; "
+            "report this as a bug in ringcast"
+        )
     else:
         _, writable, _ = select.select([], [descriptor], [], timeout)
         return os.write(descriptor, data[: select.PIPE_BUF]) if writable else 0  # a larger write could block

@@ -153,5 +153,7 @@ class CheckpointFiles(Generic[RecordT]):
         """Return the entry in a file, or raise `ValueError`."""
         version, stored_name, parts = array_of(unpack_checked(data, "the checkpoint"), 3)
         if (version, stored_name) != (_VERSION, name):
-            raise ValueError("the file has another format, or belongs to another actor")
+            raise ValueError(
+                "the checkpoint's file in data_dir is unusable: it has another format, or belongs to another actor"
+            )
         return self._from_wire(array_of(parts))

@@ -359,7 +359,7 @@ def _require_current(use: _CheckpointUse, certainty: Certainty) -> None:
     elif use.is_overtaken:
         why = "another part of the cluster has saved a later one, with which the actor restarts"
     else:
-        why = "it has ended"
+        why = "it has ended. Use checkpoints only in handlers, hooks and tasks of context.create_task"
     what = f"this activation of {cell.name} can no longer use its checkpoint: {why}"
     raise Unreachable(what, certainty=certainty, actor=cell.name, node=cell.host.node_id)
 

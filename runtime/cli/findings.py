@@ -421,7 +421,7 @@ def about_decider(replies: Mapping[str, Answer]) -> Iterator[Finding]:
 
 def _texts(values: object) -> Iterator[str]:
     if not isinstance(values, Iterable):
-        raise ConfigError(f"a node has answered {values!r}, where a list was expected")
+        raise ConfigError(f"a node sent a malformed report: it has answered {values!r}, where a list was expected")
     for value in values:  # pyright: ignore[reportUnknownVariableType]
         yield str(value)  # pyright: ignore[reportUnknownArgumentType]
 

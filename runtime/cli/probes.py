@@ -210,7 +210,9 @@ async def try_datagrams(trust: Trust, address: str, status: Answer, limit: float
     family, *_, where = (await loop.getaddrinfo(host, port, type=socket.SOCK_DGRAM))[0]
     me = next((member for member in status["members"] if member["id"] == status["id"]), None)
     if me is None:
-        raise ValueError("the node is missing from its own view")
+        raise ValueError(
+            "the examined node is missing from its own view of the cluster, so it may be joining or leaving"
+        )
     token = os.urandom(TOKEN_BYTES)
     seal = Seal(trust.gossip_keys, start_of(time.time_ns() // 1_000_000, os.urandom(START_RANDOM_BYTES)))
     there = back = False

@@ -189,7 +189,9 @@ def issue_(
             if renewed is not None:
                 write_private(target, made.render())
             elif not create_private(target, made.render()):
-                raise ConfigError(f"{target} was just created by another process")
+                raise ConfigError(
+                    f"{target} was just created by another process, and was not overwritten: name another file"
+                )
     print_line(
         f"{target}: {what}, {'renewed ' if renewed else ''}until {_when(made.until)}, signed by key {held.signing.id}; "
         f"it may call {', '.join(may) if isinstance(may, list) else may}"

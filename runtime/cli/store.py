@@ -121,7 +121,7 @@ def copy(source: str, target: str, as_json: bool) -> None:
 @contextlib.contextmanager
 def _refusing() -> Generator[None]:
     if click.get_current_context().args:
-        raise click.UsageError("too many arguments")
+        raise click.UsageError("too many arguments for this `ringcast store` command; see its --help")
     try:
         yield
     except ConfigError as error:

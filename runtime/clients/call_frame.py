@@ -94,7 +94,7 @@ class CallFrame(NamedTuple):
                 check_key(key)
                 if _size_of(key) <= KEY_MAX:
                     return frame
-        raise CodecError(f"malformed CALL frame: {parts!r:.100}")
+        raise CodecError(f"a client sent a malformed CALL frame: {parts!r:.100}")
 
 
 def without_carried(frame: bytes) -> bytes:
@@ -146,7 +146,7 @@ def frame_of(head: bytes, buffers: Sequence[bytes]) -> list[Any]:
     found.feed(head)
     frame: list[Any] = found.unpack()
     if found.tell() != len(head):
-        raise ValueError("a large message is more than one frame")
+        raise ValueError("a client sent a malformed frame: a large message has extra data after its end")
     return frame
 
 
@@ -155,7 +155,7 @@ def _reader(depth: int, buffers: Sequence[bytes]) -> Callable[[int, bytes], obje
 
     def read(code: int, data: bytes) -> object:
         if depth == KEY_DEPTH:
-            raise CodecError("the tuples of an actor key are nested too deeply")
+            raise CodecError("a client sent a malformed frame: the tuples of an actor key are nested too deeply")
         inner = _reader(depth + 1, ())
         parts: Any = cast(Any, msgpack).unpackb(data, ext_hook=inner, max_array_len=LIST_MAX, max_map_len=0)
         match code, parts:
@@ -168,6 +168,8 @@ def _reader(depth: int, buffers: Sequence[bytes]) -> Callable[[int, bytes], obje
             case Code.BYTES_APART, int() if 0 <= parts < len(buffers):
                 return buffers[parts]
             case _:
-                raise CodecError(f"extension {code} is not allowed in a client's frame")
+                raise CodecError(
+                    f"a client sent a malformed frame: msgpack extension {code} is not allowed in a client's frame"
+                )
 
     return read

@@ -170,8 +170,11 @@ class Queries:
     def _arguments(self, method: str, sealed: bytes) -> list[Any]:
         """Decode a query's arguments. They are held while it waits, so they must not outgrow what is charged."""
         if len(sealed) > ARGUMENT_BYTES_MAX:
-            raise CodecError(f"a malformed {method:.20}: its arguments take {len(sealed)} bytes")
+            raise CodecError(
+                f"a client sent a malformed {method:.20}: "
+                f"its arguments take {len(sealed)} bytes, which is too much for a query"
+            )
         args, _ = self._seals.arguments(sealed)
         if len(args) > ARGUMENTS_MAX or not SCALARS.issuperset(map(type, args)):
-            raise CodecError(f"a malformed {method:.20}: its arguments are not a few texts and numbers")
+            raise CodecError(f"a client sent a malformed {method:.20}: its arguments are not a few texts and numbers")
         return args

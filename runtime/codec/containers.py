@@ -52,4 +52,6 @@ def put_together_container(parts: list[Any]) -> object:
         case "defaultdict":
             return defaultdict[Any, Any](_FACTORIES[option], items)
         case _:
-            raise CodecError(f"{name!r:.40} is not a container that this node knows")
+            raise CodecError(
+                f"a received or stored value is malformed: {name!r:.40} is not a container that this node knows"
+            )

@@ -88,7 +88,10 @@ class EnumKind(RecordKind):
             try:
                 return cls[content]
             except KeyError:
-                raise KeyError(f"{wire_name(cls)} has no member {content!r:.100} here") from None
+                raise KeyError(
+                    f"{wire_name(cls)} has no member {content!r:.100} here, but a received or stored value uses it: "
+                    "add it to the enum"
+                ) from None
         [value] = cast("list[object]", content) if isinstance(content, list) else [content]
         known = cached_members(cls)
         if len(known) > COMBINATIONS_MAX and value not in known:
@@ -132,7 +135,9 @@ def _renumbered(cls: type[enum.Flag], value: int, bits: dict[str, int]) -> int:
                 f"member was renamed, keep its former name as an alias"
             )
         elif cast("Any", cls)._boundary_ is cast("Any", enum.Flag)._boundary_:  # early versions of 3.11 drop the bit
-            raise CodecError(f"{wire_name(cls)} has no member {name!r:.100} here")
+            raise CodecError(
+                f"{wire_name(cls)} has no member {name!r:.100} here, but a stored value uses it: add it to the flag"
+            )
     return value | named
 
 

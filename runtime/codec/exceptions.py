@@ -130,7 +130,12 @@ def error_from_wire(wire: list[Any], codec: Serializer) -> BaseException:
     because the waiting caller needs an exception.
     """
     if len(wire) != 4:
-        return RemoteError("unknown", f"the failure itself is malformed: {reprlib.repr(wire):.200}", "")
+        return RemoteError(
+            "unknown",
+            "the call has failed on another node, and that node's report of the failure itself is malformed: "
+            f"{reprlib.repr(wire):.200}",
+            "",
+        )
     error = _unpacked(wire, codec)
     waiting = [error]
     causes_left = CAUSES_MAX

@@ -100,7 +100,9 @@ def loads(data: bytes, ref_from_wire: Callable[[list[Any]], object]) -> object:
     try:
         return cast("object", _Unpickler(plain, ref_from_wire).load())
     except Exception as error:
-        raise CodecError(f"a pickled value does not load on this node: {error!r}") from error
+        raise CodecError(
+            f"a pickled value does not load on this node: {error!r}; check that it has the sender's code and packages"
+        ) from error
 
 
 def refuse_detached(obj: object, actor_type: type | tuple[type, ...]) -> None:

@@ -29,7 +29,10 @@ class Registration(NamedTuple):
         try:
             return [self.name, self.dump(value)]
         except Exception as error:
-            raise CodecError(f"the `dump` that is registered as {self.name!r} raised {error!r}") from error
+            raise CodecError(
+                f"the `dump` that is registered as {self.name!r} raised {error!r}; "
+                "fix that function, which was given to ringcast.register"
+            ) from error
 
 
 _by_class: dict[type, Registration] = {}
@@ -83,4 +86,7 @@ def put_together_registered(parts: list[Any]) -> object:
     try:
         return found.load(dumped)
     except (Exception, SystemExit) as error:
-        raise CodecError(f"the `load` that is registered as {name!r} raised {error!r:.300}") from error
+        raise CodecError(
+            f"the `load` that is registered as {name!r} raised {error!r:.300}; "
+            "check the value, and the function given to ringcast.register"
+        ) from error

@@ -116,7 +116,7 @@ def script_class(name: str, definition: bytes) -> type:
 @functools.lru_cache(maxsize=256)
 def _load(definition: bytes) -> dict[str, type]:
     if not definition:
-        raise CodecError("the code uses a global that is too large or cannot be pickled")
+        raise CodecError("the class's code uses a global that is too large or cannot be pickled")
     classes: dict[str, type] = RenamingUnpickler(io.BytesIO(unstamped(definition))).load()[1]
     for name, cls in classes.items():
         adopted_names[cls] = name

@@ -54,7 +54,9 @@ class InlineJobs:
             if kind == RAISED:
                 if isinstance(value, Exception):
                     raise value
-                raise RuntimeError(f"the job raised {value!r}") from value  # `SystemExit` would end the node
+                raise RuntimeError(
+                    f"the job raised {value!r}; a job should return, or raise a subclass of Exception"
+                ) from value  # `SystemExit` would end the node
             if on_item is not None and inspect.isawaitable(handled := on_item(value)):
                 await handled
 

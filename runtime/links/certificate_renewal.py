@@ -94,7 +94,10 @@ class CertificateRenewal:
         state = self._renewals.get(connection)
         quoted_token = str(hello.get("renews"))
         if state is None or not secrets.compare_digest(state.own_token.encode(), quoted_token.encode()):
-            raise HandshakeRefused("the peer presented a new certificate for an unknown connection")
+            raise HandshakeRefused(
+                "the peer presented a new certificate for an unknown connection, which may have closed meanwhile; "
+                "no action is needed unless this repeats"
+            )
         state.presented = self._trust.certificate  # the peer has seen it in the TLS handshake of its request
         return state.peer_token
 
@@ -133,11 +136,16 @@ class CertificateRenewal:
             async with asyncio.timeout(self._timeout):
                 identity, answer = await self._exchange_hellos(address, node_id, hello | {"renews": state.peer_token})
         except (asyncio.IncompleteReadError, ValueError) as error:
-            raise HandshakeRefused(f"node {node_id} did not accept a new certificate: {error}") from None
+            raise HandshakeRefused(
+                f"node {node_id} did not accept a new certificate: {error}; this node presents it again later"
+            ) from None
         finally:
             state.retry_at = monotonic() + RETRY_INTERVAL
         if answer.get("renews") != state.own_token:  # which proves that it is the other end of `connection`
-            raise HandshakeRefused(f"node {node_id} did not accept a new certificate: {answer.get('refused')!r:.300}")
+            raise HandshakeRefused(
+                f"node {node_id} did not accept a new certificate: {answer.get('refused')!r:.300}; "
+                "this node presents it again later"
+            )
         state.presented = presented
         return identity, answer
 

@@ -90,7 +90,10 @@ class CheckpointRequests:
                 audit = audited("delete checkpoint", "checkpoint deleted", actor=found["actor"] or found["hash"])
                 return self._begin(request["token"], self._repair.delete(found["hash"]), audit)
             case other:
-                raise ValueError(f"checkpoints have no action {other!r:.100}")
+                raise ValueError(
+                    f"checkpoints have no action {other!r:.100} on this node: "
+                    "use the same version of ringcast for the command and the node"
+                )
 
     # ---- reading ---------------------------------------------------------------------------------
 

@@ -52,7 +52,7 @@ def opened(body: bytes) -> dict[str, Any]:
     check_msgpack(body, depth=MAX_DEPTH)
     message = cast("object", msgpack.unpackb(body))  # pyright: ignore[reportUnknownMemberType]
     if not isinstance(message, dict):
-        raise ValueError("the request is not a map")
+        raise ValueError("a message between the `ringcast` command and a node is malformed: it is not a map")
     return cast("dict[str, Any]", message)
 
 

@@ -214,7 +214,10 @@ class NodeInstance:
             self.has_ended = True
             self._start_finished.set()
             if joining.cancelled() and not _is_being_cancelled():
-                what = f"node {self.id} was told to leave before it had joined"
+                what = (
+                    f"node {self.id} was told to leave before it had joined, so its start was abandoned; "
+                    "create a new Node to start again"
+                )
                 raise NodeStopped(what, certainty=NOT_SENT) from None
             raise
 

@@ -126,7 +126,10 @@ class NodeRequests:
 
             # Another node may have taken over the address since the operator looked it up.
             case "leave" | "dissolve" if request.get("node") != self._node.id:
-                raise ValueError(f"the request is for node {request.get('node')!r:.100}, and this is {self._node.id}")
+                raise ValueError(
+                    f"the request is for node {request.get('node')!r:.100}, and this is {self._node.id}, "
+                    "which now has that address; see `ringcast members`"
+                )
             case "leave":
                 audit("node drained", node=self._node.id, who=who, address=asker, by=request.get("by"))
                 self.was_told_to_leave = True
@@ -191,7 +194,10 @@ class NodeRequests:
 
     def _knock(self, address: str, token: object, times: int) -> dict[str, Any]:
         if not isinstance(token, bytes) or len(token) != TOKEN_BYTES or not 0 < times <= MAX_KNOCKS:
-            raise ValueError(f"a knock takes {TOKEN_BYTES} bytes, and up to {MAX_KNOCKS} of them are sent back")
+            raise ValueError(
+                "the UDP test of `ringcast doctor` is malformed: "
+                f"a knock takes {TOKEN_BYTES} bytes, and up to {MAX_KNOCKS} of them are sent back"
+            )
         split_address(address)  # reject an invalid port before it reaches the membership thread
         self._membership.knock(address, token, times)
         return {"heard": self._membership.has_heard(token)}

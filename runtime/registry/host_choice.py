@@ -77,7 +77,10 @@ class HostChoice:
             return placement_from_wire(self._host.codec.unpack(row.spec)[1])
         except CodecError as error:
             actor = display(row.type_name, (SPAWNED, row.path))
-            what = f"the placement of {actor} cannot be decoded on node {self._host.node_id}: {error}"
+            what = (
+                f"the placement of {actor} cannot be decoded on node {self._host.node_id}: {error}; "
+                "check that all nodes run the same code"
+            )
             raise Unreachable(what, certainty=NOT_SENT, actor=actor) from None
 
     async def _place_later(self, row: RegistryRow, is_new: bool) -> None:

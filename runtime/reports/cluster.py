@@ -34,8 +34,18 @@ async def ask(cluster: ReportSource, member: MemberRow, shape: type[T], what: st
         answer = await cluster.request(member, what, details)
     except NoAnswerError as error:
         is_old = any(text in str(error) for text in _UNKNOWN_REQUEST)
-        return RefusedError("its version of ringcast has no reports; upgrade it") if is_old else error
-    return cast("T", answer) if validator(cast("Any", shape))(answer) else RefusedError("its answer is malformed")
+        return (
+            RefusedError(
+                "this member cannot report its status, because its version of ringcast has no reports; upgrade it"
+            )
+            if is_old
+            else error
+        )
+    return (
+        cast("T", answer)
+        if validator(cast("Any", shape))(answer)
+        else RefusedError("this member's report cannot be read, because its answer is malformed")
+    )
 
 
 async def ask_all(

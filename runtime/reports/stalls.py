@@ -70,7 +70,9 @@ class StallServer:
             with contextlib.closing(writer):
                 who = trust.peer(writer.get_extra_info("ssl_object"), WATCHDOG) if trust.is_encrypted else None
                 if who is not None and who.allow is not None:
-                    raise HandshakeRefused("a limited node may not ask where a loop is blocked")
+                    raise HandshakeRefused(
+                        "a limited node may not ask where a loop is blocked; use the cluster's secret"
+                    )
                 writer.write(json.dumps(report).encode() + b"\n")
         except (OSError, HandshakeRefused) as error:
             audit_refusal("command refused", node=trust.node_id, who=who, address=address, reason=repr(error))

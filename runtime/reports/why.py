@@ -91,7 +91,10 @@ class _Search:
             owner = None if best is None else best["node"]
             nodes = [node for node in left if owner in (None, node)]
         if best is None:
-            raise next(iter(self.failed.values()), NoAnswerError("the node is not a member of a cluster yet"))
+            raise next(
+                iter(self.failed.values()),
+                NoAnswerError("the node that was asked is not a member of a cluster yet; try again when it has joined"),
+            )
         if best["node"] is None and not self.failed:
             return {**best, "state": "absent", "why_there": "it was never spawned, or has ended"}
         return {**best, "node": best["node"] or hint}

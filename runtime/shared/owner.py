@@ -237,7 +237,13 @@ class OwnerLink(Generic[S]):
             if error is not None and not isinstance(error, CallError):
                 service.fail(self.state, error)
             elif host.is_leaving and self.owner is None:
-                service.fail(self.state, service.stopped(f"node {host.node_id} is the last to leave its cluster"))
+                service.fail(
+                    self.state,
+                    service.stopped(
+                        f"node {host.node_id} is the last to leave its cluster, "
+                        "so no node is left to serve this shared object; finish using it before the node stops"
+                    ),
+                )
 
     @property
     def owner(self) -> str | None:

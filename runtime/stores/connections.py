@@ -148,7 +148,11 @@ class ConnectionPool:
         self.stop_connecting()
         for connection in list(self._made):
             self._forget(connection)
-        self._refuse(ConnectionError("the store was closed"))
+        self._refuse(
+            ConnectionError(
+                "the store was closed while this operation waited for a connection, as happens when its node stops"
+            )
+        )
         while tasks := self._connect_tasks | self._closing:
             _, late = await asyncio.wait(tasks, timeout=LAST_WAIT)
             for task in late:

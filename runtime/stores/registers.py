@@ -47,7 +47,11 @@ class RowRegister:
         if self._loop is None:
             work = self._swap(expected, new)
         elif self._loop.is_closed():
-            raise StoreError(f"the event loop of {self._store.name} is closed", certainty=NOT_SENT)
+            raise StoreError(
+                f"the event loop of {self._store.name} is closed, so the store cannot be reached: "
+                "stop the node before its event loop ends",
+                certainty=NOT_SENT,
+            )
         else:
             work = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._swap(expected, new), self._loop))
         return await work

@@ -125,5 +125,10 @@ async def _restart_supervisor(cell: Cell) -> TryAgain | None:
     """Fail a supervisor, so that its restart creates the missing children. Ask for a retry while it is starting."""
     if cell.actor is None or require_spawn_state(cell).is_declaring:
         return TryAgain()
-    cell.fail(RecordsLost(f"{cell.name} restarts, because all nodes that knew its tree were lost at once"))
+    cell.fail(
+        RecordsLost(
+            f"{cell.name} restarts, because all nodes that knew its tree were lost at once; "
+            "the restart creates its declared children again"
+        )
+    )
     return None

@@ -157,7 +157,9 @@ class Packer:
         except (CodecError, Unreachable):
             raise
         except ModuleNotFoundError as error:
-            raise MissingModule(f"a value does not load on node {self.node}: {error}", error.name) from error
+            raise MissingModule(
+                f"a value does not load on node {self.node}: {error}; install that module there", error.name
+            ) from error
         except (Exception, SystemExit) as error:
             hint = _PROXY_ELSEWHERE if type(error).__name__ == "AuthenticationError" else ""
             raise CodecError(f"a value does not load on node {self.node}: {error!r}{hint}") from error
@@ -209,7 +211,10 @@ class Packer:
         try:
             return self.files.view(handle)
         except OSError as error:
-            raise Unreachable(f"{Kept[Any](handle)!r} cannot be read on node {self.node}: {error.strerror}") from None
+            raise Unreachable(
+                f"{Kept[Any](handle)!r} cannot be read on node {self.node}: {error.strerror}; "
+                "compute or put the value again"
+            ) from None
 
     def _store(self, output: _PickleOutput) -> str:
         """Write a pickle and its buffers to a new file, and return its handle."""
@@ -220,7 +225,10 @@ class Packer:
             self.files.write(handle, 0, pieces)
         except OSError as error:
             self.files.remove(handle)
-            raise CodecError(f"node {self.node} cannot store a value of {size} bytes: {error}") from error
+            raise CodecError(
+                f"node {self.node} cannot store a value of {size} bytes: {error}; "
+                "free space in the node's folder for task data, or pass smaller values"
+            ) from error
         return handle
 
 

@@ -288,7 +288,7 @@ class ActivationContext:
         cell = self._cell
         message = own_message(cell.actor_class.actor, cell.actor, method)
         if message is None:
-            raise TypeError(f"context.cancel takes a message of the actor itself, such as self.reply, not {method!r}")
+            raise TypeError(f"context.cancel takes a handler of the actor itself, such as self.reply, not {method!r}")
         refuse_between_steps("context.cancel()")
         # The handler is a workflow, and its calls are runs.
         if message.options.resumable:

@@ -72,7 +72,9 @@ class CellTimer(Timer):
         """
         message = own_message(cell.actor_class.actor, cell.actor, method)
         if message is None or message.streams:
-            raise TypeError(f"a timer takes a message of the actor itself, such as self.flush, not {method!r}")
+            raise TypeError(
+                f"a timer takes a non-streaming handler of the actor itself, such as self.flush, not {method!r}"
+            )
         if not _are_valid_delays(first, every):
             raise TypeError(f"a timer takes seconds: at least 0 for after(), more than 0 for every(); not {first!r}")
         require_arguments(cell, message, args)

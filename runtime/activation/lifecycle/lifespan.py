@@ -205,7 +205,9 @@ class Lifespan:
 
     def _cancellation_error(self) -> RuntimeError:
         return RuntimeError(
-            f"a task group or cancel scope that {self._cell.name} has entered with context.enter was cancelled"
+            f"a task group or cancel scope that {self._cell.name} has entered with context.enter was cancelled, "
+            "which fails the actor. Usually a task in the group has raised, or the scope's deadline has passed: "
+            "look for that error in the log, and handle it in the task"
         )
 
 

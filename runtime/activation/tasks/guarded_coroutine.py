@@ -88,7 +88,11 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
 
 def _as_group(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
     """Wrap a `SystemExit`, so that asyncio treats it as the task's exception instead of ending the loop."""
-    return BaseExceptionGroup(f"a task of the actor raised SystemExit: {error}", [error])
+    return BaseExceptionGroup(
+        f"a task of the actor raised SystemExit: {error}; "
+        "sys.exit() does not stop a node, so return or raise an ordinary exception",
+        [error],
+    )
 
 
 def _log_if_unawaited(cell: Cell, failed: weakref.ref[asyncio.Task[Any]]) -> None:

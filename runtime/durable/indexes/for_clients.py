@@ -70,5 +70,5 @@ def _index(actor: ActorType, name: str, version: int) -> Index[Any, Any]:
 
 def _bounds(low: str, high: str) -> KeyBounds:
     if "\x00" in low + high or len(low + high) > 2000:
-        raise CodecError("the bounds of a query are malformed")
+        raise CodecError("a client's index query was refused: the bounds of a query are malformed or too long")
     return KeyBounds(low, high)

@@ -262,7 +262,10 @@ def _number(value: Any) -> str:
     """Encode the sign, the exponent and the digits, the last two complemented below zero."""
     if isinstance(value, int):
         if value.bit_length() > 2 * VALUE_BYTES_MAX:  # converting it would take long
-            raise ValueError(f"a number of {value.bit_length()} bits is too long for an index value")
+            raise ValueError(
+                f"a number of {value.bit_length()} bits is too long for an index value: "
+                "index a smaller number, or a hash"
+            )
         digits = int.__repr__(abs(value))
         return _signed(value < 0, len(digits) - 1, digits) if value else "n"
     number = Decimal.from_float(value) if isinstance(value, float) else Decimal(value)

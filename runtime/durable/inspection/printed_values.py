@@ -118,7 +118,7 @@ def _parse(text: str) -> object:
             return text
         return _from_json(data)
     except RecursionError:
-        raise ValueError("a value is nested too deeply") from None
+        raise ValueError("the value given to `ringcast state find` is nested too deeply") from None
 
 
 def _from_json(data: object) -> object:
@@ -131,7 +131,10 @@ def _from_json(data: object) -> object:
         case [(tag, content)] if tag in _TAGS:
             return _TAGS[tag](content)
         case _:
-            raise ValueError(f"a JSON object must have exactly one of the keys {', '.join(_TAGS)}")
+            raise ValueError(
+                "in a value given to `ringcast state find`, "
+                f"a JSON object must have exactly one of the keys {', '.join(_TAGS)}, which names the value's type"
+            )
 
 
 def _candidates(part: object, examples: list[object]) -> list[object]:
@@ -214,7 +217,7 @@ def _parse_duration(text: str) -> timedelta:
     """Parse ``P1DT2H`` or ``1 day, 2:00:00``, or raise `ValueError`."""
     match = _ISO_DURATION.fullmatch(text) or _PYTHON_DURATION.fullmatch(text)
     if match is None:
-        raise ValueError(f"{text!r} is not a duration")
+        raise ValueError(f"the value {text!r} given to `ringcast state find` is not a duration such as P1DT2H")
     fields = match.groupdict(default="0")
     duration = timedelta(
         days=365 * float(fields.get("years", "0")) + float(fields["days"]),

@@ -46,7 +46,9 @@ def checked_call(
     """
     message = actor_class.actor.messages.get(handler)
     if message is None:
-        raise RejectedError(f"{actor_class.name} has no handler {handler!r}")
+        raise RejectedError(
+            f"{actor_class.name} has no handler {handler!r}: check the name that was given to ringcast_send"
+        )
     if not message.is_from_sql or message.streams:
         raise RejectedError(
             f"ringcast_send may not call {actor_class.name}.{handler}: mark the handler @handler(from_sql=True)"

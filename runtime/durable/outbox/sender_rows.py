@@ -199,4 +199,6 @@ class SenderRows:
         try:
             return OutboxMessage.from_item(item, self._codec)
         except (CodecError, TypeError, ValueError) as error:
-            raise StoreError(f"a message in the row {row} does not decode: {error}", certainty=NOT_SENT) from error
+            raise StoreError(
+                f"stored data is malformed: a message in the row {row} does not decode: {error}", certainty=NOT_SENT
+            ) from error

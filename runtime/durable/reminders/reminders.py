@@ -245,7 +245,8 @@ class Reminders(TurnParticipant):
         message = own_message(cell.actor_class.actor, cell.actor, method)
         if message is None or message.options.read_only:
             raise TypeError(
-                f"a reminder takes a message of the actor itself, such as self.renew, not read_only; not {method!r}"
+                "a reminder takes a handler of the actor itself that is not read_only, such as self.renew, "
+                f"not {method!r}"
             )
         if message.options.background:
             raise TypeError(

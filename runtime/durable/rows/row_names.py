@@ -78,7 +78,7 @@ def tuple_key(text: str) -> Any:
     """Parse a tuple key as it is written in a row's name, or raise `ValueError`."""
     parts = json.loads(text)
     if not isinstance(parts, list):
-        raise ValueError("the name is not a JSON array")
+        raise ValueError("a stored row's name is malformed: its tuple key is not a JSON array")
     return _key_from_json(parts)
 
 
@@ -115,4 +115,4 @@ def _key_from_json(data: Any) -> Any:
         case str() | int():
             return data
         case _:
-            raise ValueError(f"{data!r} cannot be part of a key")
+            raise ValueError(f"a stored row's name is malformed: {data!r} cannot be part of a key")

@@ -169,7 +169,11 @@ class ValueFormat:
         _, extension, _ = _msgpack.unpackb(packed, strict_map_key=False)
         code, payload = extension
         parts = self._holder.store.codec.unpack_stored(payload, for_migration=True)
-        fields: Any = outdated(code, parts, CodecError("it is the fields of a record"))
+        fields: Any = outdated(
+            code,
+            parts,
+            CodecError("it is the fields of a stored record, from which `migrate` must build the new value"),
+        )
         extras: Any = parts[2] if len(parts) > 2 else None  # See `codec.records`.
         if extras.__class__ is dict and "attributes" in extras:
             fields[ATTRIBUTES] = extras["attributes"]

@@ -282,7 +282,10 @@ class ApplicationTransaction(WriteCarrier):
         """Return the error for a write that did not find its row: a fence, or a connection to another database."""
         row = await self._store.read_when_unlocked(write.id)
         if row is None or row.ver != write.ver:
-            what = f"a newer activation has claimed {write.id}, so version {write.ver + 1} was not written by this one"
+            what = (
+                f"a newer activation has claimed {write.id}, so version {write.ver + 1} was not written by this one; "
+                "retry the call"
+            )
             return StaleActivation(what, certainty=NOT_SENT)
         failure = NotCommitted()
         failure.__cause__ = self._misconfigured("it does not see the actor's row")

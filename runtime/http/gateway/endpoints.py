@@ -127,7 +127,7 @@ class Endpoint(Parameters):
         """Return the actor's key from its place in the path, or raise a 422 `Problem`."""
         try:
             if len(text.encode()) > KEY_MAX:
-                raise ValueError(f"the key has more than {KEY_MAX} bytes")
+                raise ValueError(f"the actor's key in the URL has more than {KEY_MAX} bytes")
             validator = self.key.validator
             key = plain_key(validator.validate_json(text) if self.has_json_key else validator.validate_python(text))
             check_key(key)

@@ -45,7 +45,10 @@ async def answer(shared: Shared, request: dict[str, Any]) -> dict[str, Any]:
             count, start = await queue._session().operate("clear", "waiting", request["start"])
             return {"count": count, "start": start}
         case _:
-            raise ValueError(f"{request!r:.200} is not a valid request about a queue")
+            raise ValueError(
+                f"{request!r:.200} is not a valid request about a queue: "
+                "use the same version of ringcast for the command and the node"
+            )
 
 
 def _shown(item: object) -> str:

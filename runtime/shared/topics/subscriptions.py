@@ -106,7 +106,10 @@ class Subscription(Timer):
         cell = self.cell
         self._task.cancel()
         if not self._ready.is_set():
-            what = f"{cell.name} stopped or unsubscribed while it subscribed to topic {self.terms.topic!r}"
+            what = (
+                f"{cell.name} stopped or unsubscribed while it subscribed to topic {self.terms.topic!r}, "
+                "so the subscription did not begin"
+            )
             self._error = self._error or ActorStopped(what, certainty=NOT_SENT, actor=cell.name)
             self._ready.set()
         if cell.life.reason in ("ended", "stopped") and is_spawned(cell.key) and _UNNAMED.search(str(cell.key[1])):
@@ -294,7 +297,9 @@ class Subscriptions:
             return None
         message = own_message(cell.actor_class.actor, cell.actor, method)
         if message is None or message.streams:
-            raise TypeError(f"{what} takes a message of the actor itself, such as self.paid, not {method!r}")
+            raise TypeError(
+                f"{what} takes a non-streaming handler of the actor itself, such as self.paid, not {method!r}"
+            )
         return message.name
 
     async def _record(self, topic: str, method: str | None, terms: Terms | None) -> None:

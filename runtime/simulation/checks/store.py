@@ -170,7 +170,9 @@ class SimulatedStore(MemoryStore):
     async def date(self) -> float:
         """Return the wall-clock time of the server, without drawing a delay."""
         if self.clock is None:
-            raise StoreError("the simulated store has no clock", certainty=NOT_SENT)
+            raise StoreError(
+                "the simulated store has no clock, so it cannot tell the server's time", certainty=NOT_SENT
+            )
         return self.clock()
 
     create_view = MemoryStore.create_view

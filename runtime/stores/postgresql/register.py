@@ -112,7 +112,10 @@ class PostgreSQLRegister:
             else:
                 is_swapped, found = await connection.fetchrow(statement, self._row, *parts)
             if connection.is_unsure:
-                raise ConnectionError("the commit was cancelled while it waited for the synchronous standby")
+                raise ConnectionError(
+                    "the commit was cancelled while it waited for the synchronous standby, "
+                    "so PostgreSQL may not have replicated it; check the standby"
+                )
         except BaseException:
             self._server.skip_host(connection)
             self._connections.expire()

@@ -354,7 +354,10 @@ class DaskHost:
             either: list[asyncio.Future[Any]] = [started, task]
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
             if task.cancelled():
-                raise NodeStopped("the node stopped while Dask's scheduler was starting", node=self._roster.me)
+                raise NodeStopped(
+                    "the node stopped while Dask's scheduler was starting; start Dask again on a running node",
+                    node=self._roster.me,
+                )
             if task.done():
                 task.result()  # raises the reason why it did not start
             yield started.result()

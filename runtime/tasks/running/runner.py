@@ -147,7 +147,9 @@ class Runner:
         ticket = self.slots.pending[number]
         order = Order(*fields)
         if ticket.offer.node != node:  # the ticket's node decides whether the order may hold pickles
-            raise ValueError(f"chunk {number} was not requested from node {node}")
+            raise ValueError(
+                f"a peer sent a malformed batch of tasks: chunk {number} was not requested from node {node}"
+            )
         self.runs[number] = RunningChunk(ticket, order)
         self.slots.answered(ticket, monotonic(), may_fetch_ahead=order.is_chunked and node != self._roster.me)
         self.advance()

@@ -100,7 +100,9 @@ class Files:
     def _possible_paths(self, handle: str) -> list[str]:
         name = _FILE_NAME.match(handle)
         if name is None:
-            raise ValueError(f"{handle!r:.100} is not the handle of a kept value")
+            raise ValueError(
+                f"a reference to task data is malformed: {handle!r:.100} is not the handle of a kept value"
+            )
         return [os.path.join(folder, name[0]) for folder in self._folders]
 
     def _existing_path(self, handle: str) -> str:

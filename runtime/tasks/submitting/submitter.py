@@ -427,7 +427,12 @@ class Submitter:
         try:
             return self._packer.files.read(handle)
         except (OSError, MemoryError) as error:
-            return Failed(CodecError(f"node {self._roster.me} has no room for the result of a task: {error!r}"))
+            return Failed(
+                CodecError(
+                    f"node {self._roster.me} has no room for the result of a task: {error!r}; "
+                    "free memory there, or return a smaller result"
+                )
+            )
         finally:
             self._transfers.remove(handle)
 

@@ -235,7 +235,7 @@ class WorkerPool:
         """Return the starter for a seed, creating it if need be. May be called from any thread."""
         with self._lock:
             if self._is_stopped:
-                raise ChildProcessError(f"node {self._node} has stopped")
+                raise ChildProcessError(f"no worker process can be started, because node {self._node} has stopped")
             if not self._folders:
                 self._make_folders()
             if seed in self._starters and not self._starters[seed].is_alive():

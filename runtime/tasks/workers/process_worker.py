@@ -74,7 +74,9 @@ class ProcessWorker:
         self._writer.write(framed(setup))
         ready = await self._receive()
         if isinstance(ready, Death):
-            raise ChildProcessError(f"the worker process {ready.how}")
+            raise ChildProcessError(
+                f"the worker process {ready.how} before it was ready for tasks; see the node's stderr for the cause"
+            )
         self.pid = ready
         self._child.is_ready_as(ready)
 

@@ -187,12 +187,16 @@ async def _stage(runner: WorkflowRunner, found: Found | None, answer: Answer) ->
         return False  # After `continue_as_new`, the same name may be that of another approval.
     approval = await _find_approval(runner, found, printable(answer.name))
     if found is None:
-        raise _Refused(ApprovalClosed, "there is no such run, or it is not kept any more")
+        raise _Refused(ApprovalClosed, "there is no such run, or it is not kept any more; check the run's id")
     if approval is None or not (answer.is_trusted or approval.is_exposed):
         which = "" if answer.is_trusted else " with expose=True, which a caller that is not a full member needs"
         raise _Refused(ApprovalClosed, f"the run has not asked for an approval of that name{which}")
     if answer.asked not in (None, approval.asked):
-        raise _Refused(ApprovalClosed, "it has ended, and the run has since asked for another of the same name")
+        raise _Refused(
+            ApprovalClosed,
+            "that approval has ended, and the run has since asked for another of the same name; "
+            "list the approvals again, and answer the new one",
+        )
 
     state = ApprovalState.APPROVED if answer.is_approved else ApprovalState.DENIED
     # The same decision with the same value succeeds again, even after the run has ended.
@@ -215,13 +219,19 @@ def _encode_value(runner: WorkflowRunner, answer: Answer) -> bytes:
     """Return the encoded value of an answer. Refuse an answer that is beyond the limits."""
     codec = runner.cell.store.codec
     if answer.by is not None and len(answer.by) > BY_MAX:
-        raise _Refused(WrongArguments, f"by= takes at most {BY_MAX} characters")
+        raise _Refused(WrongArguments, f"the approver's name in by= takes at most {BY_MAX} characters")
     try:
         value = codec.pack([answer.value])
     except CodecError:
-        raise _Refused(WrongArguments, f"its value cannot be stored: {codec.explain(answer.value, 'value')}") from None
+        raise _Refused(
+            WrongArguments, f"the answer's value cannot be stored: {codec.explain(answer.value, 'value')}"
+        ) from None
     if len(value) > APPROVAL_BYTES_MAX:
-        raise _Refused(WrongArguments, f"its value takes {len(value):,} bytes, and {APPROVAL_BYTES_MAX:,} are the most")
+        raise _Refused(
+            WrongArguments,
+            f"the answer's value takes {len(value):,} bytes, and {APPROVAL_BYTES_MAX:,} are the most; "
+            "answer with a smaller value",
+        )
     return value
 
 

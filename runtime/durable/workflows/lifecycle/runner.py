@@ -542,7 +542,7 @@ def decode_call(run: WorkflowRun | StoredRun, handler: Message | None, codec: Co
         if mismatch:
             raise TypeError(mismatch)
         if not isinstance(trace, str | None):
-            raise TypeError("its stored call is damaged")
+            raise TypeError("its stored call is damaged, so the run cannot resume")
         identity = caller and Identity(*caller)
     except Exception as error:  # whatever is wrong with this call must not affect the other runs
         raise CallMismatch(f"its arguments do not fit its handler: {error}") from error
