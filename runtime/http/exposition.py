@@ -46,7 +46,7 @@ METRICS = {
     "store_conflicts_total": "Saves that the store refused because another activation had taken over.",
     "states_expired_total": "States that were deleted because their expire_after had passed.",
     "findings": "What `ringcast status` reports about this node and its actors, by rule.",
-    "sent_messages": "Messages that durable actors have sent with their state, and that wait or are put aside.",
+    "sent_messages": "Messages that durable actors have sent with their state, and that wait or are dead-lettered.",
     "sent_messages_delivered_total": "Messages that durable actors have sent with their state, and that have arrived.",
     "enqueued_messages": "Messages that applications have sent in their own transactions, and that wait.",
     "enqueued_oldest_seconds": "For how long the oldest of those has waited.",

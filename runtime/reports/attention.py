@@ -169,7 +169,7 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
     if letters := [letter for letter in report["dead_letters"] if report["at"] - letter["at"] < RECENT]:
         last = letters[0]
         detail = f"Tells were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
-        detail += " They are not retried. Fix that cause, and send them again if they are needed."
+        detail += " They are not retried, and some may have run. Fix that cause, and resend what is safe to repeat."
         yield finding("dead_letters", f"Node {node} had dead letters in the last minute", detail, node, last["actor"])
     for backlog in report.get("backlogs", ()):
         what = (

@@ -101,7 +101,10 @@ def _run_operations(post: Schema, key: Schema, result: Schema, failures: Schema)
     fields = {"id": _TEXT, "status": {**_TEXT, "enum": list(get_args(RunStatus))}, "result": result, "error": problem}
     shown = _json({"type": "object", "properties": fields, "required": ["id", "status"]})
     failures = failures | {"404": failures["default"] | {"description": "There is no such run"}}
-    headers = {"Prefer": "`wait=SECONDS` waits for the run's end.", "Last-Event-ID": "Events go on behind this one."}
+    headers = {
+        "Prefer": "`wait=SECONDS` waits for the run's end.",
+        "Last-Event-ID": "The stream continues after the event with this id.",
+    }
     get: Schema = {
         "summary": "Get the status and the outcome of a run, or with Accept: text/event-stream its events",
         "parameters": [*named, *_headers(headers)],

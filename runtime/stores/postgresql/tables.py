@@ -154,8 +154,8 @@ async def _make(connection: Any, store: str) -> None:
             start = f":\nCREATE SCHEMA IF NOT EXISTS {schema};\nGRANT USAGE ON SCHEMA {schema} TO {role};"
         raise StoreError(
             f"{store}: its tables do not exist, and the role {role} cannot make them: {error}. Let an administrator "
-            f"run this in the database{start}{connection.qualified(TABLES)}GRANT SELECT, INSERT, UPDATE, "
-            f"DELETE ON {names} TO {role};",
+            f"run this in the database{start}{connection.qualified(TABLES)}"
+            f"GRANT SELECT, INSERT, UPDATE, DELETE ON {names} TO {role};",
             certainty=NOT_SENT,
         ) from None
 

@@ -285,7 +285,7 @@ def _write(connection: sqlite3.Connection, mark: int, generation: int) -> None:
 _BACKUP_ADVICE = 'Make copies of a file that is in use with: sqlite3 {path} ".backup COPY"'
 _WITHOUT_LOG = (
     "is a copy that was made while the file was in use, without its log, so what was saved last is missing. Put the "
-    "log beside it, as {path}-wal, or take another copy. To go on with what is there: "
+    "log beside it, as {path}-wal, or take another copy. To continue with what is there: "
     f'sqlite3 {{path}} "PRAGMA user_version = 0". {_BACKUP_ADVICE}'
 )
 _LOG_ALONE = (
