@@ -193,9 +193,12 @@ keep_results_in() {
 }
 
 # Succeeds if the stage $1 has passed on this commit or on an ancestor: a late fix must not outdate hours of checks.
+# Results for another version do not count, since they may be left from an unfinished check of the last release.
 has_passed() {
+  local commit
   [ "$(status_of "$1")" = 0 ] || return
-  git merge-base --is-ancestor "$(tr -d + <"$results/$1.commit")" HEAD 2>/dev/null
+  commit=$(tr -d + <"$results/$1.commit")
+  git merge-base --is-ancestor "$commit" HEAD 2>/dev/null && git diff --quiet "$commit" HEAD -- ringcast/version.py
 }
 
 # Runs each stage that has not passed yet, those named in $@ in the background, and reports on all stages.

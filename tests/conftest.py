@@ -25,8 +25,9 @@ from tests import seeds
 from tests.halves import is_in_half, runs_on_every_python
 from tests.servers import turn
 
-# The time that an example takes depends on the machine's load.
-settings.register_profile("ringcast", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# The time that an example takes depends on the machine's load. Where the variable CI is set, Hypothesis would
+# derandomize by default, and so ignore the seeds of .ci/search.
+settings.register_profile("ringcast", deadline=None, derandomize=False, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("ringcast")
 # `--hypothesis-profile=fixed` draws the same examples in each run, so that only a change can turn .ci/run red.
 settings.register_profile("fixed", settings.get_profile("ringcast"), derandomize=True)

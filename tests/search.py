@@ -100,9 +100,10 @@ def all_generators() -> list[Generator]:
     for file in _test_files(r"^from hypothesis"):
         arguments = f"{PYTEST} {file} -m hypothesis --hypothesis-seed {{seed}}"
         generators.append(Generator(f"hypothesis {file}", arguments))
-    # The slow stages of .ci/full leave these two out.
-    generators.append(Generator("planted", f"{PYTEST} -m slow -k planted", weight=0))
-    generators.append(Generator("benchmarks", f"{PYTEST} tests/integration/test_benchmarks.py", weight=0))
+    # The slow stages of .ci/full leave these two out. They run only once, so they continue after a failure.
+    run_all = f"{PYTEST} --maxfail=0"
+    generators.append(Generator("planted", f"{run_all} -m slow -k planted", weight=0))
+    generators.append(Generator("benchmarks", f"{run_all} tests/integration/test_benchmarks.py", weight=0))
     return generators
 
 
@@ -133,7 +134,8 @@ class Batch:
         if code is None:
             return Outcome.FAILED if time.monotonic() > self._hangs_at else None
         if code == pytest.ExitCode.NO_TESTS_COLLECTED and self._arguments.startswith(PYTEST):
-            return Outcome.EMPTY
+            # The files with seeds are only guessed from their text, but a check of the tools must have tests.
+            return Outcome.EMPTY if self._generator.weight else Outcome.FAILED
         return Outcome.FAILED if code else Outcome.PASSED
 
     def finish(self, outcome: Outcome) -> None:
@@ -186,6 +188,9 @@ def _print_summary(generators: Sequence[Generator]) -> None:
         print(f"{generator.seconds / 60:7.1f}  {generator.name}: {counts or 'not reached'}")
     failed = sum(generator.outcomes[Outcome.FAILED] for generator in generators)
     print(f"{failed} of {sum(generator.batches for generator in generators)} batches failed", flush=True)
+    unchecked = [generator.name for generator in generators if set(generator.outcomes) <= {Outcome.UNFINISHED}]
+    if unchecked:
+        print(f"These have no result. Give them more time: .ci/search MINUTES {shlex.join(unchecked)}", flush=True)
 
 
 def main(words: Sequence[str] | None = None) -> int:

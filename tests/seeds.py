@@ -1,6 +1,6 @@
 """A pytest plugin that chooses the seeds of generated tests.
 
-A test is *generated* if its parameter ``seed`` starts with three consecutive numbers, as with
+A test is *generated* if its parameter ``seed`` is a `range` or starts with three consecutive numbers, as with
 ``@pytest.mark.parametrize("seed", range(20))``. It must pass with any seed. Seeds that follow the range were chosen by
 hand, and so were all seeds of any other test.
 
@@ -32,11 +32,11 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     marks = metafunc.definition.own_markers
     for index, mark in enumerate(marks):
         length = _range_length(mark)
-        if length < FEW:
+        if not length:
             continue
         if options.first_seed is None:
             listed = list(mark.args[1])
-            seeds = listed[:FEW] + listed[length:]
+            seeds = listed[: min(FEW, length)] + listed[length:]
         else:
             numbers = range(options.first_seed, options.first_seed + options.seed_count)
             # An unknown seed may need the time limit of a slow test.
@@ -47,18 +47,20 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """With ``--first-seed``, leave out the tests that are not generated."""
     if config.option.first_seed is not None:
-        items[:] = [item for item in items if any(_range_length(mark) >= FEW for mark in item.own_markers)]
+        items[:] = [item for item in items if any(_range_length(mark) for mark in item.own_markers)]
 
 
 def _range_length(mark: pytest.Mark) -> int:
-    """Return how many consecutive seeds a mark starts with, or 0 if it lists no seeds."""
+    """Return how many consecutive seeds a mark starts with, or 0 if its test is not generated."""
     if mark.name != "parametrize" or mark.args[0] != "seed":
         return 0
+    if isinstance(mark.args[1], range):
+        return len(mark.args[1])
     seeds = [_number_of(parameter) for parameter in mark.args[1]]
     for index, seed in enumerate(seeds):
         if seed != seeds[0] + index:
-            return index
-    return len(seeds)
+            return index if index >= FEW else 0
+    return len(seeds) if len(seeds) >= FEW else 0
 
 
 def _number_of(parameter: Any) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import subprocess
@@ -10,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.search import Generator, all_generators, search
+from tests.search import PYTEST, Generator, all_generators, search
 from tests.swarm.switches import SWITCHES, drawn
 
 ROOT = Path(__file__).parents[2]
@@ -40,6 +41,9 @@ def test_generated(seed): ...
 def test_chosen(seed): ...
 
 def test_plain(): ...
+
+@pytest.mark.parametrize("seed", range(2))
+def test_short(seed): ...
 """
 
 
@@ -106,6 +110,15 @@ def test_results_from_another_branch_do_not_count(checkout: Checkout) -> None:
     assert checkout.run() == "abc"
 
 
+def test_results_for_another_version_do_not_count(checkout: Checkout) -> None:
+    assert checkout.run(fault="fail-c") == "abc"
+    (checkout.root / "ringcast").mkdir()
+    shutil.copy(ROOT / "ringcast/version.py", checkout.root / "ringcast")
+    checkout.git("add", "ringcast")
+    checkout.commit("set the version")
+    assert checkout.run() == "abc"
+
+
 def test_the_fixed_swarm_seeds_turn_each_switch_on_and_off() -> None:
     [(first, count)] = re.findall(r"make swarm SEED=(\d+) SEEDS=(\d+)", (ROOT / ".ci/full").read_text("utf-8"))
     mixtures = [drawn(int(first) + offset) for offset in range(int(count))]
@@ -147,6 +160,18 @@ def test_a_search_ends_when_its_time_is_up(tmp_path: Path, capsys: pytest.Captur
     output = capsys.readouterr().out
     assert "endless: 1 unfinished" in output
     assert "last: not reached" in output
+    assert output.endswith(".ci/search MINUTES endless last\n")
+
+
+@pytest.mark.slow
+def test_a_check_of_the_tools_fails_if_it_selects_no_test(tmp_path: Path) -> None:
+    assert search([Generator("tools", f"{PYTEST} {tmp_path.as_posix()}", weight=0)], 600, 1, tmp_path) == 1
+
+
+@pytest.mark.slow
+def test_hypothesis_takes_fresh_seeds_on_a_ci_server() -> None:
+    source = "import hypothesis, tests.conftest; assert not hypothesis.settings().derandomize"
+    subprocess.run([sys.executable, "-c", source], cwd=ROOT, env=os.environ | {"CI": "true"}, check=True)
 
 
 @pytest.mark.slow
@@ -158,6 +183,11 @@ def test_only_ranges_of_seeds_are_replaced(tmp_path: Path) -> None:
         output = subprocess.check_output([*command, *options], cwd=ROOT, text=True)
         return re.findall(r"::test_(\S+)", output)
 
-    others = [*(f"chosen[{seed}]" for seed in (1, 5, 6, 7)), "plain"]
+    others = [*(f"chosen[{seed}]" for seed in (1, 5, 6, 7)), "plain", "short[0]", "short[1]"]
     assert collect("--few-seeds") == [*(f"generated[{seed}]" for seed in (0, 1, 2, 77)), *others]
-    assert collect("--first-seed=500", "--seed-count=2") == ["generated[500]", "generated[501]"]
+    assert collect("--first-seed=500", "--seed-count=2") == [
+        "generated[500]",
+        "generated[501]",
+        "short[500]",
+        "short[501]",
+    ]
