@@ -1,55 +1,58 @@
-"""One node, with an actor for each job. The jobs are enqueued by ``ringcast_send``, in one statement."""
+"""One node. A burst of jobs is sent in one transaction, and a burst of a `Queue` consists of concurrent puts."""
 
 from __future__ import annotations
 
 import asyncio
+import sys
 import uuid
+from typing import Any
 
-from ringcast import Concurrency, DurableActor, Node, handler, run
+from ringcast import Client, Node, NodeConfig, run
 
-from .load import AT_ONCE, JobLoad
+from . import ringcast_jobs
+from .burst import AT_ONCE, Burst
 
-SEND = """
-SELECT count(ringcast_send('benchmarks.Job', n, 'work', jsonb_build_object('number', n, 'tenant', n % $3)))
-FROM generate_series($1::int, $2::int) AS n
-"""
-NEWCOMER = -1
-
-load: JobLoad
+CLUSTER = uuid.uuid4().hex
 
 
-class Job(DurableActor[None], name="benchmarks.Job"):
-    @handler(resumable=True, from_sql=True, concurrency=Concurrency(AT_ONCE, group_by="tenant"))
-    async def work(self, number: int, tenant: int) -> None:
-        await self.context.step("insert", load.job, number)
+def new_node(burst: Burst) -> Node:
+    return Node(cluster=CLUSTER, discovery=[], store=burst.database, config=NodeConfig(job_workers=AT_ONCE))
 
 
-async def wait_for_queued(node: Node, count: int) -> None:
-    queues = node._parts.durable.runs.run_queues
-    while sum(queue.summary.queued for queue in queues.keepers()) < count:  # noqa: ASYNC110
-        await asyncio.sleep(0.05)
+async def measure_queue(burst: Burst) -> None:
+    async with new_node(burst) as node:
+        queue = node.queue("numbers", int)
+        await burst.time_inserts(queue.put)
+        worker = asyncio.create_task(queue.serve(burst.job, at_once=AT_ONCE))
+        await burst.time_bursts(lambda numbers: asyncio.gather(*map(queue.put, numbers)))
+        worker.cancel()
 
 
-async def main() -> None:
-    await load.open()
-    async with Node(cluster=uuid.uuid4().hex, discovery=[], store=load.database) as node:
-        load.begin_timing()
-        await load.pool.execute(SEND, 1, load.jobs, load.groups)
-        await wait_for_queued(node, load.jobs - AT_ONCE)
-        load.end_timing("enqueued", load.jobs)
-        # The actors of a short queue would otherwise still be in memory, which those of a long one are not.
-        while node.stats()["actors"] > 2 * AT_ONCE:  # noqa: ASYNC110
-            await asyncio.sleep(0.1)
+async def measure_jobs(burst: Burst, variant: str) -> None:
+    def target(sender: Node | Client, number: int) -> Any:
+        if variant == "workflow":
+            return sender.ref(ringcast_jobs.LimitedWorkflow, number).work
+        return ringcast_jobs.plain_job if variant == "plain" else ringcast_jobs.async_job
 
-        if load.groups == 1:
-            await load.pool.execute(SEND, NEWCOMER, NEWCOMER, 2)
-            await wait_for_queued(node, load.jobs - AT_ONCE + 1)
-            while NEWCOMER not in load.started:
-                await load.let_finish(1)
-            load.figures["newcomer_slot"] = len(load.started) - AT_ONCE
-        await load.drain()
+    async def send_all(numbers: range) -> None:
+        async with burst.pool.acquire() as connection, connection.transaction():
+            for number in numbers:
+                await node.send(connection, target(node, number), number)
+
+    async with new_node(burst) as node:  # It only creates the tables. A client sends while no node is running.
+        client = Client([node.address], cluster=CLUSTER)
+    async with burst.pool.acquire() as connection:
+        await burst.time_inserts(lambda number: client.send(connection, target(client, number), number))
+    async with new_node(burst) as node:
+        await burst.time_bursts(send_all)
+
+
+async def main(variant: str) -> None:
+    burst = Burst()
+    await burst.open()
+    ringcast_jobs.pool = burst.pool
+    await (measure_queue(burst) if variant == "queue" else measure_jobs(burst, variant))
 
 
 if __name__ == "__main__":
-    load = JobLoad()
-    run(main())
+    run(main(sys.argv[3]))
