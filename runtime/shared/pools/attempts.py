@@ -37,11 +37,15 @@ class PoolAttempts:
         self.refused_by: ActorRef | None = None
         self.refusals: dict[ActorRef, CallError] = {}
 
-    @property
-    def needs_free_actor(self) -> bool:
+    def needs_free_actor(self, balancer: Balancer) -> bool:
         """Whether the call waits in line for an actor without other calls, and not only for one that has started."""
-        options = self.message.options
-        return self.idempotency_key is None and not (self.message.streams or options.read_only or options.reentrant)
+        message = self.message
+        if self.idempotency_key is not None or message.options.read_only or message.options.reentrant:
+            return False
+        if not (balancer.is_round_robin or message.streams):
+            return True
+        # These normally wait in a mailbox. From there, an actor that is still loading could not take its share.
+        return balancer.has_loading_actor and balancer.can_answer and not message.is_side
 
     def may_repeat(self, balancer: Balancer, actor: ActorRef, error: CallError) -> bool:
         """Record a failed attempt, and return whether there will be another.

@@ -5,6 +5,9 @@ replies keep coming quickly does an actor get several at a time. That line is un
 
 An actor that is starting gets no calls. One that has just refused a call, or whose node is leaving, is *avoided*: it
 gets calls only while no other actor has started.
+
+While some actors are loading, every ask or stream that takes its actor's turn waits in that line, whatever the route.
+Otherwise a burst would collect in the mailboxes of those that have started first, and the others would stay idle.
 """
 
 from __future__ import annotations
@@ -123,6 +126,16 @@ class Balancer:
         return bool(self._candidates)
 
     @property
+    def has_loading_actor(self) -> bool:
+        """Whether any actor is starting, and has not failed to."""
+        return None in self.starting.values()
+
+    @property
+    def _rotates(self) -> bool:
+        """Whether the actors get calls in turn, however busy they are."""
+        return self.is_round_robin and not self.has_loading_actor
+
+    @property
     def has_preferred_actor(self) -> bool:
         """Whether any actor has started, and has not just refused a call."""
         return any(actor not in self._skipped for actor in self._candidates)
@@ -140,7 +153,7 @@ class Balancer:
     @property
     def have_all_failed(self) -> bool:
         """Whether the last attempt of every actor to start has failed."""
-        return not self._candidates and None not in self.starting.values()
+        return not self._candidates and not self.has_loading_actor
 
     @property
     def needs_more_actors(self) -> bool:
@@ -158,7 +171,7 @@ class Balancer:
             self._waiting_for_start -= 1
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(min(STRAGGLER_WAIT, (deadline - monotonic()) / 2)):
-                while None in self.starting.values():
+                while self.has_loading_actor:
                     await self._changed.wait()
 
     # ---- counting calls --------------------------------------------------------------------------
@@ -170,7 +183,7 @@ class Balancer:
         actors = self._candidates or self.actors
         start = self._turn % len(actors)
         chosen = actors[start]
-        if not self.is_round_robin and chosen in self._unanswered:
+        if chosen in self._unanswered and not self._rotates:
             chosen = min(actors[start:] + actors[:start], key=self._unanswered.__getitem__)
         self._turn += 1
         return chosen
@@ -186,7 +199,7 @@ class Balancer:
             return None
         actor = self.choose()
         depth = self._streak // STREAK
-        if self.is_round_robin or self._unanswered[actor] <= depth:
+        if self._unanswered[actor] <= depth or self._rotates:
             return self.begin(actor)
         if not self._side_streams:
             return None

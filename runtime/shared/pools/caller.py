@@ -154,12 +154,7 @@ class PoolCaller:
                 if attempts.refused_by is not None and attempts.refused_by not in balancer.starting:
                     await self._recover(balancer, attempts.refused_by, attempts)
                 balancer = await self.balancer()
-                actor = _try_begin(balancer, attempts)
-                if actor is None and attempts.needs_free_actor and not balancer.is_round_robin:
-                    actor = await balancer.wait(attempts.message.name, attempts.deadline, is_returned=is_returned)
-                elif actor is None:
-                    await balancer.wait_for_start(attempts.deadline, or_failure=attempts.message.streams)
-                    actor = balancer.begin(balancer.choose())
+                actor = _try_begin(balancer, attempts) or await _wait_and_begin(balancer, attempts)
                 if actor is not None and monotonic() < attempts.deadline:
                     return balancer, actor, True
                 if actor is not None:
@@ -231,11 +226,22 @@ class PoolCaller:
 
 def _try_begin(balancer: Balancer, attempts: PoolAttempts) -> ActorRef | None:
     """Count a call to an actor that can take it now, if there is one."""
-    if attempts.needs_free_actor:
+    if attempts.needs_free_actor(balancer):
         return balancer.try_begin()
     if balancer.can_answer or attempts.idempotency_key is not None:
         return balancer.begin(balancer.choose(attempts.idempotency_key))
     return None
+
+
+async def _wait_and_begin(balancer: Balancer, attempts: PoolAttempts) -> ActorRef | None:
+    """Wait until an actor can take a call, and count it. Return None if the call would be late."""
+    message = attempts.message
+    if not attempts.needs_free_actor(balancer):
+        await balancer.wait_for_start(attempts.deadline, or_failure=message.streams)
+        if not attempts.needs_free_actor(balancer):  # That has changed if only some of the actors have started.
+            return balancer.begin(balancer.choose())
+    is_returned = attempts.refused_by is not None
+    return balancer.try_begin() or await balancer.wait(message.name, attempts.deadline, is_returned=is_returned)
 
 
 def _with_options(actor: ActorRef, ref: ActorRef) -> ActorRef:

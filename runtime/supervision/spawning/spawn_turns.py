@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections import deque
 from collections.abc import AsyncGenerator
 
 TURN_MAX = 1.0
 """Seconds after which a turn no longer holds up the others. Its spawn probably waits for a silent node."""
+
+WAITERS_PER_EXTRA_TURN = 16
+"""One more spawn runs concurrently for so many that wait. Each takes several round trips, so thousands would time out
+one by one. Concurrent ones may choose the same node, but the rest of the line evens that out."""
 
 
 class SpawnTurns:
@@ -16,7 +21,7 @@ class SpawnTurns:
 
     def __init__(self) -> None:
         self._line: deque[asyncio.Event] = deque()
-        """An event for each spawn, which is set when it may begin. The first has its turn."""
+        """An event for each spawn, which is set when it may begin. Those that are set come first."""
 
     @contextlib.asynccontextmanager
     async def turn(self) -> AsyncGenerator[None]:
@@ -35,10 +40,17 @@ class SpawnTurns:
             if overdue is not None:
                 overdue.cancel()
             line.remove(may_begin)
-            if line:
-                line[0].set()
+            _admit_next(line)
 
     def _admit_all(self) -> None:
         for may_begin in self._line:
             may_begin.set()
         self._line = deque()
+
+
+def _admit_next(line: deque[asyncio.Event]) -> None:
+    """Let as many spawns run as the length of their line allows."""
+    for index in reversed(range(math.ceil(len(line) / WAITERS_PER_EXTRA_TURN))):
+        if line[index].is_set():
+            return
+        line[index].set()

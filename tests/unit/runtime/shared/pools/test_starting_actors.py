@@ -82,6 +82,22 @@ class SlowLoader(Actor, mailbox=4):
         return self.context.node_id, self._replica
 
 
+class UnevenLoader(Actor):
+    async def on_start(self) -> None:
+        await asyncio.sleep(1 if self.context.key == "0" else 5)
+
+    async def ask(self) -> None:
+        await asyncio.sleep(1)
+
+    async def stream(self) -> AsyncIterator[None]:
+        await asyncio.sleep(1)
+        yield
+
+    @handler(background=True)
+    async def download(self) -> None:
+        await asyncio.sleep(1)
+
+
 async def call(pool: SlowLoader, kind: str, request: int = 0, stream_seconds: float = 0) -> str:
     """Make a call of one of the `KINDS`, and return the name of the actor that has answered it."""
     if kind == "stream":
@@ -188,6 +204,33 @@ async def test_an_elastic_pool_grows_for_a_burst_while_its_actors_load(route: An
         await asyncio.sleep(4.9)
         assert c.node(0).stats()["actors"] == 5 + 1  # with the supervisor
         await calls
+
+
+@pytest.mark.parametrize(("route", "kind"), [(RoundRobin(), "ask"), (RoundRobin(), "stream"), (LeastBusy(), "stream")])
+@pytest.mark.parametrize(("size", "interval"), [(4, 0), ((1, 8), 0.2)], ids=["fixed", "elastic"])
+@simulated
+async def test_actors_that_start_later_take_their_share_of_a_burst(
+    route: Any, kind: str, size: Any, interval: float
+) -> None:
+    async with cluster(1) as c:
+        pool = await c.node(0).pool(props(UnevenLoader), size=size, route=route)
+
+        async def request(number: int) -> None:
+            await asyncio.sleep(number * interval)
+            if kind == "ask":
+                await pool.ask()
+            else:
+                assert [item async for item in pool.stream()] == [None]
+
+        async with asyncio.timeout(21):
+            await asyncio.gather(*map(request, range(60)))
+
+
+@on_one_node
+async def test_background_calls_stay_concurrent_while_an_actor_loads(node: Node) -> None:
+    pool = await node.pool(props(UnevenLoader), size=2, route=RoundRobin())
+    async with asyncio.timeout(3):
+        await asyncio.gather(*(pool.download() for _ in range(10)))
 
 
 @on_one_node
@@ -315,6 +358,17 @@ async def test_replicas_are_numbered_on_each_node_and_keep_their_numbers() -> No
             assert {await pool.place() for _ in range(6)} == expected
         for other in (await node.pool(props(SlowLoader)), await node.spawn(props(SlowLoader)), c.ref(SlowLoader, 0)):
             assert (await other.place())[1] is None
+
+
+@simulated
+async def test_many_least_loaded_spawns_spread_without_running_one_by_one() -> None:
+    async def use(node: Node) -> None:
+        async with asyncio.timeout(0.8):  # One takes 8 ms.
+            actors = await asyncio.gather(*(node.spawn(props(SlowLoader), on=LeastLoaded()) for _ in range(210)))
+        assert list(Counter(await asyncio.gather(*(actor.place() for actor in actors))).values()) == [70, 70, 70]
+
+    async with cluster(3) as c:
+        await c.node(0).run(use)
 
 
 @simulated
