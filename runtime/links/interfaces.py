@@ -105,7 +105,15 @@ class IncomingPort(Protocol):
     host: Host
     seals: SealedCodec
 
-    def message(self, link: PeerLink | None, actor_class: HostedClass, message: Message, frame: list[Any]) -> None:
+    def message(
+        self,
+        link: PeerLink | None,
+        actor_class: HostedClass,
+        message: Message,
+        frame: list[Any],
+        *,
+        is_decoded: bool = True,
+    ) -> None:
         """Deliver or forward an ask or a tell. `link` is None if it comes from this node."""
         ...
 

@@ -11,8 +11,8 @@ node leaves (`Host.serves_feeds`). An actor with long work goes through these st
 4. Its key is *released*, and its new messages wait until the members know that.
 
 A running step of a workflow makes its actor linger too, within the limits of `running_steps`. That wait ends early if
-a call needs a handler that only the new owner has. It also ends when this node leaves: the actor then retires, so that
-the running steps have all of the drain, and no further ones start.
+a call needs a handler, a parameter or a class that this node lacks. It also ends when this node leaves: the actor then
+retires, so that the running steps have all of the drain, and no further ones start.
 
 A leaving node waits no longer than `Host.drain` allows. If a member does not honour pins, or does not acknowledge them
 in time, the work gets `Host.move_seconds` like any other.
@@ -91,12 +91,12 @@ class LingeringActors:
         """Returns whether this node has a limited credential, so that the other members refuse its pins."""
         self.on_changed: Callable[[bool], None] = lambda has_moved: None
         """Called when there may be updates to send. The argument says whether owners have changed."""
+        self.pinned: dict[Key, list[Callable[[], None]]] = {}
+        """The keys that were pinned here and have not been handed over yet, with the callbacks of `after_release`."""
         self._host = host
         self._pins = host.classes.pins
         self._stays: dict[Cell, _Stay] = {}
         """The lingering actors."""
-        self._after_release: dict[Key, list[Callable[[], None]]] = {}
-        """The callbacks of `after_release`."""
         self._partitions: dict[Key, tuple[Share, int]] = {}
         """The share and the partition of each key that is pinned here."""
         self._pin_counts: dict[Share, Counter[int]] = {}
@@ -137,6 +137,7 @@ class LingeringActors:
         self._partitions[key] = (actor_class.share, partition)
         self._pin_counts.setdefault(actor_class.share, Counter())[partition] += 1
         self._pins.pin(key)
+        self.pinned.setdefault(key, [])
         self._retire_unless_busy(cell)
         self._pins_changed(has_moved=True)
         return True
@@ -242,44 +243,53 @@ class LingeringActors:
 
     # ---- calls that need a newer release of the application --------------------------------------
 
-    def gives_way(self, actor_class: HostedClass, key: Any, method: str) -> bool:
-        """Stop waiting for an actor's steps, because it is called with a handler that only its new owner may have.
+    def would_give_way(self, actor_class: HostedClass, key: Any, method: str, *, is_from_member: bool) -> bool:
+        """Return whether a call that does not fit this node's code makes its actor move now. If not, the call fails.
 
-        Return whether the actor is about to move there. If not, the call must be refused.
+        `is_from_member` says that another member's code has made the call, and not a client or the SQL function.
         """
         host = self._host
         if not self._pins.is_mine((actor_class.name, key)):
             return False
         # If any member had more handlers than this node, this node would own no partition of the class.
-        if host.node_id in host.classes.owners(actor_class):
+        is_superseded = host.node_id not in host.classes.owners(actor_class)
+        # Members do not announce their parameters, so only the call shows that they differ. An outsider's wrong input
+        # looks the same, and is no reason to interrupt a step.
+        has_other_parameters = is_from_member and actor_class.message(method) is not None
+        if not (is_superseded or has_other_parameters):
             return False
         cell = actor_class.cells.get(key)
         if cell is None or cell not in self._stays:
             return True  # The activation has ended, and its key is being released.
-        stay = self._stays[cell]
-        if stay.is_for_long_work and _has_long_work(cell):
-            return False  # A handler's `timeout` promises that no join interrupts it.
-        if not stay.is_needed_elsewhere:
+        # A handler's `timeout` promises that no join interrupts it.
+        return not (self._stays[cell].is_for_long_work and _has_long_work(cell))
+
+    def gives_way(self, actor_class: HostedClass, key: Any, method: str, *, is_from_member: bool) -> bool:
+        """Like `would_give_way`. If the answer is True, also stop waiting for the actor's steps."""
+        if not self.would_give_way(actor_class, key, method, is_from_member=is_from_member):
+            return False
+        cell = actor_class.cells.get(key)
+        if cell in self._stays and not self._stays[cell].is_needed_elsewhere:
             if self._has_running_step(cell):
-                host.log.warning(
+                self._host.log.warning(
                     "a move stops waiting for running steps, because a call needs the new release",
                     actor=cell.name,
                     method=method,
-                    advice="if these steps must not be interrupted, call a new handler only after its rollout",
+                    advice="to let these steps finish, use a new handler or parameter only after its rollout",
                 )
-            stay.is_needed_elsewhere = True
+            self._stays[cell].is_needed_elsewhere = True
             Context().run(self._retire_unless_busy, cell)
         return True
 
     def after_release(self, key: Key, callback: Callable[[], None]) -> None:
         """Call `callback` when a key that is pinned here has passed to its new owner."""
-        self._after_release.setdefault(key, []).append(callback)
+        self.pinned.setdefault(key, []).append(callback)
 
     def _notify_released(self, keys: Iterable[Key]) -> None:
         """Run the callbacks of `after_release` for those of the keys that this node no longer holds."""
         for key in keys:
-            if key in self._after_release and not self._pins.is_mine(key):
-                for callback in self._after_release.pop(key):
+            if key in self.pinned and not self._pins.is_mine(key):
+                for callback in self.pinned.pop(key):
                     callback()
 
     # ---- all actors ------------------------------------------------------------------------------
@@ -324,7 +334,6 @@ class LingeringActors:
         """React to an event of `Pins`, which has changed the nodes that hold these keys. The list may be empty."""
         if self._host.ended is None:
             self._pins_changed(has_moved=bool(keys))
-            self._notify_released(keys)
             self._host.run_in_slices(self._place_waiting_cells(keys))
 
     def _place_waiting_cells(self, keys: Iterable[Key]) -> Job:
@@ -341,6 +350,7 @@ class LingeringActors:
                 elif cell.task is None:
                     cell.start()
                 cost += TASK
+            self._notify_released([(class_name, key)])  # The messages in the cell have come first.
             yield cost
 
     def _pins_changed(self, *, has_moved: bool) -> None:
@@ -395,8 +405,8 @@ class LingeringActors:
         for stay in self._stays.values():
             stay.forget_step()
         self._stays.clear()
-        if self._after_release:
-            self._host.loop.call_soon(self._notify_released, list(self._after_release))
+        if self.pinned:
+            self._host.loop.call_soon(self._notify_released, list(self.pinned))
         self._partitions.clear()
         self._pin_counts.clear()
         self._still_counted.clear()

@@ -1,0 +1,34 @@
+"""Recognizes arguments that were written for another release of their handler; see `LingeringActors.gives_way`."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from ....actors.job_target import without_job_options
+from ....actors.messages import Message
+from ....actors.run_operations import split_operation
+from ....actors.signatures import signature
+
+
+def takes_arguments(message: Message, args: Sequence[Any], kwargs: dict[str, Any] | None) -> bool:
+    """Return whether this node has a message's handler, with parameters for these arguments."""
+    if message.function is None:
+        return False
+    _, operation = split_operation(message.name)
+    if operation not in (None, "start"):
+        return True  # The other operations of a run's handle do not take the handler's arguments.
+    return _can_bind(message.function, len(args), *without_job_options(kwargs or {}))
+
+
+@functools.lru_cache(1024)
+def _can_bind(method: Callable[..., Any], count: int, /, *keywords: str) -> bool:
+    parameters = signature(method)
+    # A decorator may supply the arguments that seem to be missing.
+    bind = parameters.bind_partial if hasattr(method, "__wrapped__") else parameters.bind
+    try:
+        bind(None, *range(count), **dict.fromkeys(keywords))
+    except TypeError:
+        return False
+    return True
