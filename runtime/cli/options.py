@@ -211,7 +211,7 @@ TIMEOUT: Option = click.option(
     type=Number(min=0, min_open=True),
     default=2.0,
     show_default=True,
-    help="Seconds to wait for each node's reply.",
+    help="Seconds to wait for each node's reply. Commands that search or change a backlog default to 10.",
 )
 CONFIG: Option = click.option(
     "--config",
