@@ -135,7 +135,8 @@ class OrphanedMessages:
         """Return the rows whose outbox a member has open. If it does not answer, return all that it could have."""
         try:
             async with asyncio.timeout(PEER_TIMEOUT):
-                return await self._store.call(node, rpc.SENDERS(rows))
+                active: list[str] = await self._store.call(node, rpc.SENDERS(rows))
+                return active
         except (RingcastError, TimeoutError):
             return [row for row in rows if self._may_run_on(node, _Sender.of_row(row))]
 

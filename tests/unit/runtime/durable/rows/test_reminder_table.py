@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from ringcast.runtime.durable.rows.reminder_table import Reminder
+from ringcast.runtime.durable.rows.reminder_table import CronPattern, Reminder
 
 
 @pytest.mark.parametrize(
@@ -15,7 +15,7 @@ from ringcast.runtime.durable.rows.reminder_table import Reminder
         (Reminder("r", 5.0, None, "once", "ring", (1,)), "once"),
         (Reminder("r", 5.0, None, "once", "ring", (1,), set_at_version=17), "once@17"),
         (Reminder("r", 5.0, None, "once@of a later release", "ring", (1,)), "once@of a later release"),
-        (Reminder("r", 5.0, 60.0, "skip", "ring", (1,), cron=("* * * * *", "UTC")), "skip|* * * * *|UTC"),
+        (Reminder("r", 5.0, 60.0, "skip", "ring", (1,), cron=CronPattern("* * * * *", "UTC")), "skip|* * * * *|UTC"),
     ],
 )
 def test_later_fields_are_stored_inside_the_policy(reminder: Reminder, policy: str) -> None:

@@ -122,7 +122,7 @@ async def test_late_callbacks_of_the_engine_change_nothing(monkeypatch: pytest.M
         execution.scheduler.check_soon()
         execution.evict()
         await asyncio.sleep(1)
-        assert await run.result() is None
+        await run.result()  # raises if a late callback has failed or cancelled the run
 
 
 @simulated
