@@ -41,10 +41,6 @@ async def start_actor(cell: Cell) -> bool:
         False if the actor cannot start now: the node may not run it yet, or its start has failed. True if it has
         started, and also if the activation is ending and so needs no start.
     """
-    # A reused runner still has its last turn, which may be another actor's. A task that the store's driver starts while
-    # this actor loads would belong to that actor, and would be cancelled when it stops.
-    set_turn(None)
-
     life = cell.life
     host = cell.host
     pool_start = None
