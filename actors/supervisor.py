@@ -156,7 +156,7 @@ def specs_of(supervisor: Supervisor, names: set[str]) -> Iterator[ChildSpec]:
         raise TypeError(f"{where} returned {declared!r}; it returns a list of ChildSpec(props(Worker, …), name=…)")
     for spec in cast("Iterable[ChildSpec]", declared):
         if not isinstance(spec, ChildSpec):
-            raise TypeError(f"{where} returned {spec!r}; it returns ChildSpec(props(Worker, …), name=…)")
+            raise TypeError(f"{where} returned {spec!r}; make sure it returns ChildSpec(props(…), name=…) objects")
         if spec.name in names:
             raise TypeError(f"{where} has two children named {spec.name!r}; give each a name=… of its own")
         names.add(spec.name)

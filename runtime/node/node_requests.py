@@ -196,7 +196,8 @@ class NodeRequests:
         if not isinstance(token, bytes) or len(token) != TOKEN_BYTES or not 0 < times <= MAX_KNOCKS:
             raise ValueError(
                 "the UDP test of `ringcast doctor` is malformed: "
-                f"a knock takes {TOKEN_BYTES} bytes, and up to {MAX_KNOCKS} of them are sent back"
+                f"it needs a token of {TOKEN_BYTES} bytes, and at most {MAX_KNOCKS} datagrams. "
+                "Run the command with the same version of ringcast as the node"
             )
         split_address(address)  # reject an invalid port before it reaches the membership thread
         self._membership.knock(address, token, times)
