@@ -251,7 +251,7 @@ class Reminders(TurnParticipant):
         if message.options.background:
             raise TypeError(
                 "a reminder runs as one transaction, so it cannot call a background handler: "
-                f"give it an ordinary handler that calls {message.name} with tell()"
+                f"give it an ordinary handler that tells {message.name}, with tell()"
             )
         require_arguments(cell, message, args)
         if not cell.store.is_readable(cell.row.name):

@@ -515,4 +515,4 @@ def _has_proxy(span: Span) -> bool:
 
 
 def _describe_attempt(span: Span) -> str:
-    return f"that was attempt {span.failures + 1}, with retries={span.job.options.retries}"
+    return f"that was run {span.failures + 1}, with retries={span.job.options.retries}"
