@@ -31,6 +31,7 @@ from .runtime.stores import (
     with_listing,
     with_removal,
 )
+from .runtime.stores.item_ranges import ItemRange, RangeItems, RangeStore
 
 __all__ = [
     "Claim",
@@ -38,6 +39,7 @@ __all__ = [
     "Entry",
     "Head",
     "IndexStore",
+    "ItemRange",
     "ItemStore",
     "ListingStore",
     "MemoryStore",
@@ -45,6 +47,8 @@ __all__ = [
     "Outcome",
     "PatchedPayload",
     "PromptStore",
+    "RangeItems",
+    "RangeStore",
     "RemovingStore",
     "Reply",
     "Row",

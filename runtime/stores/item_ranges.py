@@ -47,7 +47,9 @@ class RangeStore(Protocol):
     """A store that can read from many rows at once. All of ringcast's stores can."""
 
     async def small_ranges(self, ranges: Sequence[ItemRange]) -> list[RangeItems]:
-        """Return the items of each of up to `RANGES_MAX` ranges, or None in place of a range that is not small.
+        """Return the items of each of up to 128 ranges, or None in place of a range that is not small.
+
+        A range is small if it has at most 64 items, whose values take at most 64 KiB together.
 
         Raises:
             StoreError: If the store is unavailable.
