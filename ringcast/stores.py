@@ -9,6 +9,7 @@ from .runtime.stores import (
     Entry,
     Head,
     IndexStore,
+    ItemRange,
     ItemStore,
     ListingStore,
     MemoryStore,
@@ -16,6 +17,8 @@ from .runtime.stores import (
     Outcome,
     PatchedPayload,
     PromptStore,
+    RangeItems,
+    RangeStore,
     RemovingStore,
     Reply,
     Row,
@@ -31,7 +34,6 @@ from .runtime.stores import (
     with_listing,
     with_removal,
 )
-from .runtime.stores.item_ranges import ItemRange, RangeItems, RangeStore
 
 __all__ = [
     "Claim",

@@ -36,6 +36,7 @@ from .interfaces import (
     with_listing,
     with_removal,
 )
+from .item_ranges import ItemRange, RangeItems, RangeStore
 from .memory import MemoryStore
 from .patched_payloads import PatchedPayload
 from .transactions import OpenTransaction, RowVersion
@@ -46,6 +47,7 @@ __all__ = [
     "Entry",
     "Head",
     "IndexStore",
+    "ItemRange",
     "ItemStore",
     "ListingStore",
     "MemoryStore",
@@ -53,6 +55,8 @@ __all__ = [
     "Outcome",
     "PatchedPayload",
     "PromptStore",
+    "RangeItems",
+    "RangeStore",
     "RemovingStore",
     "Reply",
     "Row",
