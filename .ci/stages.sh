@@ -105,7 +105,12 @@ current_commit() { git describe --always --abbrev=8 --exclude='*' --dirty=+ 2>/d
 # stage's errors.
 run_stage() {
   local words TIMEFORMAT='%R %U %S' LC_NUMERIC=C
+  # shellcheck disable=SC2034 # long stages list their passed tests here; see tests/resuming.py
+  local passed_tests=$results/$1.passed
   IFS=- read -ra words <<<"stage_$1"
+  if [ -e "$results/$1.commit" ]; then
+    print_attempt "$1" >>"$results/$1.earlier"
+  fi
   rm -f "$results/$1.status" # so that an interrupted stage does not count as passed
   current_commit >"$results/$1.commit"
   set +e
@@ -143,19 +148,31 @@ catch_up() {
   find "$scratch" -maxdepth 1 -name '*.meanwhile' -exec cat {} +
 }
 
-# Prints the commits, minutes and results of the given stages, and exits with 1 if one of them failed.
+# Prints the commit, minutes and result of the last attempt at the stage $1.
+print_attempt() {
+  local result
+  case $(status_of "$1") in
+    0) result=passed ;;
+    "$NOT_HERE") result="not run: this version cannot be had" ;;
+    *) result=FAILED ;;
+  esac
+  [ -e "$results/$1.status" ] || result=interrupted
+  awk -v stage="$1" -v commit="$(<"$results/$1.commit")" -v result="$result" \
+    'END { printf "%-14s %-10s %8.1f %10.1f  %s\n", stage, commit, $1 / 60, ($2 + $3) / 60, result }' "$results/$1.times"
+}
+
+# Prints every attempt at the given stages, and exits with 1 if the last attempt at one of them failed.
 report() {
-  local stage result failed=()
+  local stage failed=()
   say "minutes"
   printf '%-14s %-10s %8s %10s\n' stage commit elapsed processor
   for stage in "$@"; do
+    cat "$results/$stage.earlier" 2>/dev/null || true
+    print_attempt "$stage"
     case $(status_of "$stage") in
-      0) result=passed ;;
-      "$NOT_HERE") result="not run: this version cannot be had" ;;
-      *) result=FAILED failed+=("$stage") ;;
+      0 | "$NOT_HERE") ;;
+      *) failed+=("$stage") ;;
     esac
-    tail -n 1 "$results/$stage.times" | awk -v stage="$stage" -v commit="$(<"$results/$stage.commit")" -v result="$result" \
-      '{ printf "%-14s %-10s %8.1f %10.1f  %s\n", stage, commit, $1 / 60, ($2 + $3) / 60, result }'
   done
   [ ${#failed[@]} -eq 0 ] && return
   for stage in "${failed[@]}"; do
@@ -179,6 +196,7 @@ run_named() {
     fi
   done
   [ $# -eq 0 ] && return
+  forget "$@"
   in_turn "$@"
   report "$@"
   exit
@@ -192,11 +210,19 @@ keep_results_in() {
   mkdir -p "$results"
 }
 
-# Succeeds if the stage $1 has passed on this commit or on an ancestor: a late fix must not outdate hours of checks.
+# Deletes the results of the given stages, so that they run from their start.
+forget() {
+  local stage
+  for stage in "$@"; do
+    rm -f "$results/$stage".{commit,status,passed,earlier}
+  done
+}
+
+# Succeeds if the stage $1 has run on this commit or on an ancestor: a late fix must not outdate hours of checks.
 # Results for another version do not count, since they may be left from an unfinished check of the last release.
-has_passed() {
+has_valid_results() {
   local commit
-  [ "$(status_of "$1")" = 0 ] || return
+  [ -e "$results/$1.commit" ] || return
   commit=$(tr -d + <"$results/$1.commit")
   git merge-base --is-ancestor "$commit" HEAD 2>/dev/null && git diff --quiet "$commit" HEAD -- ringcast/version.py
 }
@@ -206,10 +232,14 @@ resume() {
   local stage foreground=() background=()
   # A check that has ended well is not resumed. Otherwise, the next release would skip every stage.
   if [ -e "$results/complete" ]; then
-    rm "$results"/*.status "$results/complete"
+    forget "${stages[@]}"
+    rm "$results/complete"
   fi
   for stage in "${stages[@]}"; do
-    if has_passed "$stage"; then
+    if ! has_valid_results "$stage"; then
+      forget "$stage"
+    fi
+    if [ "$(status_of "$stage")" = 0 ]; then
       echo "$stage has passed on $(<"$results/$stage.commit"). To start over, delete $results."
     elif [[ " $* " == *" $stage "* ]]; then
       background+=("$stage")

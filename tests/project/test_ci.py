@@ -22,6 +22,7 @@ stages=(step-a step-b step-c)
 keep_results_in results
 stage_step() {
   echo "$1" >>ran
+  echo attempt >>"$passed_tests"
   if [ -e "kill-$1" ]; then kill -KILL $$; fi
   [ ! -e "fail-$1" ]
   echo "This line must not hide the failure."
@@ -44,6 +45,21 @@ def test_plain(): ...
 
 @pytest.mark.parametrize("seed", range(2))
 def test_short(seed): ...
+"""
+
+UNSTEADY_TESTS = """
+import pathlib, pytest
+here = pathlib.Path(__file__).parent
+
+@pytest.fixture
+def phase(request):
+    assert not (request.param == "setup" and (here / "broken").exists())
+    yield request.param
+    assert not (request.param == "teardown" and (here / "broken").exists())
+
+@pytest.mark.parametrize("phase", ["never", "setup", "call", "teardown"], indirect=True)
+def test_fails_in(phase):
+    assert not (phase == "call" and (here / "broken").exists())
 """
 
 
@@ -91,6 +107,42 @@ def test_after_a_fix_only_the_failed_stage_runs(checkout: Checkout, failing: str
     report = (checkout.root / "results/report.txt").read_text()
     commits = dict(re.findall(r"step-(\w) +(\w+) .* passed", report))
     assert commits == dict.fromkeys("abc", checkout.first_commit) | {failing: fix}
+    assert re.findall(r"step-(\w) +(\w+) .* FAILED", report) == [(failing, checkout.first_commit)]
+
+
+def test_only_a_resumed_stage_keeps_its_passed_tests(checkout: Checkout) -> None:
+    def attempts_after(*stages: str, fault: str = "fail-a") -> int:
+        checkout.run(*stages, fault=fault)
+        return (checkout.root / "results/step-a.passed").read_text().count("attempt")
+
+    assert attempts_after() == 1
+    assert attempts_after() == 2
+    assert attempts_after("step-a") == 1
+    checkout.commit("another branch", "--amend")
+    assert attempts_after() == 1
+    assert attempts_after(fault="none") == 2
+    assert attempts_after() == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [0, 2])
+def test_a_resumed_stage_runs_the_tests_that_have_not_passed(tmp_path: Path, workers: int) -> None:
+    (tmp_path / "test_unsteady.py").write_text(UNSTEADY_TESTS)
+
+    def run(*options: str) -> tuple[int, set[str]]:
+        command = [sys.executable, "-m", "pytest", "-p", "xdist", "-p", "tests.resuming", "-v", f"-n{workers}"]
+        environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        command += ["--passed=passed", *options]
+        done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+        return done.returncode, set(re.findall(r"test_fails_in\[(\w+)\]", done.stdout))
+
+    (tmp_path / "broken").touch()
+    assert run() == (1, {"never", "setup", "call", "teardown"})
+    assert run() == (1, {"setup", "call", "teardown"})
+    (tmp_path / "broken").unlink()
+    assert run() == (0, {"setup", "call", "teardown"})
+    assert run() == (0, set())
+    assert run("-k", "misspelt") == (pytest.ExitCode.NO_TESTS_COLLECTED, set())
 
 
 def test_a_named_stage_counts_unless_it_was_interrupted(checkout: Checkout) -> None:
