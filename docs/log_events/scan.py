@@ -56,7 +56,7 @@ class Event:
 
 @dataclass
 class Scan:
-    """What the source code logs."""
+    """The log events found in the source code."""
 
     events: dict[str, Event] = field(default_factory=dict[str, Event])
     indirect: list[str] = field(default_factory=list[str])

@@ -130,7 +130,7 @@ class Poll:
         """If the clock has jumped back, have the next poll wake the actors whose reminders may need rescheduling."""
         if not seconds_back:
             return
-        # That concerns reminders that repeat within the jump. They are due at most the jump plus one period from now.
+        # Only reminders that repeat within the jump need it. They are due at most the jump plus one period from now.
         latest_due = time.time() + 2 * seconds_back + LOOKAHEAD
         self._recheck_until = max(self._recheck_until, latest_due)
         self._poll_now.set()

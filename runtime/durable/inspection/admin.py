@@ -28,7 +28,7 @@ SHOWN_BYTES = 4096
 
 @dataclass(slots=True)
 class _SavedRow:
-    """What was read of a row. The application's values in it are still encoded.
+    """The parts of a stored row. The application's values in them are still encoded.
 
     Attributes:
         schema: The schema of the state.

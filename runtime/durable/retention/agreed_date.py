@@ -44,7 +44,7 @@ _ReadClock = Callable[[], Awaitable[float]]
 
 
 class AgreedDate:
-    """What one node knows of the wall clocks of its witnesses."""
+    """One node's readings of the wall clocks of its witnesses."""
 
     def __init__(self, host: Host, store: NodeStore) -> None:
         self._host = host

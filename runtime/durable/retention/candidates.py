@@ -13,7 +13,7 @@ ATTEMPTS_MAX = 8
 
 
 class Candidate(NamedTuple, Generic[V]):
-    """What is known of a row or a receipt, the monotonic time of the next attempt, and the attempts left."""
+    """The details of a row or a receipt, the monotonic time of the next attempt, and the attempts left."""
 
     value: V
     ready_at: float

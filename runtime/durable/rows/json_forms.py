@@ -47,7 +47,7 @@ _AS_TEXT: dict[type, Callable[[Any], str]] = {UUID: str, Decimal: str, datetime:
 
 class _SerializerPair(NamedTuple):
     original: object
-    """It is kept alive, so that no other serializer gets its id."""
+    """The original serializer, kept alive so that no other one gets its id."""
     lenient: Any
     """The variant that accepts any bytes."""
 

@@ -60,7 +60,7 @@ _PAGED_START = re.compile(
 )
 
 _ITEMS_TEXT = b"3, which needs a newer ringcast: it has stored collections or unsent messages"
-# It is padded, so that the head has the same offset in both formats.
+# This text is padded, so that the head has the same offset in both formats.
 _RUNS_TEXT = b"4, which needs a newer ringcast: it has runs of resumable handlers".ljust(len(_ITEMS_TEXT))
 _ITEMS_START = _start_with_text(_ITEMS_TEXT) + _BIN_32
 _RUNS_START = _start_with_text(_RUNS_TEXT) + _BIN_32
