@@ -49,6 +49,7 @@ class Stage:
     events: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
     """The path and a description of each start, stop and notice of the whole run, in order."""
     changed_at: float = 0.0
+    has_watcher_moved: bool = False
 
 
 STAGES: list[Stage] = []
@@ -130,6 +131,9 @@ CLASSES: dict[str, Any] = {cls.__name__: cls for cls in (Leaf, OtherLeaf, One, A
 
 class Watcher(Actor, name=f"{NAMESPACE}:Watcher"):
     """Watches the actors of the tree, and moves with the nodes as they do."""
+
+    def __init__(self) -> None:
+        STAGES[-1].has_watcher_moved = True
 
     async def watch(self, refs: list[Any]) -> None:
         await asyncio.gather(*map(self.context.watch, refs))

@@ -215,6 +215,7 @@ class Story:
         self._tree, self._seen = tree, dict(stage.live)
         for log in (tree.notices, stage.notices, stage.starts):
             log.clear()
+        stage.has_watcher_moved = False
 
     def _difference(self, tree: Tree, event: Callable[[Tree], None], *, is_rough: bool) -> str:
         live, heard = self._stage.live, self._stage.notices
@@ -229,9 +230,18 @@ class Story:
         for kid in () if is_rough else tree.top.walk():
             if kid.has_memory != (live[kid.path] is self._seen.get(kid.path)):
                 return f"{kid.path} should {'not ' if kid.has_memory else ''}have restarted"
-        if sorted(tree.notices) != sorted(set(heard) if is_rough else heard):  # a watcher that is killed may hear twice
-            return f"notices for {sorted(heard)} instead of {sorted(tree.notices)}"
+        due = [path for path in tree.notices if path in heard or not self._may_miss_end_of(path)]
+        if sorted(due) != sorted(set(heard) if is_rough else heard):  # a watcher that is killed may hear twice
+            return f"notices for {sorted(heard)} instead of {sorted(due)}"
         return ""
+
+    def _may_miss_end_of(self, path: str) -> bool:
+        """Return whether the watcher has moved while another actor of the same class took this path.
+
+        The watch can then attach to the successor; see "Watches" in docs/reference/supervision-rules.md.
+        """
+        successor = self._stage.live.get(path)
+        return self._stage.has_watcher_moved and successor is not None and successor.cls == self._seen[path].cls
 
     async def _check_below(self, parent: Kid, ref: Any, new: list[Any], *, is_rough: bool) -> None:
         """Check the order of a supervisor's children, and of their starts. Collect the refs of unwatched ones."""
