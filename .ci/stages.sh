@@ -105,8 +105,7 @@ current_commit() { git describe --always --abbrev=8 --exclude='*' --dirty=+ 2>/d
 # stage's errors.
 run_stage() {
   local words TIMEFORMAT='%R %U %S' LC_NUMERIC=C
-  # shellcheck disable=SC2034 # long stages list their passed tests here; see tests/resuming.py
-  local passed_tests=$results/$1.passed
+  local passed_tests=$results/$1.passed # for unless_passed, or for tests/resuming.py
   IFS=- read -ra words <<<"stage_$1"
   if [ -e "$results/$1.commit" ]; then
     print_attempt "$1" >>"$results/$1.earlier"
@@ -208,6 +207,12 @@ run_named() {
 keep_results_in() {
   results=$1
   mkdir -p "$results"
+}
+
+# Runs a command of a stage, unless it has succeeded in an earlier attempt.
+unless_passed() {
+  grep -Fqsxe "$*" "$passed_tests" && return
+  "$@" && echo "$*" >>"$passed_tests"
 }
 
 # Deletes the results of the given stages, so that they run from their start.

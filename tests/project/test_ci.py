@@ -24,7 +24,8 @@ stage_step() {
   echo "$1" >>ran
   echo attempt >>"$passed_tests"
   if [ -e "kill-$1" ]; then kill -KILL $$; fi
-  [ ! -e "fail-$1" ]
+  unless_passed mktemp "once-$1.XXXX"
+  unless_passed test ! -e "fail-$1"
   echo "This line must not hide the failure."
 }
 run_named "$@"
@@ -117,6 +118,7 @@ def test_only_a_resumed_stage_keeps_its_passed_tests(checkout: Checkout) -> None
 
     assert attempts_after() == 1
     assert attempts_after() == 2
+    assert len(list(checkout.root.glob("once-a.*"))) == 1
     assert attempts_after("step-a") == 1
     checkout.commit("another branch", "--amend")
     assert attempts_after() == 1
