@@ -32,6 +32,7 @@ def python(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=900, env=env)
 
 
+@pytest.mark.alone  # a store whose thread waits for a core answers in larger groups, which lengthens the longest step
 def test_no_curve_bends() -> None:
     done = python("-m", "benchmarks", "growth", "--quick")
     assert done.returncode == 0, done.stdout + done.stderr
