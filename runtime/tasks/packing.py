@@ -351,7 +351,8 @@ class _Pickler(ByValuePickler):
             return self._reduce_class(obj)
         if type(obj) is CodeType:
             return _load_code, (_dump_code(obj), file_of(obj))
-        return self._reduce_object(obj) or self._reduce_code(obj)
+        reduced = self._reduce_object(obj)  # may be NotImplemented, which has no truth value from Python 3.14 on
+        return self._reduce_code(obj) if reduced is None else reduced
 
     def _reduce_object(self, obj: object) -> Any:
         """Return the reduction of an instance that needs special treatment, and otherwise None."""
