@@ -49,7 +49,7 @@ class Stage:
     events: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
     """The path and a description of each start, stop and notice of the whole run, in order."""
     changed_at: float = 0.0
-    has_watcher_moved: bool = False
+    live_when_watcher_started: dict[str, Life] = field(default_factory=dict[str, Life])
 
 
 STAGES: list[Stage] = []
@@ -133,7 +133,7 @@ class Watcher(Actor, name=f"{NAMESPACE}:Watcher"):
     """Watches the actors of the tree, and moves with the nodes as they do."""
 
     def __init__(self) -> None:
-        STAGES[-1].has_watcher_moved = True
+        STAGES[-1].live_when_watcher_started = dict(STAGES[-1].live)
 
     async def watch(self, refs: list[Any]) -> None:
         await asyncio.gather(*map(self.context.watch, refs))

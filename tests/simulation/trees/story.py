@@ -213,9 +213,8 @@ class Story:
         for kid in tree.top.walk():
             kid.has_memory, kid.has_moved, kid.is_watched = True, False, kid is not tree.top
         self._tree, self._seen = tree, dict(stage.live)
-        for log in (tree.notices, stage.notices, stage.starts):
+        for log in (tree.notices, stage.notices, stage.starts, stage.live_when_watcher_started):
             log.clear()
-        stage.has_watcher_moved = False
 
     def _difference(self, tree: Tree, event: Callable[[Tree], None], *, is_rough: bool) -> str:
         live, heard = self._stage.live, self._stage.notices
@@ -230,18 +229,20 @@ class Story:
         for kid in () if is_rough else tree.top.walk():
             if kid.has_memory != (live[kid.path] is self._seen.get(kid.path)):
                 return f"{kid.path} should {'not ' if kid.has_memory else ''}have restarted"
-        due = [path for path in tree.notices if path in heard or not self._may_miss_end_of(path)]
+        # In a rough step, a successor cannot be told from an actor that should have ended, and has only restarted.
+        due = [path for path in tree.notices if path in heard or is_rough or not self._may_miss_end_of(path)]
         if sorted(due) != sorted(set(heard) if is_rough else heard):  # a watcher that is killed may hear twice
             return f"notices for {sorted(heard)} instead of {sorted(due)}"
         return ""
 
     def _may_miss_end_of(self, path: str) -> bool:
-        """Return whether the watcher has moved while another actor of the same class took this path.
+        """Return whether the watcher has just moved, and found another actor of the same class at this path.
 
         The watch can then attach to the successor; see "Watches" in docs/reference/supervision-rules.md.
         """
-        successor = self._stage.live.get(path)
-        return self._stage.has_watcher_moved and successor is not None and successor.cls == self._seen[path].cls
+        watched = self._seen[path]
+        found = self._stage.live_when_watcher_started.get(path, watched)
+        return found is not watched and found.cls == watched.cls
 
     async def _check_below(self, parent: Kid, ref: Any, new: list[Any], *, is_rough: bool) -> None:
         """Check the order of a supervisor's children, and of their starts. Collect the refs of unwatched ones."""
