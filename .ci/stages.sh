@@ -105,10 +105,11 @@ current_commit() { git describe --always --abbrev=8 --exclude='*' --dirty=+ 2>/d
 # stage's errors.
 run_stage() {
   local words TIMEFORMAT='%R %U %S' LC_NUMERIC=C
-  local passed_tests=$results/$1.passed # for unless_passed, or for tests/resuming.py
+  local passed_tests=$results/$1.passed # see tests/resuming.py
   IFS=- read -ra words <<<"stage_$1"
   if [ -e "$results/$1.commit" ]; then
     print_attempt "$1" >>"$results/$1.earlier"
+    cat "$results/$1.log" >>"$results/$1.earlier.log"
   fi
   rm -f "$results/$1.status" # so that an interrupted stage does not count as passed
   current_commit >"$results/$1.commit"
@@ -175,9 +176,10 @@ report() {
   done
   [ ${#failed[@]} -eq 0 ] && return
   for stage in "${failed[@]}"; do
-    say "$stage failed; run it again with: $0 $stage"
+    say "$stage failed; run it again from its start with: $0 $stage"
     tail -n 40 "$results/$stage.log"
   done
+  [ "$results" = "$scratch" ] || say "To resume with what has not passed, run $0 without arguments."
   exit 1
 }
 
@@ -211,15 +213,15 @@ keep_results_in() {
 
 # Runs a command of a stage, unless it has succeeded in an earlier attempt.
 unless_passed() {
-  grep -Fqsxe "$*" "$passed_tests" && return
-  "$@" && echo "$*" >>"$passed_tests"
+  grep -Fqsxe "$*" "$passed_tests-commands" && return
+  "$@" && echo "$*" >>"$passed_tests-commands"
 }
 
 # Deletes the results of the given stages, so that they run from their start.
 forget() {
   local stage
   for stage in "$@"; do
-    rm -f "$results/$stage".{commit,status,passed,earlier}
+    rm -f "$results/$stage".{commit,status,passed,passed-commands,earlier,earlier.log}
   done
 }
 

@@ -41,33 +41,32 @@ class _Resumption:
         from_controller: dict[str, Any] | None = getattr(config, "workerinput", None)
         self._is_worker = from_controller is not None
         self._passed_before: set[str] = from_controller["passed"] if from_controller else read_passed(file)
-        self._not_passed: set[str] = set()
-        self._has_omitted = False
+        self._failed_files: set[str] = set()
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:
         node.workerinput["passed"] = self._passed_before
 
     @pytest.hookimpl(trylast=True)
-    def pytest_collection_modifyitems(self, config: pytest.Config, items: list[pytest.Item]) -> None:
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         remaining = [item for item in items if item.nodeid not in self._passed_before]
-        self._has_omitted = len(remaining) < len(items)
-        getattr(config, "workeroutput", {})["has_omitted"] = self._has_omitted
-        items[:] = remaining
-
-    @pytest.hookimpl(optionalhook=True)
-    def pytest_testnodedown(self, node: Any) -> None:
-        self._has_omitted |= getattr(node, "workeroutput", {}).get("has_omitted", False)
+        # If none remains, the last run has failed as a whole, as with a leak that shows at its end. So it is repeated.
+        if remaining:
+            items[:] = remaining
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if self._is_worker:
+        test_file = _file_of(report.nodeid)
+        if self._is_worker or test_file in self._failed_files:
             return
-        if not report.passed:
-            self._not_passed.add(report.nodeid)
-        if report.when == "teardown" and report.nodeid not in self._not_passed:
+        if report.failed:
+            # The cause may be another test that shares a fixture, so the whole file must run again.
+            self._failed_files.add(test_file)
+            others = [test for test in read_passed(self._file) if _file_of(test) != test_file]
+            self._file.unlink(missing_ok=True)
+            record_passed(self._file, others)
+        elif report.when == "teardown":
             record_passed(self._file, [report.nodeid])
 
-    def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Accept a run without tests only if all of them have passed before."""
-        if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and self._has_omitted:
-            session.exitstatus = pytest.ExitCode.OK
+
+def _file_of(test: str) -> str:
+    return test.partition("::")[0]

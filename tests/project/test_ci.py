@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -58,7 +59,7 @@ def phase(request):
     yield request.param
     assert not (request.param == "teardown" and (here / "broken").exists())
 
-@pytest.mark.parametrize("phase", ["never", "setup", "call", "teardown"], indirect=True)
+@pytest.mark.parametrize("phase", ["before", "{phase}", "after"], indirect=True)
 def test_fails_in(phase):
     assert not (phase == "call" and (here / "broken").exists())
 """
@@ -128,23 +129,27 @@ def test_only_a_resumed_stage_keeps_its_passed_tests(checkout: Checkout) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [0, 2])
-def test_a_resumed_stage_runs_the_tests_that_have_not_passed(tmp_path: Path, workers: int) -> None:
-    (tmp_path / "test_unsteady.py").write_text(UNSTEADY_TESTS)
+def test_a_resumed_stage_repeats_the_files_that_had_a_failure(tmp_path: Path, workers: int) -> None:
+    failing = dict.fromkeys(["setup", "call", "teardown"], 3)
+    everything = failing | {"never": 3}
+    for phase in everything:
+        (tmp_path / f"test_{phase}.py").write_text(UNSTEADY_TESTS.format(phase=phase))
 
-    def run(*options: str) -> tuple[int, set[str]]:
+    def run() -> tuple[int, dict[str, int]]:
+        """Return the exit code, and how many tests of each file ran."""
         command = [sys.executable, "-m", "pytest", "-p", "xdist", "-p", "tests.resuming", "-v", f"-n{workers}"]
         environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-        command += ["--passed=passed", *options]
+        command.append("--passed=passed")
         done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
-        return done.returncode, set(re.findall(r"test_fails_in\[(\w+)\]", done.stdout))
+        tests = set(re.findall(r"test_(\w+)\.py::test_fails_in\[(\w+)\]", done.stdout))
+        return done.returncode, Counter(file for file, _ in tests)
 
     (tmp_path / "broken").touch()
-    assert run() == (1, {"never", "setup", "call", "teardown"})
-    assert run() == (1, {"setup", "call", "teardown"})
+    assert run() == (1, everything)
+    assert run() == (1, failing)
     (tmp_path / "broken").unlink()
-    assert run() == (0, {"setup", "call", "teardown"})
-    assert run() == (0, set())
-    assert run("-k", "misspelt") == (pytest.ExitCode.NO_TESTS_COLLECTED, set())
+    assert run() == (0, failing)
+    assert run() == (0, everything), "a run that has failed without a failed test must be repeated whole"
 
 
 def test_a_named_stage_counts_unless_it_was_interrupted(checkout: Checkout) -> None:
