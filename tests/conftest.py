@@ -19,6 +19,7 @@ from pytest_asyncio import is_async_test
 
 from ringcast.actors import actor as actors
 from ringcast.logger import load
+from ringcast.runtime.jobs.definition import defined_jobs
 from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
 from tests import resuming, seeds
@@ -107,7 +108,7 @@ def _stay_frozen() -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
 
 @pytest.fixture(scope="module", autouse=True)
 def _only_its_own_actors(request: pytest.FixtureRequest) -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
-    """Hide the actor classes of test code that this file does not import, as if it ran alone.
+    """Hide the actor classes and jobs of test code that this file does not import, as if it ran alone.
 
     A node hosts every class in its process. With the hundreds of a whole run, that is most of what a short test costs.
     """
@@ -120,8 +121,13 @@ def _only_its_own_actors(request: pytest.FixtureRequest) -> Iterator[None]:  # p
     hidden = [cls for cls in actors._defined if cls.__module__.startswith(_TEST_CODE) and cls.__module__ not in own]
     for cls in hidden:
         actors.forget_class(cls)
+    # A node checks the schedules of all jobs, which shifts the timing of a simulation.
+    hidden_jobs = {name: job for name, job in defined_jobs.items() if job.actor_class in hidden}
+    for name in hidden_jobs:
+        del defined_jobs[name]
     yield
     actors._defined.update(hidden)
+    defined_jobs.update(hidden_jobs)
 
 
 @functools.cache
