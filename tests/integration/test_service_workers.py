@@ -92,6 +92,9 @@ async def serving(folder: Path) -> AsyncGenerator[str, None]:
         await process.communicate()
 
 
+# Linux shares the processor equally among process sessions. The server's three processes have one, and so does each
+# PostgreSQL connection of another test. Beside ten busy ones, the imports alone take longer than LIMIT.
+@pytest.mark.alone
 @pytest.mark.smoke
 async def test_a_request_to_either_worker_sees_the_same_actors(tmp_path: Path) -> None:
     (tmp_path / "counting.py").write_text(SERVICE)
