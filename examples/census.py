@@ -307,9 +307,11 @@ def main() -> int:
             report = run(census(*arguments))
         except KeyboardInterrupt:
             return 0 if given.watch else 130
-        except BaseException:
+        except BaseException as error:
             log.seek(0)
             sys.stderr.write(log.read().decode(errors="replace"))
+            if type(error) is TimeoutError and not error.args:  # asyncio's own timeout has no message
+                error.add_note("The census did not finish in time. On a slow or busy machine, try --limit 100.")
             raise
     if given.json:
         print(json.dumps(asdict(report), indent=2))

@@ -69,6 +69,13 @@ def test_the_text_report() -> None:
     assert {"dashboard", "files", "identifiers", "messages", "work", "pause", "durable"} <= lines.keys()
 
 
+def test_a_census_that_runs_out_of_time_says_what_to_try() -> None:
+    program = "import census; census.LIMIT = 0.1; census.main()"
+    done = subprocess.run([sys.executable, "-c", program], cwd=EXAMPLES, capture_output=True, text=True, timeout=150)
+    assert done.returncode == 1
+    assert "On a slow or busy machine, try --limit 100." in done.stderr
+
+
 @pytest.mark.parametrize("wrong", [("--nodes", "0"), ("--kill", "3"), ("--kill", "-1"), ("--limit", "0")])
 def test_invalid_options_are_refused(wrong: tuple[str, str]) -> None:
     done = census(*wrong)
