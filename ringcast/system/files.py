@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, TypeVar
 
 if sys.platform == "win32":
-    from .win32 import close_handle, create_file, winapi
+    from .win32 import close_handle, create_file, lock_far_byte, unlock_far_byte, winapi
 else:
     import fcntl
 
@@ -86,8 +86,12 @@ def append(path: str, data: bytes) -> None:
         open_always = 4
         handle = create_file(path, append_only, share_all, open_always)
         try:
+            # Wine looks up the file's size and then writes there, so its writers have to take turns.
+            # Windows appends in one step, so it does not matter if it refuses this handle the lock.
+            lock_far_byte(handle, 0, waits=True)
             winapi.WriteFile(handle, data)
         finally:
+            unlock_far_byte(handle, 0)
             close_handle(handle)
     else:
         descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600)

@@ -18,24 +18,14 @@ __all__ = ["lock", "lock_byte", "replacing", "unlock", "unlock_byte"]
 if sys.platform == "win32":
     import ctypes
     import errno
-    from ctypes import wintypes
 
     from . import win32
     from .win32 import msvcrt
 
-    class _Overlapped(ctypes.Structure):
-        _fields_ = (("status", ctypes.c_void_p * 2), ("offset", ctypes.c_uint64), ("event", wintypes.HANDLE))
-
-    _FAR = 1 << 62
-    _FAIL_IMMEDIATELY = 1
-    _EXCLUSIVE = 2
     _LOCK_VIOLATION = 33
-    _lock_file = win32.function("kernel32", "LockFileEx", wintypes.HANDLE, *[wintypes.DWORD] * 4, ctypes.c_void_p)
-    _unlock_file = win32.function("kernel32", "UnlockFileEx", wintypes.HANDLE, *[wintypes.DWORD] * 3, ctypes.c_void_p)
 
-    def _take(descriptor: int, offset: int, flags: int) -> None:
-        where = _Overlapped(offset=_FAR + offset)
-        if not _lock_file(msvcrt.get_osfhandle(descriptor), flags, 0, 1, 0, ctypes.byref(where)):
+    def _take(descriptor: int, offset: int, *, is_shared: bool = False, waits: bool = False) -> None:
+        if not win32.lock_far_byte(msvcrt.get_osfhandle(descriptor), offset, is_shared=is_shared, waits=waits):
             if ctypes.get_last_error() == _LOCK_VIOLATION:
                 raise BlockingIOError(
                     errno.EAGAIN,
@@ -44,7 +34,7 @@ if sys.platform == "win32":
             raise win32.last_error()
 
     def _release(descriptor: int, offset: int) -> None:
-        _unlock_file(msvcrt.get_osfhandle(descriptor), 0, 1, 0, ctypes.byref(_Overlapped(offset=_FAR + offset)))
+        win32.unlock_far_byte(msvcrt.get_osfhandle(descriptor), offset)
 
 else:
     import fcntl
@@ -57,7 +47,7 @@ def lock(descriptor: int, *, is_shared: bool = False, waits: bool = False) -> No
         BlockingIOError: If the file is locked through another descriptor, unless the call `waits`.
     """
     if sys.platform == "win32":
-        _take(descriptor, -1, (0 if is_shared else _EXCLUSIVE) | (0 if waits else _FAIL_IMMEDIATELY))
+        _take(descriptor, -1, is_shared=is_shared, waits=waits)
     else:
         fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | (0 if waits else fcntl.LOCK_NB))
 
@@ -78,7 +68,7 @@ def lock_byte(descriptor: int, offset: int) -> bool:
     """
     try:
         if sys.platform == "win32":
-            _take(descriptor, offset, _EXCLUSIVE | _FAIL_IMMEDIATELY)
+            _take(descriptor, offset)
         else:
             fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, offset)
     except (BlockingIOError, PermissionError):

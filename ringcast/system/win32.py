@@ -15,7 +15,17 @@ if sys.platform == "win32":
     from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID
     from typing import TYPE_CHECKING, Any
 
-    __all__ = ["check", "close_handle", "create_file", "function", "last_error", "msvcrt", "winapi"]
+    __all__ = [
+        "check",
+        "close_handle",
+        "create_file",
+        "function",
+        "last_error",
+        "lock_far_byte",
+        "msvcrt",
+        "unlock_far_byte",
+        "winapi",
+    ]
 
     class _Late:
         """A module that is imported when one of its names is used."""
@@ -66,3 +76,23 @@ if sys.platform == "win32":
         if handle == HANDLE(-1).value:
             raise last_error(path)
         return handle
+
+    class _Overlapped(ctypes.Structure):
+        _fields_ = (("status", LPVOID * 2), ("offset", ctypes.c_uint64), ("event", HANDLE))
+
+    _FAR = 1 << 62
+    _FAIL_IMMEDIATELY = 1
+    _EXCLUSIVE = 2
+    _lock_file = function("kernel32", "LockFileEx", HANDLE, DWORD, DWORD, DWORD, DWORD, LPVOID)
+    _unlock_file = function("kernel32", "UnlockFileEx", HANDLE, DWORD, DWORD, DWORD, LPVOID)
+
+    def lock_far_byte(handle: int, offset: int, *, is_shared: bool = False, waits: bool = False) -> bool:
+        """Lock a byte far beyond a file's content, and return whether that has succeeded."""
+        flags = (0 if is_shared else _EXCLUSIVE) | (0 if waits else _FAIL_IMMEDIATELY)
+        where = _Overlapped(offset=_FAR + offset)
+        return bool(_lock_file(handle, flags, 0, 1, 0, ctypes.byref(where)))
+
+    def unlock_far_byte(handle: int, offset: int) -> None:
+        """Undo `lock_far_byte`, if it has succeeded."""
+        where = _Overlapped(offset=_FAR + offset)
+        _unlock_file(handle, 0, 1, 0, ctypes.byref(where))

@@ -29,7 +29,8 @@ def test_a_full_flush_is_asked_for_and_may_be_refused(monkeypatch: pytest.Monkey
 
 
 def test_writers_that_append_at_once_overwrite_nothing(tmp_path: Path) -> None:
-    path, lines = tmp_path / "audit é.log", [b"%d\n" % number for number in range(400)]
+    path = tmp_path / "audit é.log"
+    lines = [b"%16384d\n" % number for number in range(400)]  # so long that writes overlap in every run
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(append, [str(path)] * len(lines), lines))
     assert sorted(path.read_bytes().splitlines(keepends=True)) == sorted(lines)
