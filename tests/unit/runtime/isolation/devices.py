@@ -57,7 +57,9 @@ class Driver:
         raise error
 
     def crash(self) -> None:
-        cast("Any", faulthandler)._read_null()
+        # Python 3.15 has no `_read_null`, and on Windows `_sigsegv` causes no access violation.
+        segfault = getattr(faulthandler, "_read_null", None) or cast("Any", faulthandler)._sigsegv
+        segfault()
 
     def start_helper(self, *, is_detached: bool) -> int:
         command = [sys.executable, "-S", "-c", "import time; time.sleep(100)"]

@@ -44,7 +44,7 @@ def hidden():
 @job(tries=1)
 def fail(how):
     if how == "crash":
-        faulthandler._read_null()
+        getattr(faulthandler, "_read_null", faulthandler._sigsegv)()  # Python 3.15 has only the second
     if how == "helper":
         raise KeyError(subprocess.Popen([sys.executable, "-S", "-c", "import time; time.sleep(100)"]).pid)
     raise KeyError(how)
