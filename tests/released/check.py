@@ -1,7 +1,7 @@
 """Checks that the names and the stored data of every release go on working. `behaviour` checks what programs do.
 
-    python -m tests.released.check [surface] [data] [store] [jobs] [upgrade | newest-upgrade | older-upgrades]
-                                   [RELEASE ...]
+    python -m tests.released.check [surface] [data] [store] [upgrade] [jobs] [functions] [owners] [RELEASE ...]
+    python -m tests.released.check newest-upgrade | older-upgrades
 
 surface   every public name, parameter, command, option, fixture, route and metric of a release is still there; from
           c998b3c on also its environment variables, exit codes and fields of `--json`; from 97e0fcf6 on the module
@@ -9,7 +9,8 @@ surface   every public name, parameter, command, option, fixture, route and metr
 data      what a release has stored in SQLite, PostgreSQL and Redis opens, whole; a node starts on its data_dir; and
           from c998b3c on its backup is restored; from 8f42bf3a on its waiting agents go on, which needs their
           libraries; from 97e0fcf6 on what was enqueued in PostgreSQL is delivered, also from the backup; from d7a2022f
-          on its jobs run once, in order and within their limits, and its checkpoints are read (data-RELEASE/)
+          on its jobs run once, in order and within their limits, and its checkpoints are read; from 8e773a15 on so do its
+          functions with `@job`, its queues stay paused, and its provisional checkpoints are read (data-RELEASE/)
 store     stores that an application wrote against the documented interface still serve a node
 upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of this checkout, under calls: none fails,
           durable state goes on, and from e849f8e on so do shared objects, streams, tasks and clients; from c998b3c on
@@ -18,9 +19,11 @@ upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of 
           SQL view and a tree whose declaration changes; from 97e0fcf6 on also approvals, rounds and forced ends. The
           release's code is taken from this checkout's history, so a shallow clone does not do.
 jobs      from d7a2022f on, two nodes on PostgreSQL are upgraded and rolled back, with kills, under jobs and checkpoints
+functions from 8e773a15 on, the same under functions with `@job` in each state, with their ids, keys and commands
+owners    from 8e773a15 on, nodes of both versions join, leave and are killed, and each key always has exactly one owner
 
-Without a word, all five run. `newest-upgrade` is the upgrade from the newest release alone, which `.ci/run` has, and
-`older-upgrades` are the others, which `.ci/full` has.
+Without a word, all seven run. `newest-upgrade` is the last four for the newest release alone, which `.ci/run` has.
+`older-upgrades` is the same for the other releases, which `.ci/full` has.
 
 It exits with 1 for what falls short. `tests.servers` installs the servers that are missing. Two parts run at a time.
 Only bytecode is written to this folder, and several checks may run at once. The files in programs/ stand for users'
@@ -63,7 +66,8 @@ FIFTH = "8f42bf3a"
 """The release that has those too, but no approvals, strict runs or enqueued messages."""
 BEFORE_APPROVALS = FIRST, SECOND, THIRD, FOURTH, FIFTH
 BEFORE_JOBS = *BEFORE_APPROVALS, "97e0fcf6"
-RELEASES = [*BEFORE_JOBS, "d7a2022f"]
+BEFORE_FUNCTIONS = *BEFORE_JOBS, "d7a2022f"
+RELEASES = [*BEFORE_FUNCTIONS, "8e773a15"]
 """The commits that were released, oldest first."""
 PSQL = ("psql", "-qX", "-v", "ON_ERROR_STOP=1", "-d")
 AT_ONCE = 2
@@ -113,6 +117,9 @@ def surface(releases: list[str]) -> list[Job]:
 
 
 def opens(commit: str, address: str, *how: str) -> None:
+    if commit not in BEFORE_FUNCTIONS:  # it has changed no other stored form
+        program("functions.py", "read", address)
+        return
     if commit not in BEFORE_JOBS:
         program("jobs.py", "read", address)  # first, because any node would serve its queues
         if not address.startswith("sqlite"):  # only SQLite's own file has the programs that send nothing
@@ -158,6 +165,9 @@ def in_postgresql(folders: dict[str, Path]) -> None:
             if commit not in BEFORE_APPROVALS:  # only this store delivers the enqueued messages of a backup
                 run(*PSQL, server.address, "-c", f"CREATE DATABASE of_{commit}_restored")
                 restore(release, f"{address}_restored")
+                if commit not in BEFORE_FUNCTIONS:
+                    opens(commit, f"{address}_restored")
+                    continue
                 if commit not in BEFORE_JOBS:
                     program("jobs.py", "read", f"{address}_restored")
                 program("tables.py", "read", f"{address}_restored", "restored")
@@ -177,6 +187,8 @@ def in_redis(folders: dict[str, Path]) -> None:
 def in_files(folders: dict[str, Path]) -> None:
     program("data_dir.py", "read", *folders.values())
     for commit, release in folders.items():
+        if commit not in BEFORE_FUNCTIONS:
+            program("lone_starts.py", "read", release)
         if commit not in BEFORE_JOBS:
             program("checkpoints.py", "read", release)
         elif commit not in (FIRST, SECOND):
@@ -197,49 +209,68 @@ def store(releases: list[str]) -> list[Job]:
     return [("store", partial(program, "own_store.py"))]
 
 
+def roll(commit: str, name: str, *words: str) -> None:
+    """Run a program that mixes the nodes of a release with those of this checkout."""
+    with tempfile.TemporaryDirectory() as folder:
+        program(name, extract(commit, Path(folder)), CHECKOUT, *words)
+
+
+def roll_on_postgresql(commit: str, name: str) -> None:
+    with postgresql_server() as server:
+        roll(commit, name, server.address)
+
+
 def upgrade(releases: list[str]) -> list[Job]:
-    def roll(commit: str) -> None:
-        with tempfile.TemporaryDirectory() as folder:
-            extract(commit, Path(folder))
-            work = {FIRST: "actors", SECOND: "objects", THIRD: "sends", FOURTH: "runs", FIFTH: "handles"}
-            program("rolling.py", folder, CHECKOUT, work.get(commit, "approvals"))
-
-    def roll_trees(commit: str) -> None:
-        with tempfile.TemporaryDirectory() as folder:
-            program("rolling_trees.py", extract(commit, Path(folder)), CHECKOUT)
-
-    trees: list[Job] = [
-        (f"trees from {commit}", partial(roll_trees, commit)) for commit in releases if commit == FOURTH
-    ]
-    return [*trees, *((f"upgrade from {commit}", partial(roll, commit)) for commit in releases)]
-
-
-def newest_upgrade(releases: list[str]) -> list[Job]:
-    return upgrade([one for one in releases if one == RELEASES[-1]])
-
-
-def older_upgrades(releases: list[str]) -> list[Job]:
-    return upgrade([one for one in releases if one != RELEASES[-1]])
+    work = {FIRST: "actors", SECOND: "objects", THIRD: "sends", FOURTH: "runs", FIFTH: "handles"}
+    jobs: list[Job] = []
+    if FOURTH in releases:
+        jobs.append((f"trees from {FOURTH}", partial(roll, FOURTH, "rolling_trees.py")))
+    for commit in releases:
+        jobs.append((f"upgrade from {commit}", partial(roll, commit, "rolling.py", work.get(commit, "approvals"))))
+    return jobs
 
 
 def mixed_jobs(releases: list[str]) -> list[Job]:
-    def roll(commit: str) -> None:
-        with tempfile.TemporaryDirectory() as folder, postgresql_server() as server:
-            program("rolling_jobs.py", extract(commit, Path(folder)), CHECKOUT, server.address)
+    commits = [commit for commit in releases if commit not in BEFORE_JOBS]
+    return [(f"jobs from {commit}", partial(roll_on_postgresql, commit, "rolling_jobs.py")) for commit in commits]
 
-    return [(f"jobs from {commit}", partial(roll, commit)) for commit in releases if commit not in BEFORE_JOBS]
+
+def functions(releases: list[str]) -> list[Job]:
+    commits = [commit for commit in releases if commit not in BEFORE_FUNCTIONS]
+    return [
+        (f"functions from {commit}", partial(roll_on_postgresql, commit, "rolling_functions.py")) for commit in commits
+    ]
+
+
+def owners(releases: list[str]) -> list[Job]:
+    commits = [commit for commit in releases if commit not in BEFORE_FUNCTIONS]
+    return [(f"owners from {commit}", partial(roll, commit, "rolling_owners.py")) for commit in commits]
+
+
+def mixed_clusters(releases: list[str]) -> list[Job]:
+    return [*upgrade(releases), *mixed_jobs(releases), *functions(releases), *owners(releases)]
+
+
+def newest_upgrade(releases: list[str]) -> list[Job]:
+    return mixed_clusters([one for one in releases if one == RELEASES[-1]])
+
+
+def older_upgrades(releases: list[str]) -> list[Job]:
+    return mixed_clusters([one for one in releases if one != RELEASES[-1]])
 
 
 CHECKS: dict[str, Callable[[list[str]], list[Job]]] = {
     "surface": surface,
     "upgrade": upgrade,
     "jobs": mixed_jobs,
+    "functions": functions,
+    "owners": owners,
     "data": data,
     "store": store,
     "newest-upgrade": newest_upgrade,
     "older-upgrades": older_upgrades,
 }
-EVERYTHING = ["surface", "upgrade", "jobs", "data", "store"]
+EVERYTHING = ["surface", "upgrade", "jobs", "functions", "owners", "data", "store"]
 
 
 def passes(job: Job) -> bool:

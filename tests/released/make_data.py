@@ -25,26 +25,12 @@ import redis
 from tests.released.check import HERE, apart, program, run
 from tests.servers import postgresql_server, redis_server
 
-STEPS = [
-    ("approvals.py", "future"),
-    ("handles.py", "future"),
-    ("runs.py", "future"),
-    ("objects.py", "future"),
-    ("outboxes.py", "future"),
-    ("ledger.py", "write"),
-    ("objects.py", "crash"),
-    ("objects.py", "past"),
-    ("outboxes.py", "past"),
-    ("runs.py", "past"),
-    ("inboxes.py", "past"),
-    ("handles.py", "past"),
-    ("approvals.py", "past"),
-]
-"""The writers' clocks go back from step to step, so that no step finds an earlier one's reminders due."""
-FEW_STEPS = [step for step in STEPS if step[0] in ("outboxes.py", "ledger.py")]
-"""The servers and the backup get only these, and the jobs. The other rows are the same in each store."""
-JOBS = "jobs.py", "past"
-"""The last step that starts a node, because any node would serve the queues."""
+STEPS = [("functions.py", "past")]
+"""The programs whose stored form has changed in the newest release. The earlier releases' data covers the others.
+
+The writers' clocks must go back from step to step, so that no step finds an earlier one's reminders due. Jobs come
+last, because any node would serve their queues.
+"""
 
 WRITER = """
 import os, runpy, sys
@@ -73,8 +59,9 @@ def main() -> None:
     out.mkdir()
     program("data_dir.py", "write", str(out))
     program("checkpoints.py", "write", str(out))
+    program("lone_starts.py", "write", str(out))
     with tempfile.TemporaryDirectory() as folder:
-        write(f"sqlite:///{folder}/store.sqlite", *STEPS, JOBS)
+        write(f"sqlite:///{folder}/store.sqlite", *STEPS)
         with contextlib.closing(sqlite3.connect(f"{folder}/store.sqlite")) as database:
             database.execute("VACUUM")  # free pages hold what was deleted
         impersonal(stored := Path(folder, "store.sqlite").read_bytes())
@@ -82,7 +69,7 @@ def main() -> None:
         for file in Path(folder).glob("store.sqlite-cluster-*"):  # the cluster's row
             (out / file.name).write_bytes(file.read_bytes())
     with postgresql_server() as server:
-        write(server.address, *FEW_STEPS, ("tables.py", "past"), JOBS, ("tables.py", "idle"), ("jobs.py", "idle"))
+        write(server.address, *STEPS, ("functions.py", "idle"))
         run(sys.executable, "-m", "ringcast", "store", "backup", out / "store.backup", "--store", server.address)
         (out / "store.backup").chmod(0o644)
         impersonal((out / "store.backup").read_bytes())
@@ -96,7 +83,7 @@ def main() -> None:
         ]
         (out / "postgresql.sql").write_text("\n".join(["SET default_toast_compression = lz4;", *lines, ""]), "utf-8")
     with redis_server() as server:
-        write(server.address, *FEW_STEPS, JOBS)
+        write(server.address, *STEPS)
         client: Any = redis.Redis.from_url(server.address)  # pyright: ignore[reportUnknownMemberType]
         rows = {b64encode(key).decode(): b64encode(client.dump(key)).decode() for key in sorted(client.keys("*"))}
         client.config_set("rdbcompression", "no")
