@@ -1,4 +1,4 @@
-"""Groups the failed runs that wait for an operator by their handler and their exception's class."""
+"""Groups the failed runs and the retrying jobs by their handler and their exception's class."""
 
 from __future__ import annotations
 
@@ -50,23 +50,33 @@ def failures_of_node(failures: Iterable[RunFailure]) -> tuple[list[FailureRow], 
 
 def failures_in(reports: Iterable[NodeReport]) -> list[FailureGroup]:
     """Merge the failures of all nodes, and put the most frequent first."""
-    groups: dict[tuple[str, str, str], FailureGroup] = {}
     rows = [row for report in reports for row in report.get("failures", ())]
+    return _merged_groups(rows, ["--dead-lettered"])
+
+
+def retrying_in(reports: Iterable[NodeReport]) -> list[FailureGroup]:
+    """Merge the retrying jobs of all nodes in the same way. A group's command makes their next attempts at once."""
+    rows = [row for report in reports for row in report.get("retrying", ())]
+    return _merged_groups(rows, ["--status", "waiting"])
+
+
+def _merged_groups(rows: list[FailureRow], status_options: list[str]) -> list[FailureGroup]:
+    groups: dict[tuple[str, str, str], FailureGroup] = {}
     for row in sorted(rows, key=lambda row: -row["last_at"]):
         key = (row["actor_class"], row["method"], row["exception"])
         if key in groups:
             groups[key]["count"] += row["count"]
             groups[key]["first_at"] = min(groups[key]["first_at"], row["first_at"])
         else:
-            groups[key] = {**row, "command": _retry_command(row)}
+            groups[key] = {**row, "command": _retry_command(row, status_options)}
     return sorted(groups.values(), key=lambda group: -group["count"])
 
 
-def _retry_command(row: FailureRow) -> str:
+def _retry_command(row: FailureRow, status_options: list[str]) -> str:
     """Return a command for a POSIX shell."""
     values = {"--class": row["actor_class"], "--handler": row["method"], "--error": f"{AT_START}{row['exception']}:"}
     words = ["ringcast", "runs", "retry"]
     for option, value in values.items():
         # A terminal acts on a pasted control character even between quotes, so a value ends before the first.
         words += [option, "".join(itertools.takewhile(str.isprintable, value))]
-    return shlex.join([*words, "--dead-lettered"])
+    return shlex.join([*words, *status_options])

@@ -189,22 +189,33 @@ def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
     queues: dict[str, RunQueueRow] = {}
     for report in latest_last:
         for queue in report.get("run_queues", ()):
-            queues[queue["name"]] = {**queue, "paused": queue.get("paused", False), "failed": 0}
+            queues[queue["name"]] = _idle_queue(queue["name"], queue["limit"]) | queue
+    # A queue that has no queued or running job leaves memory, so that no node reports it.
     for report in latest_last:
-        for jobs in report.get("failed_jobs", ()):
-            # A queue with nothing but failed jobs leaves memory, so that no node reports it.
-            idle: RunQueueRow = {
-                "name": jobs["name"],
-                "limit": jobs["limit"],
-                "running": 0,
-                "blocked": 0,
-                "queued": 0,
-                "oldest_wait_seconds": 0.0,
-                "paused": False,
-            }
-            queue = queues.setdefault(jobs["name"], idle)
-            queue["failed"] = queue.get("failed", 0) + jobs["failed"]
+        for failed in report.get("failed_jobs", ()):
+            queue = queues.setdefault(failed["name"], _idle_queue(failed["name"], failed["limit"]))
+            queue["failed"] = queue.get("failed", 0) + failed["failed"]
+        for waiting in report.get("waiting_jobs", ()):
+            queue = queues.setdefault(waiting["name"], _idle_queue(waiting["name"], waiting["limit"]))
+            queue["retrying"] = queue.get("retrying", 0) + waiting["retrying"]
+            queue["blocked"] += waiting["blocked"]
+            queue["blocked_without_slot"] = queue.get("blocked_without_slot", 0) + waiting["blocked"]
     return sorted(queues.values(), key=lambda queue: (-queue["queued"], queue["name"]))
+
+
+def _idle_queue(name: str, limit: int | None) -> RunQueueRow:
+    return {
+        "name": name,
+        "limit": limit,
+        "running": 0,
+        "blocked": 0,
+        "queued": 0,
+        "oldest_wait_seconds": 0.0,
+        "paused": False,
+        "failed": 0,
+        "retrying": 0,
+        "blocked_without_slot": 0,
+    }
 
 
 def _summary(nodes: int, reporting: int, agreed: bool, findings: int) -> str:

@@ -227,12 +227,16 @@ class RunQueueRow(TypedDict):
     running: int
     """The runs that hold a slot."""
     blocked: int
-    """How many of those are blocked."""
+    """How many of those are blocked. The sum of all nodes adds `blocked_without_slot`."""
     queued: int
     oldest_wait_seconds: float
     paused: NotRequired[bool]
     failed: NotRequired[int]
     """The sum of all nodes' `FailedJobsRow`. A single node's report lacks it."""
+    retrying: NotRequired[int]
+    """The sum of all nodes' `WaitingJobsRow`. A single node's report lacks it."""
+    blocked_without_slot: NotRequired[int]
+    """How many of `blocked` are jobs that hold no slot. A single node's report lacks it."""
 
 
 class FailedJobsRow(TypedDict):
@@ -241,6 +245,18 @@ class FailedJobsRow(TypedDict):
     name: str
     limit: int
     failed: int
+
+
+class WaitingJobsRow(TypedDict):
+    """The jobs of a function that hold no slot because something is wrong, among the actors of one node."""
+
+    name: str
+    """The name of their queue, which does not know of them."""
+    limit: int
+    retrying: int
+    """Those whose last attempt has failed, and that wait for the time of the next."""
+    blocked: int
+    """Those that wait for code that fits them."""
 
 
 class FailureRow(TypedDict):
@@ -297,6 +313,9 @@ class NodeReport(TypedDict):
     run_queues: NotRequired[list[RunQueueRow]]
     failed_jobs: NotRequired[list[FailedJobsRow]]
     failures: NotRequired[list[FailureRow]]
+    waiting_jobs: NotRequired[list[WaitingJobsRow]]
+    retrying: NotRequired[list[FailureRow]]
+    """The jobs that wait for another attempt, by the error of their last one."""
     classes: list[ClassReport]
     actors: list[ActorRow]
     """Notable actors: the longest queues, and those that keep failing, near a time limit or have no node."""
