@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, cast
 
 from ringcast.errors import CallError, ConfigError, RingcastError
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
     from ..durable.access.node_store import NodeStore
     from ..durable.durable_cell import DurableCell
+    from ..durable.rows.reminder_table import Reminder
 
 SCHEDULE = "schedule"
 """The key of the actor that keeps a schedule, and the name of its reminder. It is stored."""
@@ -88,6 +90,21 @@ class JobSchedules:
         self._task: asyncio.Task[None] | None = None
         self._settled: set[str] = set()
         """The jobs that need no further check until there is news."""
+        self._stored: dict[HostedClass, Reminder | None] = {}
+        """The reminder of each job that this node has checked, as of its last check."""
+
+    def upcoming(self) -> Iterator[tuple[str, Reminder]]:
+        """Yield the name and the reminder of each job whose schedule this node keeps. This reads no store."""
+        host = self._host
+        now = host.wall_clock.now()
+        for actor_class, reminder in self._stored.items():
+            cell = cast("DurableCell | None", actor_class.cells.get(SCHEDULE))
+            if cell is not None and cell.actor is not None:
+                reminder = cell.reminders.known.get(SCHEDULE)
+            elif reminder is not None and reminder.due <= now:
+                reminder = reminder.after(now)  # The actor has ticked and left memory since the last check.
+            if reminder is not None and host.classes.owner_or_none(actor_class, SCHEDULE) == host.node_id:
+                yield actor_class.name, reminder
 
     def check_soon(self) -> None:
         """Check all jobs, because the node has started, the members have changed, or a class was defined."""
@@ -156,3 +173,4 @@ class JobSchedules:
         why_not_saved = await cell.maintenance.run(lambda: store_schedule(cast("JobActor", cell.actor)))
         if why_not_saved is not None:
             raise CallError(why_not_saved)
+        self._stored[actor_class] = cell.reminders.known.get(SCHEDULE)

@@ -29,6 +29,7 @@ from ..history.records import NEEDS_APPROVAL, StepRecord, StepStatus, as_text, k
 from ..history.rewind import for_retry
 from ..history.status import RunStatus, StatusEvent, end_of
 from .archiving import RunOutcome, stage_archive
+from .end_counts import count_end, duration_of
 from .parent_parking import ParentParking
 from .parent_wakeups import ParentWakeups, parent_in
 
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from ....activation.messages.envelope import Envelope
     from ....stores import Reply
     from ...turn.cell import TransactionalCell
+    from ..run_queue.ended_jobs import EndedJobs
     from .history_writer import HistoryWriter
     from .overlap_queues import OverlapQueues
     from .run import WorkflowRun
@@ -60,7 +62,9 @@ class RunFinisher:
         callers: WaitingCallers,
         queues: OverlapQueues,
         parents: ParentWakeups,
+        ended_jobs: EndedJobs,
     ) -> None:
+        self._ended_jobs = ended_jobs
         self._cell = cell
         self._table = table
         self._writer = writer
@@ -243,7 +247,15 @@ class RunFinisher:
             # If the handler has an `overlap` option, the same write lets its next queued run begin.
             self._queues.stage_next(header.method)
 
+        seconds = duration_of(run)
+
+        def count_if_saved(_: asyncio.Future[None]) -> None:
+            # A run that has an error in its header was counted when it was put aside.
+            if run not in table and header.error is None:
+                count_end(self._ended_jobs, cell, run, outcome.status, seconds)
+
         saved = self._writer.save(stage, run)
+        saved.add_done_callback(count_if_saved, context=Context())
         saved.add_done_callback(lambda _: self._answer_callers(run, result, error), context=Context())
 
     def _replies_to_keys(self, run: WorkflowRun, result: Any, outcome: RunOutcome, seconds: float) -> list[Reply]:
@@ -311,6 +323,8 @@ class RunFinisher:
             self._callers.answer(run, None, mark_final(error))
             return
 
+        seconds = duration_of(run)
+
         def stage() -> None:
             self._stage_rewind(run, error)
             table.stage_emitted(run)
@@ -321,6 +335,7 @@ class RunFinisher:
             if saved.cancelled():
                 return
             del self._ending[run]
+            count_end(self._ended_jobs, self._cell, run, RunStatus.FAILED.value, seconds)
             if self._callers.would_hear(run):  # a call with its key has come during the write
                 self.finish(run, None, error)
                 return

@@ -10,6 +10,7 @@ if TYPE_CHECKING:
     from ...outbox.relay import OutboxRelay
     from ...reminders.alarms import Alarms
     from ..history.unsaved_steps import UnsavedSteps
+    from ..run_queue.ended_jobs import EndedJobs
     from ..run_queue.node_queues import NodeRunQueues
     from .crash_suspects import CrashSuspects
     from .parent_wakeups import ParentWakeups
@@ -23,6 +24,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
         relay: Activates actors, and remembers which runs have ended here without a crash.
         parents: Wakes the workflows that wait for a child.
         run_queues: Reaches the queues behind ``concurrency=``.
+        ended_jobs: Counts the runs of those queues that end here.
         crash_suspects: Resumes the runs that have shared several crashes one at a time.
         unsaved_steps: The results that steps could not save.
         warned: The class and the topic of each warning that is logged only once, and has been.
@@ -33,6 +35,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
     relay: OutboxRelay
     parents: ParentWakeups
     run_queues: NodeRunQueues
+    ended_jobs: EndedJobs
     crash_suspects: CrashSuspects
     unsaved_steps: UnsavedSteps
     warned: set[tuple[str, str]]

@@ -20,6 +20,7 @@ from ..history.records import CANCEL, UNTIL, StepStatus
 from ..history.status import CRASHES_MAX, RunStatus, StatusEvent
 from ..replay.stall import REPLAY_TIMEOUT
 from .crash_suspects import SUSPECT_AT
+from .end_counts import count_end
 
 if TYPE_CHECKING:
     from ...turn.cell import TransactionalCell
@@ -123,6 +124,7 @@ class RunResumer:
         def start_if_saved(saved: asyncio.Future[None]) -> None:
             # This resumption was one too many, so the write has marked the run as failed. It waits for an operator.
             if run.header.error is not None:
+                count_end(self._runner.node.ended_jobs, self._cell, run, RunStatus.FAILED.value, None)
                 self._runner.finisher.log_put_aside(run, None)
             elif not saved.cancelled():
                 self._runner.start_run(run)

@@ -94,7 +94,9 @@ class WorkflowRunner(TurnParticipant):
         self.slots = RunSlots(node, cell, self.table, self.writer, self.wakeups)
         self.queues = OverlapQueues(self.table, self.slots, cell.actor_class.actor.messages, self.actor.now)
         self.callers = WaitingCallers(cell)
-        self.finisher = RunFinisher(cell, self.table, self.writer, self.callers, self.queues, node.parents)
+        self.finisher = RunFinisher(
+            cell, self.table, self.writer, self.callers, self.queues, node.parents, node.ended_jobs
+        )
         self.is_closed = False
         self._resumer: RunResumer | None = RunResumer(self)
         self._forced_ends = ForcedEnds(self.actor, self.finisher)

@@ -18,6 +18,7 @@ freed only after its run's end is in the store, so no timing can break a limit.
 * `stored_tickets` reads what the row of a run says about its ticket.
 * `declared` finds a run's queue, group and priority in the deployed code.
 * `rules` decides which runs start, and `head_cache` keeps the next ones in memory.
+* `ended_jobs` counts the runs that end on a node, for operators.
 
 The run's side is `lifecycle.run_slots`.
 """
