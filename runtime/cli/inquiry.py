@@ -11,6 +11,7 @@ import contextlib
 import ssl
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, cast
+from weakref import WeakValueDictionary
 
 from ringcast.errors import HandshakeRefused
 
@@ -28,6 +29,9 @@ from ..reports.stalls import answer_within
 from ..transport.frames import HEAD
 
 MAX_ANSWER = 64 << 20
+
+REQUESTS_PER_NODE = 4
+"""How many requests one command sends to a node at once: half of the default of ``control_connections``."""
 
 Answer = dict[str, Any]
 
@@ -92,6 +96,8 @@ class Inquiry:
         self._node = node
         self._limit = limit
         self._roster: list[MemberRow] = []
+        self._slots = WeakValueDictionary[str, asyncio.Semaphore]()
+        """By address. An unused one is dropped, because a command may send its next request on another event loop."""
 
     async def ask(self, address: str, what: str, expected: str | None = None, /, **details: object) -> Answer:
         """Send a request to one node and return its answer.
@@ -105,8 +111,9 @@ class Inquiry:
         Raises:
             NoAnswerError: If the peer is unreachable, times out, is not a node, or refuses the request.
         """
+        slots = self._slots.setdefault(address, asyncio.Semaphore(REQUESTS_PER_NODE))
         try:
-            async with answer_within(self._limit, self._trust, address, expected):
+            async with slots, answer_within(self._limit, self._trust, address, expected):
                 answer = await exchange(
                     self._trust, address, {"what": what, **details}, expected, refuses_limited=self._refuses_limited
                 )

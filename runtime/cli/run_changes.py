@@ -120,12 +120,11 @@ class RunChange:
     # ---- selecting ----
 
     async def _select(self, matches: _Matches, wanted: str | None) -> None:
-        for name, member in (await self._search.hosts(wanted)).items():
-            async for page in self._search.selected(name, member, self._run_selector):
-                chosen = [one for one in page if not self._is_repeated_by_parent(one)]
-                self._children_left_out += len(page) - len(chosen)
-                matches.add(chosen)
-                self._progress.show("Counting runs", f"{matches.counts.total():,}")
+        async for page in self._search.selected(await self._search.hosts(wanted), self._run_selector):
+            chosen = [one for one in page if not self._is_repeated_by_parent(one)]
+            self._children_left_out += len(page) - len(chosen)
+            matches.add(chosen)
+            self._progress.show("Counting runs", f"{matches.counts.total():,}")
 
     async def _select_one(self, matches: _Matches, wanted: str | None, id: str) -> None:
         found = await self._search.with_id(id, wanted)

@@ -91,15 +91,7 @@ async def _with_status(
 async def _matching(
     search: RunSearch, wanted: str | None, selector: RunSelector, after: str | None, limit: int
 ) -> list[Row]:
-    found: list[Row] = []
-    for name, host in (await search.hosts(wanted)).items():
-        of_class: list[Row] = []
-        async for page in search.selected(name, host, selector, after or ""):
-            of_class += page
-            if len(of_class) >= limit:
-                break
-        found = sorted(found + of_class, key=lambda row: row["place"])[:limit]
-    return found
+    return await search.newest_selected(await search.hosts(wanted), selector, after or "", limit)
 
 
 def _names_run(command: Callable[..., None]) -> Callable[..., None]:

@@ -7,6 +7,7 @@ The same requests arrive on the control channel and, as the RPC method ``observe
     actors   a listing by ``class``, ``state``, ``waiting``, ``sort`` and ``limit``; with ``count``, totals by class
     tree     the supervised actors, more of them than a report holds
     runs     the hosted classes that have runs, or the runs of one ``class``; see `durable.workflows.operator_requests`
+             with ``classes``, those of several; see `durable.workflows.class_batches`
     run      one of those runs, with its steps
 """
 
@@ -157,10 +158,12 @@ class Reports:
 
     async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
         """Answer one of `REQUESTS`."""
+        if what == "runs" and details.get("classes"):
+            return await self.durable.list_runs_of([self.actor_class(name) for name in details["classes"]], details)
         if what == "runs" and "class" not in details:
             classes = [actor.name for actor in self.store.hosted if actor.run_operations]
             queues = self.durable.run_queue_owners() if details.get("queues") else []
-            return {"classes": classes, "queues": queues, "has_selector": True}
+            return {"classes": classes, "queues": queues, "has_selector": True, "has_batches": True}
         if what in ("runs", "run"):
             desk = self.run_desk(details["class"])
             return await (desk.listed(details) if what == "runs" else desk.shown(details))
@@ -231,6 +234,8 @@ class Reports:
         from .names import full_name, is_named
 
         classes = self.host.classes
+        if wanted != SYSTEM and wanted in classes.by_name:  # This saves a search among all classes of all members.
+            return classes.named(wanted)
         names = {name for member in classes.members.values() for name in member.hosts} | classes.by_name.keys()
         if not any(is_named(name, wanted) for name in names):  # it may be imported, but need labels that nobody has
             placed = (actor for actor in imported_types() if isinstance(actor.options.placement, Labels))

@@ -1,12 +1,14 @@
 """`RunSearch`: lists and finds the runs of a whole cluster, for `ringcast runs` and the dashboard.
 
-Each class's runs are read by one of its hosts; see `durable.workflows.operator_requests`.
+Each class's runs are read by one of its hosts; see `durable.workflows.operator_requests`. An application may have
+hundreds of classes, because each job function is one. A node accepts only a few requests at once, so it gets one at a
+time, and each names a batch of classes. Release 0.7 and older need a request for each class.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any
 
 from ringcast.errors import RingcastError
@@ -19,6 +21,12 @@ from .shapes import MemberRow
 
 Row = dict[str, Any]
 
+CLASSES_PER_REQUEST = 50
+"""This bounds the size of a request, and the time that its answer takes."""
+
+_ROUNDING = 0.001
+"""Seconds by which the start of a run may differ from the time in its place."""
+
 
 class RunSearch:
     """One look at the runs of a cluster. Its methods raise `NoAnswerError`, or `RefusedError` with a node's reason."""
@@ -29,9 +37,11 @@ class RunSearch:
         """The members that have turned out to run release 0.6 or older, which has no selector and no pause."""
         self.unsearched: list[str] = []
         """The members that have not answered, and host a class that none of the others does."""
+        self._taking_batches: set[str] = set()
+        """The members that can answer for several classes at once."""
 
     async def _survey(self, **details: object) -> list[tuple[MemberRow, Row]]:
-        """Return the members that answer, each with what it hosts. The outdated ones come last."""
+        """Return the members that answer, each with what it hosts. Those of older releases come last."""
         members = await self._cluster.roster()
         asked = (self._cluster.request(member, "runs", details) for member in members)
         answers: list[Any] = await asyncio.gather(*asked, return_exceptions=True)
@@ -41,7 +51,8 @@ class RunSearch:
         covered = {name for member, _ in replies for name in member["hosts"]}
         self.unsearched = [member["id"] for member in members if not covered.issuperset(member["hosts"])]
         self.outdated = {member["id"] for member, answer in replies if not answer.get("has_selector")}
-        return sorted(replies, key=lambda reply: reply[0]["id"] in self.outdated)
+        self._taking_batches = {member["id"] for member, answer in replies if answer.get("has_batches")}
+        return sorted(replies, key=lambda reply: (reply[0]["id"] in self.outdated, not reply[1].get("has_batches")))
 
     async def queue(self, name: str) -> tuple[Row, MemberRow]:
         """Return the ``class`` and the ``handler`` of the job queue with a name, and the member that owns it."""
@@ -76,36 +87,79 @@ class RunSearch:
     ) -> list[Row]:
         """Return the newest runs of some classes behind the ``place`` of a run; `limit` is at most 200."""
         details = {"status": status, "after": after, "limit": limit}
-        asked = (self._cluster.request(member, "runs", {"class": name, **details}) for name, member in hosts.items())
-        rows: list[Row] = [row for answer in await asyncio.gather(*asked) for row in answer["runs"]]
-        return sorted(rows, key=lambda row: row["place"])[:limit]
 
-    async def selected(
-        self, name: str, host: MemberRow, selector: RunSelector, after: str = ""
-    ) -> AsyncIterator[list[Row]]:
-        """Yield the matches in each page of a class's index behind a place, newest first. A page may have none."""
-        if host["id"] in self.outdated:
-            raise RefusedError(f"the hosts of {name} run ringcast 0.6 or older, which cannot select runs; upgrade one")
-        place: str | None = after
-        while place is not None:
-            answer = await self._cluster.request(
-                host, "runs", {"class": name, "select": selector._asdict(), "after": place}
-            )
-            yield answer["runs"]
-            place = answer["after"]
+        async def newest_at(member: MemberRow, names: list[str]) -> list[Row]:
+            rows: list[Row] = []
+            while names:
+                batch = self._next_batch(member, names)
+                answer = await self._cluster.request(member, "runs", _naming(batch) | details)
+                rows = _newest(rows + answer["runs"], limit)
+                names = names[len(batch) :]
+            return rows
+
+        of_members = await asyncio.gather(*(newest_at(member, names) for member, names in _by_member(hosts)))
+        return _newest([row for rows in of_members for row in rows], limit)
+
+    def selected(self, hosts: Mapping[str, MemberRow], selector: RunSelector) -> AsyncIterator[list[Row]]:
+        """Yield the matches in each page of each class's index, newest first within a class. A page may have none."""
+        self._require_selector(hosts)
+        return self._search(hosts, "", lambda: {"select": selector._asdict()})
+
+    async def newest_selected(
+        self, hosts: Mapping[str, MemberRow], selector: RunSelector, after: str, limit: int
+    ) -> list[Row]:
+        """Return the newest matches of all classes behind a place."""
+        self._require_selector(hosts)
+        found: list[Row] = []
+
+        def details() -> Row:
+            if len(found) < limit:
+                return {"select": selector._asdict()}
+            # An older run than the last one found would not be returned, so the nodes need not read it.
+            since = max(found[-1]["began"] - _ROUNDING, selector.since or 0.0)
+            return {"select": selector._replace(since=since)._asdict()}
+
+        async for page in self._search(hosts, after, details):
+            found = _newest(found + page, limit)
+        return found
+
+    def _require_selector(self, hosts: Mapping[str, MemberRow]) -> None:
+        for name, host in hosts.items():
+            if host["id"] in self.outdated:
+                raise RefusedError(
+                    f"the hosts of {name} run ringcast 0.6 or older, which cannot select runs; upgrade one"
+                )
 
     async def all_with_id(self, hosts: Mapping[str, MemberRow], id: str) -> list[Row]:
         """Return the runs of some classes that have an id or a unique id. This may read the entries of all runs."""
         found: list[Row] = []
-        for name, member in hosts.items():
-            after = ""
-            while after is not None:
-                answer = await self._cluster.request(member, "runs", {"class": name, "id": id, "after": after})
-                found = found + answer["runs"]
-                after = answer["after"]
-                if unique := [row for row in found if row["unique_id"] == id]:
-                    return unique[:1]
+        async for page in self._search(hosts, "", lambda: {"id": id}):
+            if unique := [row for row in page if row["unique_id"] == id]:
+                return unique[:1]
+            found += page
         return found
+
+    async def _search(
+        self, hosts: Mapping[str, MemberRow], after: str, details: Callable[[], Row]
+    ) -> AsyncIterator[list[Row]]:
+        """Yield the matches in each page of each class's index. `details` says what the next request looks for."""
+        for member, names in _by_member(hosts):
+            while names:
+                batch = self._next_batch(member, names)
+                answer = await self._cluster.request(member, "runs", _naming(batch) | details() | {"after": after})
+                first_pages = answer["pages"] if len(batch) > 1 else [answer]
+                # The node may have answered for only the first classes. The others go into the next batch.
+                for name, page in zip(batch, first_pages, strict=False):
+                    yield page["runs"]
+                    while page["after"] is not None:
+                        request = {"class": name, "after": page["after"]} | details()
+                        page = await self._cluster.request(member, "runs", request)
+                        yield page["runs"]
+                names = names[len(first_pages) :]
+
+    def _next_batch(self, member: MemberRow, names: list[str]) -> list[str]:
+        """Return as many of the first names as a member takes in one request."""
+        return names[: CLASSES_PER_REQUEST if member["id"] in self._taking_batches else 1]
 
     async def with_id(self, id: str, wanted: str | None) -> Row:
         """Return the one run that has an id or a unique id."""
@@ -132,3 +186,21 @@ class RunSearch:
         """Describe a run with its steps, as its actor's node sees it."""
         found = await self.ask_owner(run, "run", **details)
         return found if found["node"] in (None, run["node"]) else await self.ask_owner(found, "run", **details)
+
+
+def _by_member(hosts: Mapping[str, MemberRow]) -> list[tuple[MemberRow, list[str]]]:
+    """Return each host with the names of the classes that it is asked for."""
+    groups: dict[str, tuple[MemberRow, list[str]]] = {}
+    for name, member in hosts.items():
+        _, names = groups.setdefault(member["id"], (member, []))
+        names.append(name)
+    return list(groups.values())
+
+
+def _naming(batch: list[str]) -> Row:
+    """Return the field that names the classes of a request. Every release understands it for a single class."""
+    return {"classes": batch} if len(batch) > 1 else {"class": batch[0]}
+
+
+def _newest(rows: list[Row], limit: int) -> list[Row]:
+    return sorted(rows, key=lambda row: row["place"])[:limit]
