@@ -16,6 +16,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import Unreachable
 from ringcast.system.hardware import hardware
 
+from .. import framework
 from ..tasks.workers.pool import IDLE_SECONDS
 from .inline_jobs import InlineJobs
 from .job_code import JobAddress, address_of, import_function, received_function
@@ -127,6 +128,9 @@ class JobWorkers:
             reservation.revoke("its actor has ended")  # while the process was starting
             return
 
+        # A request of its own, because unpacking the application's initializer may already import its models.
+        if is_new and framework.installed is not None:
+            await process.run_or_kill(INITIALIZE, process.pack(framework.installed.worker_initializer(), ()))
         if is_new and self._initializer is not None:
             await process.run_or_kill(INITIALIZE, process.pack(self._initializer, ()))
         address = self._address_of(name, job)

@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator
 from contextvars import ContextVar
 from typing import Any, NamedTuple, ParamSpec
 
+from ..framework import around_attempt
 from .definition import JobFunction, require_job
 
 P = ParamSpec("P")
@@ -81,7 +82,8 @@ def running(attempt: CurrentJob) -> Generator[list[FollowUp]]:
     """Make `attempt` the current job during a block, and give the list of the jobs that it enqueues."""
     token = _current.set(attempt)
     try:
-        yield attempt._follow_ups
+        with around_attempt():
+            yield attempt._follow_ups
     finally:
         attempt._has_ended = True
         with contextlib.suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.

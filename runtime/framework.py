@@ -1,0 +1,34 @@
+"""The web framework of this process, whose settings give nodes their store and jobs their surroundings.
+
+`ringcast.django` installs one. The runtime knows it only through `Framework`, and so imports no such library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import Protocol
+
+
+class Framework(Protocol):
+    """What the runtime asks of a framework. The answers may change, as when a test run creates its database."""
+
+    def store_address(self) -> str | None:
+        """Return the store of a node whose code names none, or None for the default. It replaces the variable."""
+        ...
+
+    def worker_initializer(self) -> Callable[[], object]:
+        """Return the function that a new process for jobs calls before it imports anything of the application."""
+        ...
+
+    def around_attempt(self) -> contextlib.AbstractContextManager[object]:
+        """Return the context of one attempt of a job. For an async job it is entered on the event loop."""
+        ...
+
+
+installed: Framework | None = None
+
+
+def around_attempt() -> contextlib.AbstractContextManager[object]:
+    """Return the framework's context for one attempt, if there is a framework."""
+    return contextlib.nullcontext() if installed is None else installed.around_attempt()
