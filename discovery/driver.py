@@ -47,7 +47,8 @@ from .messages.effects import (
     TryConnect,
     Warn,
 )
-from .messages.membership import Exchange, MembershipPacket, Message, WrongCluster
+from .messages.membership import Exchange, Gossip, MembershipPacket, Message, WrongCluster
+from .messages.sizes import FRAME_BYTES_MAX
 from .options import AgreementSetup, Callbacks
 from .participant import Participant
 from .partitions.handoff import Open
@@ -61,7 +62,7 @@ from .storage.row_requests import RowRequests
 from .transport.admission import Admission
 from .transport.datagrams import Datagrams
 from .transport.knock import Knocks, knock, knocker, token_in
-from .transport.link import Ending, MembershipLink
+from .transport.link import FIRST_FRAME_BYTES_MAX, Ending, MembershipLink
 from .transport.links import Links
 from .transport.listener import Port
 from .transport.networks import accepts_connection, reached_only_at, reported_host, shared_host
@@ -524,6 +525,7 @@ class Driver:
     def _on_lost(self, link: MembershipLink, ending: Ending) -> None:
         # A closed connection is evidence about an incarnation only if that incarnation identified itself on it.
         speaker = link.speaker
+        self._strangers.check_frames(link)
         if self._participant is None or speaker is None:
             return
         other = self._links.watching(link.dialled) if link.is_watch and link.dialled is not None else None
@@ -587,7 +589,7 @@ class Driver:
                     if message == Exchange(True):
                         self._links.forget_alias(address)
                     via = answering if answering is not None and answering.peer == address else None
-                    self._links.send(address, self._packed(message, claims), via)
+                    self._send(address, message, claims, via)
                 case SendDirect(address, message):
                     self._links.send_direct(address, self._packed(message, ()), _RECENT_LEASES * self._profile.lease)
                 case TryConnect(address):
@@ -640,6 +642,19 @@ class Driver:
                     self._log.warning(what, member=member, address=address)
                 case _:
                     raise AssertionError(f"{effect} must be handled inside the participant")
+
+    def _send(
+        self, address: str, message: Message, claims: tuple[MemberClaim, ...], via: MembershipLink | None
+    ) -> None:
+        data = self._packed(message, claims)
+        if len(data) > FRAME_BYTES_MAX:
+            self._strangers.unsent(address, type(message).__name__, len(data))
+            return
+        if len(data) > FIRST_FRAME_BYTES_MAX and not self._trust.is_encrypted:
+            # Without TLS, the peer takes a large frame only from a link on which it has seen a valid message.
+            assert self._participant is not None
+            self._links.send(address, self._codec.encode(MembershipPacket(self._participant.sender, Gossip())), via)
+        self._links.send(address, data, via)
 
     @property
     def _data_dir_hint(self) -> str:

@@ -25,6 +25,7 @@ from typing import Any, TypeAlias, TypeVar
 from ..security.signed_id import is_own_id
 
 __all__ = [
+    "AMENDS",
     "CALLER",
     "ENDS",
     "FEATURE",
@@ -84,6 +85,9 @@ ENDS = "ends"
 JOB_WORKERS = "workers"
 """The feature of members that can run the plain function of a job that is sent by value."""
 
+AMENDS = "amends"
+"""The feature of members that take a view as its difference from the one before."""
+
 KEY_BYTES = 32
 """The length of a public key's fingerprint, SHA-256."""
 
@@ -91,7 +95,7 @@ Identity: TypeAlias = "tuple[str, int]"
 """An incarnation of a node: the node's id and the incarnation's number."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, weakref_slot=True)
 class Member:
     """One incarnation of a node, as the other nodes see it.
 

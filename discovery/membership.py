@@ -32,7 +32,7 @@ from .agreement.waiting_reason import WaitingReason
 from .cluster_row import OTHER_HOSTS, ROW, RowUse
 from .driver import Driver
 from .lease_gate import Gate
-from .member import FORMER, MACHINE, Event, Member, View, ViewChanged
+from .member import AMENDS, FORMER, MACHINE, Event, Member, View, ViewChanged
 from .messages.agreement import Charter
 from .messages.fields import ID_BYTES_MAX, LABELS_MAX
 from .options import AgreementSetup, Callbacks
@@ -62,6 +62,15 @@ _ADDRESS_WAIT_WITH_DATA = 20.0
 
 _HOSTS_MAX = 6
 """The most addresses that a member offers. That many of IPv6 fit into a feature."""
+
+_LATE_FEATURES = 3
+"""The features that a node may add after it has started: `ROW`, `OTHER_HOSTS` and `REACHES`."""
+
+
+def _with_amends(features: dict[str, str], labels: Mapping[str, str]) -> dict[str, str]:
+    """Add the feature `AMENDS` if there is room. It only saves traffic, so it must not displace another one."""
+    has_room = len(labels) + len(features) + _LATE_FEATURES < LABELS_MAX
+    return {**features, AMENDS: ""} if features and has_room else features
 
 
 def _ignore(*_: object) -> None:
@@ -128,8 +137,8 @@ class Membership:
             may_found: Whether this node may found a cluster.
             trusts_refusal: Whether refused connections count as proof of a member's death.
             config_digest: Digest of the settings that must be equal on all members.
-            features: See `Member.features`; `MACHINE`, `FORMER` and `PATHS` are added to them. Those for which the
-                labels leave no room are omitted.
+            features: See `Member.features`; `MACHINE`, `FORMER`, `PATHS` and `AMENDS` are added to them. Those for
+                which the labels leave no room are omitted.
 
         Raises:
             ConfigError: If the node id is empty or too long.
@@ -146,7 +155,7 @@ class Membership:
             hosts_by_value=hosts_by_value,
             key=trust.key if trust.is_encrypted else b"",
             has_record=archive is not None,
-            features=dict(list(features.items())[: LABELS_MAX - len(labels)]),
+            features=_with_amends(dict(list(features.items())[: LABELS_MAX - len(labels)]), labels),
         )
         self._trust = trust
         self._seal = Seal(trust.gossip_keys, start_of(self._record.incarnation, os.urandom(START_RANDOM_BYTES)))
@@ -283,9 +292,13 @@ class Membership:
 
         `describe` returns the features that go with `hosts`, given the number of labels that are free for them.
         """
-        others = {name: value for name, value in self.me.features.items() if not name.startswith(HOSTING)}
-        room = LABELS_MAX - len(self.me.labels if labels is None else labels) - len(others)
-        features = None if describe is None or hosts is None else {**others, **describe(hosts, room)}
+        me = self.me
+        own_labels = me.labels if labels is None else labels
+        features: dict[str, str] | None = None
+        if describe is not None and hosts is not None:
+            others = {name: text for name, text in me.features.items() if not name.startswith((HOSTING, AMENDS))}
+            room = LABELS_MAX - len(own_labels) - len(others)
+            features = _with_amends({**others, **describe(hosts, room)}, own_labels)
 
         def change(member: Member) -> Member:
             return replace(

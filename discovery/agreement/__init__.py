@@ -11,7 +11,7 @@ explains the protocol.
 Read these first:
 
 * `agreement` is the entry point. A node is either `joining`, or takes part in a `generation`.
-* `lease` renews a member's lease, and `view_log` keeps the recent views.
+* `lease` renews a member's lease, and `view_log` keeps the recent views. `amendments` sends them as differences.
 
 Deciding the next view:
 

@@ -1,7 +1,7 @@
 """Computes the members that the next view should have. No I/O.
 
 The inputs are SWIM claims, applications (to join, to change a member record, or to leave), lease releases, proofs of
-death, reports of broken paths, and the members that this voter has frozen. Four rules apply:
+death, reports of broken paths, and the members that this voter has frozen. Five rules apply:
 
 * A removed incarnation is never readmitted, and neither is an incarnation older than another incarnation of its node.
   Applications can arrive very late.
@@ -10,6 +10,7 @@ death, reports of broken paths, and the members that this voter has frozen. Four
   would propose to remove every member that it could not reach.
 * All members that have a store have the same one. If two nodes with different stores apply at once, only one is
   admitted.
+* A view fits into one frame. A newcomer without room is not admitted, and a member without room keeps its old record.
 
 References:
     docs/internals/agreement.md, "Views".
@@ -21,7 +22,9 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 
 from ..member import Identity, Member, View, store_of
+from ..messages.agreement import no_room
 from ..messages.claims import MemberClaim
+from ..messages.sizes import GROWTH_BYTES, VIEW_BYTES_MAX, record_bytes, view_bytes
 from ..pace import MembershipPace
 from ..profile import Profile
 from .broken_paths import BrokenPaths
@@ -52,6 +55,14 @@ def fits_store(member: Member, others: Iterable[Member]) -> bool:
     """Return whether `member` uses the same store as `others`. Having no store is compatible with any store."""
     theirs = store_of(others)
     return not member.store or not theirs or member.store == theirs
+
+
+def _has_room(record: Member, held: Member | None, others_bytes: int) -> bool:
+    """Return whether a record fits into a view beside the other records, in place of `held` if there is one."""
+    size = record_bytes(record)
+    if held is None:
+        return others_bytes + size <= VIEW_BYTES_MAX - GROWTH_BYTES
+    return size <= record_bytes(held) or others_bytes + size <= VIEW_BYTES_MAX
 
 
 class NextViewPlanner:
@@ -142,6 +153,20 @@ class NextViewPlanner:
         incarnation, _ = self._addresses.get(member.id, (0, ""))
         return incarnation > member.incarnation
 
+    def replaced(self, members: Collection[Member]) -> set[Identity]:
+        """Return those of the members that have moved, or at whose address a later process is known."""
+        seen = [
+            *self._addresses.values(),
+            *((claim.incarnation, claim.address) for claim in self._claims.values()),
+            *((member.incarnation, member.address) for member in members),
+        ]
+        latest = {address: incarnation for incarnation, address in sorted(seen)}
+        return {
+            member.identity
+            for member in members
+            if latest[member.address] > member.incarnation or self.address_of(member) != member.address
+        }
+
     def address_of_incarnation(self, who: Identity) -> str:
         """Return the current address of the incarnation's node, or "" if the node is not in the view."""
         node_id, _ = who
@@ -197,6 +222,36 @@ class NextViewPlanner:
             return now >= self._installed_at + _UNKNOWN_LEASES * self._profile.lease
         return claim.incarnation > member.incarnation or claim.status.is_final
 
+    def lack_of_room(self, applicant: Member, now: float) -> str:
+        """Return why a record does not fit beside those of the members that stay, or "" if it fits."""
+        held = self.view.member(applicant.id)
+        if _has_room(applicant, held, view_bytes(self.view)):
+            return ""  # the usual case, which needs no look at each member
+        staying = [
+            member
+            for member in self.view.members
+            if member.id != applicant.id and not member.leaving and not self.is_suspect(member, now)
+        ]
+        others_bytes = sum(map(record_bytes, staying))
+        if _has_room(applicant, held, others_bytes):
+            return ""
+        return no_room(record_bytes(applicant), len(staying), others_bytes)
+
+    def _within_limit(self, applicants: Iterable[Member]) -> list[Member]:
+        """Return the applications that fit into the view together. The others wait until members have gone."""
+        granted: list[Member] = []
+        total = view_bytes(self.view)
+        for applicant in applicants:
+            held = self.view.member(applicant.id)
+            held_bytes = 0 if held is None else record_bytes(held)
+            if _has_room(applicant, held, total - held_bytes):
+                # A smaller record frees nothing yet, because another rule may still reject it.
+                total += max(0, record_bytes(applicant) - held_bytes)
+                granted.append(applicant)
+            elif held is not None and held.identity == applicant.identity:
+                granted.append(replace(held, leaving=applicant.leaving))
+        return granted
+
     def applicants(self, now: float) -> list[Member]:
         """Return the live nodes with an unexpired application, sorted by id."""
         fresh = [entry for _, entry in sorted(self._applications.items()) if now < entry.until]
@@ -225,7 +280,7 @@ class NextViewPlanner:
         if (choice := self.broken_paths.choice(now)) is not None:
             unwanted, _ = choice
             out.add(unwanted.identity)
-        for member in self.applicants(now):
+        for member in self._within_limit(self.applicants(now)):
             others = (held for held in members.values() if held.id != member.id and held.identity not in out)
             if fits_store(member, others):
                 self._consider(members, member, out)

@@ -10,16 +10,37 @@ record that was rolled back or copied, or a false proof of death. The log detect
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from hashlib import blake2b
+from typing import TypeVar
 
 from ..member import KEY_BYTES, Identity, View, once_per_view
+from ..messages.sizes import view_bytes
 
-__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "wire_digest_of"]
+__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "fitting", "wire_digest_of"]
+
+T = TypeVar("T")
 
 VIEWS_KEPT = 128
 _SENT_MAX = 16
 """Maximum number of views in one message."""
+
+_SENT_BYTES = 256 << 10
+"""A message takes no further view beyond this size, so that it fits into a frame whenever its first view does."""
+
+
+def fitting(items: Iterable[T], bytes_of: Callable[[T], int]) -> tuple[T, ...]:
+    """Return the first of some views or amendments, and as many of the following as fit into a message."""
+    taken: list[T] = []
+    size = 0
+    for item in items:
+        size += bytes_of(item)
+        if taken and size > _SENT_BYTES:
+            break
+        taken.append(item)
+        if len(taken) == _SENT_MAX:
+            break
+    return tuple(taken)
 
 
 def digest_of(view: View) -> bytes:
@@ -61,16 +82,24 @@ class ViewLog:
 
     def after(self, number: int) -> tuple[View, ...]:
         """Return the views after this number, oldest first, as many as fit into a message."""
-        later = [view for known, view in sorted(self._views.items()) if known > number]
-        return tuple(later[:_SENT_MAX])
+        return fitting((view for known, view in sorted(self._views.items()) if known > number), view_bytes)
+
+    def get(self, number: int) -> View | None:
+        """Return the view with this number, if it is kept."""
+        return self._views.get(number)
 
     def all(self) -> Iterable[View]:
         """Return the views that are kept."""
         return self._views.values()
 
     def recent(self, count: int = 4) -> tuple[View, ...]:
-        """Return the last `count` views, oldest first, for sending to a new member."""
+        """Return the last `count` views, oldest first."""
         return tuple(view for _, view in sorted(self._views.items())[-count:])
+
+    def welcome(self) -> tuple[View, ...]:
+        """Return the recent views that fit into a message, oldest first, for sending to a new member."""
+        newest_first = fitting(reversed(self.recent()), view_bytes)
+        return tuple(reversed(newest_first))
 
     def forked(self, view: View) -> bool:
         """Return whether the log has a different view with the same number."""

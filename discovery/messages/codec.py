@@ -20,6 +20,7 @@ from .claims import MemberClaim, Status
 from .fields import address_of, array_of, node_id_of, number_of
 from .layouts import LAYOUTS
 from .membership import MembershipPacket, WrongCluster
+from .sizes import pack
 
 __all__ = ["LEVELS_MAX", "PROTOCOL", "MembershipCodec", "Rejected", "cluster_tag"]
 
@@ -34,7 +35,6 @@ _KINDS = tuple(LAYOUTS)
 
 
 # msgpack ships no type annotations.
-_pack = cast("Callable[[object], bytes]", msgpack.packb)  # pyright: ignore[reportUnknownMemberType]
 _unpack = cast("Callable[[bytes], object]", msgpack.unpackb)  # pyright: ignore[reportUnknownMemberType]
 
 
@@ -69,7 +69,7 @@ class MembershipCodec:
             LAYOUTS[type(message)].write(message),
             [_pack_claim(claim) for claim in envelope.claims],
         ]
-        return _pack(fields)
+        return pack(fields)
 
     def decode(self, data: bytes) -> MembershipPacket | Rejected:
         """Return the decoded envelope, or the reason for rejecting the data.

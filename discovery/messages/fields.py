@@ -5,6 +5,7 @@ Each checks a value's type and size. Invalid values raise `ValueError`, which `c
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import cast
 
 from ..address import split_address
@@ -71,13 +72,19 @@ def unpack_member(value: object) -> Member:
         labels={k: v for k, v in pairs if not k.startswith(FEATURE)},
         features={k.removeprefix(FEATURE): v for k, v in pairs if k.startswith(FEATURE)},
         incarnation=number_of(incarnation),
-        hosts=frozenset(map(text_of, array_of(hosts, most=HOSTS_MAX))),
+        hosts=_shared(frozenset(map(text_of, array_of(hosts, most=HOSTS_MAX)))),
         hosts_by_value=flag_of(hosts_by_value),
         leaving=flag_of(leaving),
         key=key_of(key),
         has_record=flag_of(has_record),
         store=text_of(store),
     )
+
+
+@lru_cache(maxsize=16)
+def _shared(hosts: frozenset[str]) -> frozenset[str]:
+    """Return an equal set that is in use already, if there is one. Most members host the same classes."""
+    return hosts
 
 
 def array_of(value: object, length: int | None = None, most: int = 1 << 20) -> list[object]:

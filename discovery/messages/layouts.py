@@ -8,15 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, fields
+from hashlib import blake2b
 from typing import Any, Generic, TypeVar
+from weakref import WeakValueDictionary
 
-from ..member import Identity, View
+from ..member import Identity, Member, View
 from ..partitions.handoff import Drained, DrainedSeen
 from ..partitions.table import PARTITIONS
 from . import agreement, membership
-from .agreement import Ballot, Charter, Denial, Vote
+from .agreement import Amendment, Ballot, Charter, Denial, Vote
 from .fields import address_of, array_of, flag_of, key_of, node_id_of, number_of, pack_member, text_of, unpack_member
 from .membership import Message
+from .sizes import pack
 
 __all__ = ["BALLOT", "LAYOUTS", "VIEW", "VOTE", "Field", "maybe"]
 
@@ -70,21 +73,31 @@ def _write_view(view: View) -> object:
 
 
 _VIEWS_KEPT = 16
-_views: dict[tuple[str, int], tuple[object, View]] = {}
-"""Cache of decoded views with their raw form, because the same view arrives in many messages."""
+_views: dict[tuple[str, int], View] = {}
+"""Cache of decoded views. The same view arrives in many messages, and keeps the results that were computed from it."""
+
+_members: WeakValueDictionary[bytes, Member] = WeakValueDictionary()
+"""The records in use, by a hash of their packed form. A node keeps 128 views, with nearly all records in common."""
+
+
+def _read_member(value: object) -> Member:
+    digest = blake2b(pack(value)).digest()
+    member = _members.get(digest)
+    if member is None:
+        member = _members[digest] = unpack_member(value)
+    return member
 
 
 def _read_view(value: object) -> View:
     generation, view_number, members, lease_ms = array_of(value, 4)
     name = text_of(generation), number_of(view_number)
+    view = View(*name, tuple(map(_read_member, array_of(members))), number_of(lease_ms))
     known = _views.get(name)
-    if known is not None and known[0] == value:
-        return known[1]
-    found = tuple(map(unpack_member, array_of(members)))
-    view = View(*name, found, number_of(lease_ms))
+    if known is not None and known == view:
+        return known
     if len(_views) >= _VIEWS_KEPT:
         _views.clear()
-    _views[name] = value, view
+    _views[name] = view
     return view
 
 
@@ -104,7 +117,7 @@ _FLAG: Field[bool] = Field(_unchanged, flag_of)
 _NODE_ID: Field[str] = Field(_unchanged, node_id_of)
 _ADDRESS: Field[str] = Field(_unchanged, address_of)
 _DIGEST: Field[bytes] = Field(_unchanged, key_of)
-_MEMBER = Field(pack_member, unpack_member)
+_MEMBER = Field(pack_member, _read_member)
 _IDENTITY: Field[Identity] = Field(list, _read_identity)
 VIEW = Field(_write_view, _read_view)
 BALLOT: Field[Ballot] = _record(Ballot, _NUMBER, _NODE_ID, _NUMBER)
@@ -115,6 +128,7 @@ _DENIAL: Field[Denial] = Field(int, lambda value: Denial(number_of(value)))
 _ADDRESSES = _tuple_of(_ADDRESS)
 _VIEWS = _tuple_of(VIEW)
 _IDENTITIES = _tuple_of(_IDENTITY)
+_AMENDMENT: Field[Amendment] = _record(Amendment, _NUMBER, _IDENTITIES, _tuple_of(_MEMBER), _DIGEST)
 
 _PARTS: dict[type[Message], tuple[Field[Any], ...]] = {
     membership.Ping: (_NUMBER, _NODE_ID),
@@ -150,6 +164,8 @@ _PARTS: dict[type[Message], tuple[Field[Any], ...]] = {
     membership.DialBack: (_TEXT, _ADDRESS),
     membership.DialledBack: (_ADDRESS,),
     membership.DialBackSeen: (),
+    # Releases up to 0.7 close a connection that carries the following. See `member.AMENDS`.
+    agreement.Amended: (_TEXT, _tuple_of(_AMENDMENT)),
 }
 
 LAYOUTS: dict[type[Message], Field[Message]] = {kind: _record(kind, *parts) for kind, parts in _PARTS.items()}

@@ -6,9 +6,20 @@ as soon as its header arrives.
 
 from __future__ import annotations
 
-__all__ = ["HEAD_BYTES", "Frames", "framed"]
+__all__ = ["HEAD_BYTES", "FrameTooLarge", "Frames", "framed"]
 
 HEAD_BYTES = 4
+
+
+class FrameTooLarge(ValueError):
+    """A frame's declared length exceeds the limit."""
+
+    def __init__(self, size: int, limit: int) -> None:
+        super().__init__(
+            f"a peer sent a malformed membership message: a frame of {size} bytes, but the limit is {limit}"
+        )
+        self.size = size
+        self.limit = limit
 
 
 def framed(data: bytes) -> bytes:
@@ -45,16 +56,13 @@ class Frames:
         """Remove and return the next frame's payload, or return None if the frame is incomplete.
 
         Raises:
-            ValueError: If the declared length exceeds the limit. The stream is unusable afterwards.
+            FrameTooLarge: If the declared length exceeds the limit. The stream is unusable afterwards.
         """
         if len(self._held) < HEAD_BYTES:
             return None
         end = HEAD_BYTES + int.from_bytes(self._held[:HEAD_BYTES], "big")
         if end - HEAD_BYTES > self.limit:
-            raise ValueError(
-                "a peer sent a malformed membership message: "
-                f"a frame of {end - HEAD_BYTES} bytes, but the limit is {self.limit}"
-            )
+            raise FrameTooLarge(end - HEAD_BYTES, self.limit)
         if len(self._held) < end:
             return None
         frame = bytes(memoryview(self._held)[HEAD_BYTES:end])

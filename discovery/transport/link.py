@@ -32,15 +32,13 @@ from ...security.channels import MEMBERSHIP
 from ...security.identity import Identity
 from ...security.trust import Trust, explained
 from ...security.tunnel import Tunnel
-from .frames import Frames, framed
+from ..messages.sizes import FRAME_BYTES_MAX
+from .frames import Frames, FrameTooLarge, framed
 from .handshake_timer import HandshakeTimer
 from .preamble import preamble
 from .sockets import connected, fail_fast, tolerate_outages
 
-__all__ = ["FRAME_BYTES_MAX", "Ending", "LinkOwner", "MembershipLink"]
-
-FRAME_BYTES_MAX = 4 << 20
-"""Maximum frame size. A larger declared length closes the link before anything is allocated."""
+__all__ = ["FIRST_FRAME_BYTES_MAX", "Ending", "LinkOwner", "MembershipLink"]
 
 FIRST_FRAME_BYTES_MAX = 64 << 10
 """Maximum size of the first frame from an unauthenticated peer, that is, without TLS."""
@@ -116,6 +114,7 @@ class MembershipLink(asyncio.Protocol):
         speaker: The peer's node id and incarnation, known after its first message.
         identity: The peer's authenticated identity; None without TLS and before the handshake completes.
         objection: The reason why either end refused the connection, if known.
+        oversized: The error, if the link was closed because its peer began too large a frame.
         is_connected: Whether a TCP connection was ever made, authenticated or not.
     """
 
@@ -127,6 +126,7 @@ class MembershipLink(asyncio.Protocol):
         self.speaker: tuple[str, int] | None = None
         self.identity: Identity | None = None
         self.objection: HandshakeRefused | None = None
+        self.oversized: FrameTooLarge | None = None
         self.is_connected = False
         self._owner = owner
         self._created_at = asyncio.get_running_loop().time()
@@ -278,8 +278,8 @@ class MembershipLink(asyncio.Protocol):
                 handled.add(frame)
                 if not self._owner.on_frame(self, frame):
                     self.close()
-        except ValueError:
-            self._on_bad_framing()
+        except ValueError as error:
+            self._on_bad_framing(error)
         if self._ending is not None or (self.speaker is None and not self.dialled):
             return
         self._is_mid_frame = len(self._frames) > 0
@@ -298,7 +298,7 @@ class MembershipLink(asyncio.Protocol):
         self._frames.limit = FRAME_BYTES_MAX
         return self.peer
 
-    def _on_bad_framing(self) -> None:
+    def _on_bad_framing(self, error: ValueError) -> None:
         """Close the link after invalid framing, and report a TLS mismatch if that is the cause."""
         assert self._transport is not None
         if self._frames.starts_with(_TLS_ALERT):
@@ -307,6 +307,8 @@ class MembershipLink(asyncio.Protocol):
             )
         elif self._frames.starts_with(_TLS_HELLO):
             self._transport.write(_NO_TLS)
+        elif isinstance(error, FrameTooLarge):
+            self.oversized = error
         self._owner.broken += 1
         self.close()
 

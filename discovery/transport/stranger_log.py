@@ -1,4 +1,4 @@
-"""Reports failed handshakes and refused joins: once per peer in the log, and as an error for seed addresses."""
+"""Reports failed handshakes, refused joins and oversized frames: logged once per peer, and raised for seeds."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from ...security.trust import Trust
 from ..messages.agreement import OWN_CLUSTER
 from ..messages.codec import PROTOCOL
 from ..messages.membership import WrongCluster
+from ..messages.sizes import FRAME_BYTES_MAX
 from .link import Ending, MembershipLink
 
 __all__ = ["StrangerLog"]
@@ -54,6 +55,7 @@ class StrangerLog:
     def ended(self, link: MembershipLink, ending: Ending) -> None:
         """Report a connection that ended before its first valid message."""
         address = link.dialled
+        self.check_frames(link)
         if link.objection is None:
             self._counts["handshakes_unfinished"] += 1
             if address in self._named and ending is not Ending.CLOSED_HERE:
@@ -94,6 +96,30 @@ class StrangerLog:
         what = f"member {member} at {address} does not let this node {self._trust.node_id} join: {why}. {OWN_CLUSTER}"
         self._log_once(f"excluded by {address}", what)
         self._on_refusal(ConfigError(what))
+
+    def check_frames(self, link: MembershipLink) -> None:
+        """Report a link that has ended because its peer sent too large a frame."""
+        if link.oversized is not None:
+            address = link.peer or link.dialled or link.host
+            self._log_once(
+                f"oversized from {address}",
+                "a membership message that this node has received is too large, and is dropped: upgrade all nodes, "
+                "or let them host fewer classes and jobs",
+                address=address,
+                size=link.oversized.size,
+                limit=link.oversized.limit,
+            )
+
+    def unsent(self, address: str, kind: str, size: int) -> None:
+        """Report a message that is not sent, because its frame would make the peer close the link."""
+        self._log_once(
+            f"oversized to {address}",
+            "a membership message is too large to be sent: run fewer nodes, or let them host fewer classes and jobs",
+            address=address,
+            message=kind,
+            size=size,
+            limit=FRAME_BYTES_MAX,
+        )
 
     def impostor(self, sender: str, shown_by: str) -> None:
         """Report a message whose sender does not match the connection's peer."""

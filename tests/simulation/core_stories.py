@@ -27,12 +27,12 @@ class Stuck(AssertionError):
     """The nodes did not recover to one serving generation after the last fault."""
 
 
-def run_story(seed: int, prepare: Callable[[World], None] | None = None) -> Outcome:
+def run_story(seed: int, prepare: Callable[[World], None] | None = None, kind: type[World] = World) -> Outcome:
     """Run one seed's scenario, and raise if an invariant is violated."""
     rng = random.Random(seed)
     size = rng.choice((1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 7))
     trusts = rng.random() < 0.85
-    world = World(rng.getrandbits(64), trusts_refusal=trusts)
+    world = kind(rng.getrandbits(64), trusts_refusal=trusts)
     faults: list[str] = [f"{size} machines, refusal {'trusted' if trusts else 'not trusted'}"]
     if prepare is not None:
         prepare(world)

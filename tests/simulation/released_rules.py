@@ -1,7 +1,7 @@
-"""The agreement of release 973eae86, taken from the git history, as a core for the simulated world.
+"""The agreement of earlier releases, taken from the git history, as a core for the simulated world.
 
-Its modules share today's messages, views and effects, whose stored and sent forms have not changed. Of the row it sees
-and writes only the fields that it knew.
+Their modules share today's messages, views and effects, whose stored and sent forms have not changed. Of the row,
+release 973eae86 sees and writes only the fields that it knew.
 """
 
 from __future__ import annotations
@@ -20,24 +20,26 @@ from typing import Any
 from ringcast.discovery.cluster_row import ClusterRowContents
 
 COMMIT = "973eae86"
-_PACKAGE = f"ringcast.discovery.agreement_of_{COMMIT}"
+RELEASE_0_7 = "8e773a15"
 _CHECKOUT = Path(__file__).parents[2]
 _RENAMED = {"Claim": "MemberClaim", "Hello": "Seeking", "Row": "ClusterRowContents", "Setup": "AgreementSetup"}
 
 
 @cache
-def released_agreement() -> Any:
+def released_agreement(commit: str = COMMIT) -> Any:
     """Return the release's class `Agreement`, or None in a checkout without history."""
-    command = ["git", "archive", f"{COMMIT}:discovery/agreement"]
+    command = ["git", "archive", f"{commit}:discovery/agreement"]
     archive = subprocess.run(command, check=False, capture_output=True, cwd=_CHECKOUT)
     if archive.returncode:
         return None
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["tar", "x", "-C", folder], input=archive.stdout, check=True)
-        _use_todays_names(Path(folder))
-        package = sys.modules[_PACKAGE] = types.ModuleType(_PACKAGE)
+        if commit == COMMIT:
+            _use_todays_names(Path(folder))
+        name = f"ringcast.discovery.agreement_of_{commit}"
+        package = sys.modules[name] = types.ModuleType(name)
         package.__path__ = [folder]
-        return importlib.import_module(f"{_PACKAGE}.agreement").Agreement
+        return importlib.import_module(f"{name}.agreement").Agreement
 
 
 def _use_todays_names(folder: Path) -> None:

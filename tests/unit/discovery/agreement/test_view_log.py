@@ -25,6 +25,14 @@ def test_recent_views_are_kept_and_returned_in_batches() -> None:
         log.append(view(199))
 
 
+@pytest.mark.parametrize(("classes", "count"), [(400, 3), (2000, 1)])
+def test_a_message_takes_as_many_large_views_as_fit_and_at_least_one(classes: int, count: int) -> None:
+    large = replace(A, hosts=frozenset(f"{number:0200}" for number in range(classes)))
+    log = ViewLog([view(number, large) for number in range(1, 9)])
+    assert [one.number for one in log.after(2)] == [3, 4, 5][:count]
+    assert [one.number for one in log.welcome()] == [6, 7, 8][-count:]
+
+
 def test_forks_are_detected() -> None:
     log = ViewLog([view(1), view(2, A, B)])
     assert not log.forked(view(2, A, B))

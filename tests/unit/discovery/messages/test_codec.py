@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from ringcast.discovery.member import KEY_BYTES, Member, View
 from ringcast.discovery.messages import layouts
-from ringcast.discovery.messages.agreement import Decided, Seeking
+from ringcast.discovery.messages.agreement import Amended, Amendment, Decided, Seeking
 from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.messages.codec import PROTOCOL, MembershipCodec, Rejected, cluster_tag
 from ringcast.discovery.messages.fields import array_of, key_of, pack_member, unpack_member
@@ -168,6 +168,27 @@ def test_the_cache_of_decoded_views_is_bounded() -> None:
         envelope = MembershipPacket(ME, Decided("x", (View("x", number, (Member("me", "h:1"),)),)))
         assert codec.decode(codec.encode(envelope)) == envelope
         assert len(layouts._views) <= layouts._VIEWS_KEPT
+
+
+def test_amendments_round_trip() -> None:
+    added = Member("b", "h:2", {"zone": "a"}, 7, frozenset(f"shop.Job{number}" for number in range(200)))
+    amended = Amended("x", (Amendment(6, (("a", 5),), (added,), bytes(KEY_BYTES)),))
+    codec, envelope = MembershipCodec("shop"), MembershipPacket(ME, amended)
+    assert codec.decode(codec.encode(envelope)) == envelope
+
+
+def test_decoded_views_share_their_records_and_the_records_their_classes() -> None:
+    a, b = (Member(name, "h:1", hosts=frozenset({"shop.Cart"})) for name in "ab")
+    views = (View("shared", 1, (a,)), View("shared", 2, (a, b)), View("shared", 2, (a, b)), View("shared", 2, (b,)))
+    codec = MembershipCodec("shop")
+    packet = codec.decode(codec.encode(MembershipPacket(ME, Decided("shared", views))))
+    assert isinstance(packet, MembershipPacket)
+    assert isinstance(packet.message, Decided)
+    assert packet.message.views == views
+    first, second, again, _ = packet.message.views
+    assert again is second
+    assert first.members[0] is second.members[0]
+    assert second.members[0].hosts is second.members[1].hosts
 
 
 def test_fields_of_the_wrong_type_or_size_are_refused() -> None:
