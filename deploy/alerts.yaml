@@ -131,6 +131,15 @@ groups:
         annotations:
           summary: Jobs of {{ $labels.queue }} have failed. `ringcast status` names the errors.
 
+      - alert: RingcastJobsRetrying
+        # A job leaves this count during each attempt, so a short gap must not restart the ten minutes.
+        expr: >-
+          sum by (job, queue) (max_over_time(ringcast_run_queue_retrying[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Jobs of {{ $labels.queue }} have been retrying for ten minutes. `ringcast status` names the errors.
+
       - alert: RingcastJobQueuePaused
         expr: >-
           max by (job, queue) (ringcast_run_queue_paused) == 1

@@ -13,12 +13,13 @@ from ..checkpoints.table import TOTAL_BYTES_MAX, VALUES_MAX
 from ..reports import attention
 from ..reports.cluster import ask_all
 from ..reports.decider import Decider, decider_of
-from ..reports.failures import failures_in
-from ..reports.overview import run_queues_in
+from ..reports.failures import failures_in, retrying_in
+from ..reports.finding import Attention, finding
 from ..reports.rates import Load
+from ..reports.run_queues import run_queues_in, schedules_in
 from ..reports.shapes import MemberRow, NodeReport
-from ..reports.wording import duration
 from .inquiry import Answer, Inquiry, NoAnswerError, answered
+from .job_tables import show_jobs
 from .options import QueryOptions, print_json, query_options, run
 from .survival import statements
 from .tables import print_line, print_sentence, show
@@ -27,7 +28,6 @@ VIEW_PROPAGATION = 0.5
 """Seconds to let a new view reach all members before differing views are reported."""
 UPGRADE_TIME = 3600.0
 """Seconds for which members may speak different protocol versions before that needs attention."""
-FAILURES_SHOWN = 10
 
 Replies = list[tuple[Answer, Answer | NoAnswerError]]
 
@@ -38,7 +38,8 @@ def status(options: QueryOptions) -> None:
     """Check the health of the cluster.
 
     Shows whether each member responds and is ready, whether all agree on the membership, who decides which nodes
-    serve, whether the cluster would survive the loss of each machine, and what needs attention.
+    serve, whether the cluster would survive the loss of each machine, the job queues and schedules, and what needs
+    attention.
     Exits with code 1 if the cluster is unhealthy or unreachable, an actor keeps failing, or the store fails.
     """
 
@@ -56,8 +57,7 @@ def status(options: QueryOptions) -> None:
         print_json(found)
     else:
         _show_status(found)
-        _show_run_queues(found)
-        _show_failures(found)
+        show_jobs(found)
         _show_attention(found)
     if not found["healthy"] or any(one["grave"] for one in found["attention"]):
         sys.exit(1)
@@ -79,49 +79,25 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer
     return {
         "run_queues": run_queues_in(received),
         "failures": failures_in(received),
+        "retrying": retrying_in(received),
+        "schedules": schedules_in(received),
         "attention": shown,
         "attention_omitted": len(findings) - len(shown),
     }
 
 
-def _unfinished_indexes(replies: Replies) -> list[attention.Attention]:
+def _unfinished_indexes(replies: Replies) -> list[Attention]:
     lines = (line.partition(": ") for _, answer in answered(replies) for line in answer.get("unfinished_indexes", ()))
-    return [attention.finding("index", f"The {what}", why) for what, why in {one[0]: one[2] for one in lines}.items()]
+    return [finding("index", f"The {what}", why) for what, why in {one[0]: one[2] for one in lines}.items()]
 
 
-def _mixed_protocols(replies: Replies) -> list[attention.Attention]:
+def _mixed_protocols(replies: Replies) -> list[Attention]:
     starts: dict[int, list[float]] = {}
     for member, answer in answered(replies):
         starts.setdefault(max(answer["versions"]["protocol"]), []).append(member["started_ms"] / 1000)
     lasting = [str(protocol) for protocol, times in sorted(starts.items()) if time.time() - min(times) > UPGRADE_TIME]
     what = f"Protocol versions {' and '.join(lasting)} have been in use together for more than an hour"
-    return [attention.finding("protocols", what, "Finish the upgrade, or roll it back.")] if lasting[1:] else []
-
-
-def _show_run_queues(found: Answer) -> None:
-    rows: list[tuple[object, ...]] = []
-    for queue in found["run_queues"]:
-        oldest_wait = duration(queue["oldest_wait_seconds"]) if queue["queued"] else None
-        state = "paused" if queue["paused"] else None
-        rows.append(
-            (queue["name"], queue["limit"], queue["running"], queue["queued"], oldest_wait, queue["failed"], state)
-        )
-    if rows:
-        print_line("")
-        show(("job queue", "limit", "running", "queued", "oldest wait", "failed", ""), rows)
-    for queue in found["run_queues"]:
-        if queue["blocked"]:
-            what = f"{queue['name']}: blocked runs hold {queue['blocked']} of its slots, and the log says why."
-            print_sentence(f"{what} Deploy compatible code, or use `ringcast runs cancel ID --force`.", "yellow")
-
-
-def _show_failures(found: Answer) -> None:
-    rows = [(f"{one['actor_class']}.{one['method']}", one["count"], one["error"]) for one in found["failures"]]
-    if rows:
-        print_line("")
-        show(("handler", "failed", "latest error"), rows[:FAILURES_SHOWN])
-    if len(rows) > FAILURES_SHOWN:
-        print_line(f"and {len(rows) - FAILURES_SHOWN} more; --json lists all")
+    return [finding("protocols", what, "Finish the upgrade, or roll it back.")] if lasting[1:] else []
 
 
 def _show_attention(found: Answer) -> None:

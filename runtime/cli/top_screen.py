@@ -77,6 +77,9 @@ TABLES: Mapping[str, tuple[Column, ...]] = {
         Column("queued", "queued"),
         Column("oldest wait", "oldest_wait_seconds", _seconds),
         Column("failed", "failed"),
+        Column("retrying", "retrying"),
+        Column("ended", "ended"),
+        Column("median", "median_seconds", _seconds),
     ),
     "work_queues": _usage("queue", "queues"),
     "locks": _usage("lock", "locks"),
@@ -85,7 +88,7 @@ TABLES: Mapping[str, tuple[Column, ...]] = {
 }
 """The columns for each list of the overview."""
 
-OPTIONAL = ("up", "failures", "address", "on node")
+OPTIONAL = ("up", "failures", "address", "on node", "median", "ended")
 PAGES = {
     "n": ("nodes",),
     "c": ("nodes", "classes"),
@@ -95,7 +98,8 @@ PAGES = {
 """The tables that each key shows. `s` sorts the last one that has rows."""
 HELP = "n nodes  c classes  q queues  t tasks and topics  s sort  Esc exit"
 FINDINGS_SHOWN = 3
-PRINTED_QUEUES = 10
+PRINTED_ROWS = {"queues": 10, "run_queues": 51}
+"""The most lines of some tables when all are printed once."""
 
 
 class Screen:
@@ -121,7 +125,7 @@ class Screen:
         """Return all tables that have rows, to be printed once."""
         parts: list[RenderableType] = [*self._head(len(self.overview["attention"]))]
         for name in filter(self._rows, TABLES):
-            parts += self._table(name, width, PRINTED_QUEUES if name == "queues" else len(self._rows(name)) + 1)
+            parts += self._table(name, width, PRINTED_ROWS.get(name, len(self._rows(name)) + 1))
         return Group(*parts)
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterator[RenderableType]:
@@ -150,10 +154,15 @@ class Screen:
         yield _line(f"cluster {overview['cluster']}: {overview['summary']}", "bold")
         if self.trouble is not None:
             yield _line(f"out of date, trying again: {self.trouble}", "bold red")
-        yield _line(
-            f"{totals['rate']:,.0f} msg/s, {messages_wait(int(totals['waiting']))}, "
-            f"{counted(int(totals['actors']), 'actor')}, {counted(overview['dead_total'], 'dead letter')}"
-        )
+        figures = [f"{totals['rate']:,.0f} msg/s", messages_wait(int(totals["waiting"]))]
+        figures.append(counted(int(totals["actors"]), "actor"))
+        if overview["dead_total"] or not overview["failed_total"]:  # A zero would seem to deny the dead-lettered runs.
+            figures.append(counted(overview["dead_total"], "dead letter"))
+        if overview["failed_total"]:
+            figures.append(counted(overview["failed_total"], "failed run"))
+        if overview["retrying_total"]:
+            figures.append(counted(overview["retrying_total"], "retrying job"))
+        yield _line(", ".join(figures))
         for one in overview["attention"][:findings]:
             yield _line(f"! {one['what']}", "red" if one["grave"] else "yellow")
 

@@ -9,6 +9,7 @@ from prometheus_client import CollectorRegistry, Metric, ProcessCollector
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from ..durable.workflows.run_queue.ended_jobs import DURATION_BUCKETS
 from ..reports.shapes import BUCKETS
 from .application_metrics import Family, merged
 from .series import Series
@@ -51,7 +52,10 @@ METRICS = {
     "enqueued_messages": "Messages that applications have sent in their own transactions, and that wait.",
     "enqueued_oldest_seconds": "For how long the oldest of those has waited.",
     "run_queue_running": "Runs that hold a slot of a handler with concurrency=, for the queues that this node owns.",
-    "run_queue_blocked": "Runs that hold a slot, but are blocked or cannot be started.",
+    "run_queue_blocked": "Blocked jobs, and runs that hold a slot but are blocked or cannot be started.",
+    "run_queue_retrying": "Jobs that wait for another attempt after a failed one, among the actors of this node.",
+    "run_queue_ended_total": "Jobs and runs of the queue that have ended on this node, by status.",
+    "run_queue_duration_seconds": "Duration of the last attempt of those jobs, or of all steps of a workflow.",
     "run_queue_paused": "1 if an operator has paused the queue, and otherwise 0.",
     "run_queue_failed": "Failed runs of the queue that wait for an operator, among the actors that this node owns.",
     "run_queue_queued": "Runs that wait for a slot.",
@@ -71,7 +75,8 @@ METRICS = {
 }
 """The help text of each metric, by its name without the prefix. The name's ending determines the type."""
 
-_BOUNDS = [*map(str, BUCKETS), "+Inf"]
+_OWN_BUCKETS = {"ringcast_run_queue_duration_seconds": DURATION_BUCKETS}
+"""The histograms that do not use `BUCKETS`."""
 _PROCESS = ProcessCollector(registry=None)
 _HELP = {f"ringcast_{name}": text for name, text in METRICS.items()} | {
     sample.name: metric.documentation for metric in _PROCESS.collect() for sample in metric.samples
@@ -114,11 +119,12 @@ def _type(name: str) -> str:
 
 
 def _add(metric: Metric, name: str, labels: dict[str, str], values: list[float]) -> None:
+    bounds = (*_OWN_BUCKETS.get(name, BUCKETS), "+Inf")
     if metric.type != "histogram" and len(values) == 1:
         metric.add_sample(name, labels, values[0])
-    elif metric.type == "histogram" and len(values) == len(_BOUNDS) + 1:
+    elif metric.type == "histogram" and len(values) == len(bounds) + 1:
         counts = [round(count, 0) for count in accumulate(values[:-1])]
-        for bound, count in zip(_BOUNDS, counts, strict=True):
-            metric.add_sample(f"{name}_bucket", {**labels, "le": bound}, count)
+        for bound, count in zip(bounds, counts, strict=True):
+            metric.add_sample(f"{name}_bucket", {**labels, "le": str(bound)}, count)
         metric.add_sample(f"{name}_count", labels, counts[-1])
         metric.add_sample(f"{name}_sum", labels, values[-1])

@@ -43,18 +43,40 @@ function patch(parent, ...children) {
 
 const count = n => n.toLocaleString("en", { maximumFractionDigits: n < 10 ? 1 : 0 });
 const clock = at => new Date(at * 1000).toLocaleTimeString("en-GB");
+const moment = at => new Date(at * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 const code = text => el("code", {}, text);
 const soft = text => el("p", { class: "soft" }, text);
 const flagged = (text, isBad) => el("span", { class: isBad ? "warn" : null }, text);
 const trouble = n => flagged(count(n), n > 0);
 const millis = ms => duration(ms / 1000);
-const hashOf = actor => "#" + new URLSearchParams({ actor });
+const hashFor = fields => "#" + new URLSearchParams(fields);
+const hashOf = actor => hashFor({ actor });
 const link = (actor, text) => el("a", { href: hashOf(actor), "data-actor": actor }, text ?? code(actor));
 
 function duration(seconds) {
   const units = [[172800, 86400, "d"], [5400, 3600, "h"], [90, 60, "min"], [1, 1, "s"], [1e-3, 1e-3, "ms"], [1e-9, 1e-6, "µs"]];
   const [, size, unit] = units.find(([least]) => seconds >= least) ?? [0, 1, "s"];
   return `${count(seconds / size)} ${unit}`;
+}
+
+function fromNow(at) {
+  const seconds = Math.round(at - overview.at);
+  if (Math.abs(seconds) < 3) return "now"; // an overview is that old
+  return seconds > 0 ? `in ${duration(seconds)}` : `${duration(-seconds)} late`;
+}
+
+// A backtick between the shell's quotes belongs to somebody's text, and must stay in the command that is copied.
+const COMMAND = /`(ringcast (?:[^`'"]|'[^']*'|"[^"]*")*)`/;
+const withCommands = sentence => sentence.split(COMMAND).map((part, index) => index % 2 ? code(part) : part);
+
+/** Draws the jobs that have ended in each minute, with the failed ones at the foot of its bar. */
+function minuteBars({ ended_by_minute: ended, failed_by_minute: failed }) {
+  const peak = Math.max(1, ...ended);
+  const bars = (counts, tone) => counts.map((n, minute) => {
+    const height = n && Math.max(18 * n / peak, 2);
+    return svg("rect", { class: tone, x: 8 * minute, y: 18 - height, width: 6, height });
+  });
+  return svg("svg", { role: "img" }, svg("title", {}, `By minute: ${ended.join(", ") || "none"}`), bars(ended), bars(failed, "bad"));
 }
 
 function state(text) {
@@ -80,6 +102,21 @@ const text = (label, key, show = String) => ({ label, key, show });
 const short = (label, key, show) => ({ label, key, show, kind: "short" });
 const number = (label, key, show = count) => ({ label, key, show, kind: "number" });
 const reported = show => (value, node) => node.reason ? "–" : show(value);
+
+const errorTable = (counted, status) => ({
+  limit: 5,
+  columns: [
+    text("handler and latest error", "actor_class", (name, group) => [
+      el("p", {}, el("strong", {}, code(`${name}.${group.method}`)), " ", el("span", { class: "bad" }, group.error), " ",
+        el("a", { href: searchHash(group.unique_id, name) }, "Example"), " ",
+        el("a", { href: hashFor({ class: name, status, error: `^${group.exception}:` }) }, "List")),
+      el("code", { class: "command" }, group.command),
+    ]),
+    number(counted, "count", trouble),
+    number("first", "first_at", moment),
+    number("last", "last_at", moment),
+  ],
+});
 
 const TABLES = {
   nodes: {
@@ -131,28 +168,29 @@ const TABLES = {
       number("items left", "items_left"),
     ],
   },
-  failures: {
-    limit: 5,
-    columns: [
-      text("handler and latest error", "actor_class", (name, group) => [
-        el("p", {}, el("strong", {}, code(`${name}.${group.method}`)), " ", el("span", { class: "bad" }, group.error), " ",
-          el("a", { href: searchHash(group.unique_id, name) }, "Example")),
-        el("code", { class: "command" }, group.command),
-      ]),
-      number("runs", "count", trouble),
-      number("first", "first_at", at => moment(at)),
-      number("last", "last_at", at => moment(at)),
-    ],
-  },
+  failures: errorTable("runs", "failed"),
+  retrying: errorTable("jobs", "waiting"),
   run_queues: {
+    isIdle: queue => queue.is_idle,
     columns: [
-      text("handler", "name", (name, queue) => [code(name), queue.paused && " ", queue.paused && state("paused")]),
-      number("limit", "limit", limit => limit === null ? "–" : count(limit)),
+      text("handler", "name", (name, queue) => [code(name), queue.paused && [" ", state("paused")]]),
+      number("limit", "limit"),
       number("running", "running"),
       number("blocked", "blocked", trouble),
       number("queued", "queued"),
       number("oldest wait", "oldest_wait_seconds", (wait, queue) => queue.queued ? duration(wait) : "–"),
-      number("failed", "failed", trouble),
+      number("retrying", "retrying", trouble),
+      number("failed", "failed", (n, queue) => [trouble(n), queue.refused && flagged(` + ${count(queue.refused)} refused`, true)]),
+      number("ended in 10 min", "ended", (n, queue) => el("span", { class: "ended" }, count(n), minuteBars(queue))),
+      number("median", "median_seconds", seconds => seconds ? duration(seconds) : "<1 ms"),
+    ],
+  },
+  schedules: {
+    limit: 5,
+    columns: [
+      text("job", "name", code),
+      text("schedule", "schedule", code),
+      number("next time", "next_at", at => `${moment(at)}, ${fromNow(at)}`),
     ],
   },
   work_queues: {
@@ -182,7 +220,7 @@ const TABLES = {
     empty: "None.",
     columns: [
       text("what", "event", (event, row) =>
-        [el("span", { class: row.level === "warning" ? "warn" : "bad" }, event), " ", row.actor && link(row.actor), soft(row.why)]),
+        [el("span", { class: row.level === "warning" ? "warn" : "bad" }, event), " ", row.actor && link(row.actor), soft(withCommands(row.why))]),
       text("node", "node", code),
       number("times", "times"),
       number("last at", "at", clock),
@@ -205,17 +243,23 @@ function sorted(rows, sorting) {
 }
 
 function showTable(id) {
-  const { columns, empty, keepsOrder, limit = ROWS } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id] ?? [], sorting);
+  const { columns, empty, isIdle, keepsOrder, limit = ROWS } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id] ?? [], sorting);
   $(id).parentElement.hidden = !rows.length && !empty;
   if (!rows.length) return patch($(id), soft(empty));
   const head = columns.map(({ label, key, kind }) =>
     el("th", { class: kind, scope: "col", "aria-sort": sorting?.key === key ? sorting.order : null },
       keepsOrder ? label : el("button", { "data-table": id, "data-sort": key }, label)));
-  const body = (expanded.has(id) ? rows : rows.slice(0, limit)).map(row =>
+  // A table that is too long leaves out its idle rows first, unless the reader has sorted it.
+  const busy = isIdle && !sorting && rows.length > limit ? rows.filter(row => !isIdle(row)) : rows;
+  const shown = expanded.has(id) ? rows : busy.slice(0, limit), idle = rows.length - busy.length;
+  const more = busy.length - shown.length;
+  const rest = [more > 0 && `${count(more)} more with work or trouble`, idle && `${count(idle)} idle`].filter(Boolean);
+  const body = shown.map(row =>
     el("tr", {}, columns.map(({ label, key, kind, show }) =>
       el("td", { class: kind, "data-label": label }, row[key] == null ? kind && "–" : show(row[key], row)))));
   patch($(id),
     el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, body)),
+    isIdle && shown.length < rows.length && soft(`Not shown: ${rest.join(", ")}.`),
     rows.length > limit && el("button", { "data-table": id }, expanded.has(id) ? "Show fewer" : `Show all ${rows.length}`),
     overview.omitted[id] && soft(`${count(overview.omitted[id])} more are not listed.`));
 }
@@ -246,8 +290,8 @@ function showAttention() {
   $("attention").hidden = !attention.length;
   patch($("todo"),
     attention.map(one => el("li", { class: one.grave ? "bad" : "warn" },
-      el("strong", {}, one.what),
-      soft([one.detail, " ", one.actor && link(one.actor, "Show")]),
+      el("strong", {}, withCommands(one.what)),
+      soft([withCommands(one.detail), " ", one.actor && link(one.actor, "Show")]),
       blocked && el("pre", {}, blocked.stack))),
     omitted.attention && el("li", { class: "soft" }, `And ${count(omitted.attention)} more.`));
 }
@@ -269,7 +313,8 @@ function remember(next) {
   if (!next.blocked && next.at !== overview?.at) {
     const rate = next.totals.rate || (points.length ? 0 : null); // a rate needs two reports
     const queues = new Map(next.queues.map(queue => [queue.actor, queue.waiting]));
-    if (points.push({ ...next.totals, rate, dead: next.dead_total, failed: next.failed_total, queues }) > HISTORY) points.shift();
+    const troubles = { dead: next.dead_total, failed: next.failed_total, retrying: next.retrying_total };
+    if (points.push({ ...next.totals, ...troubles, rate, queues }) > HISTORY) points.shift();
   }
   for (const queue of next.queues) {
     const [first, second, third] = points.slice(-3).map(point => point.queues.get(queue.actor));
@@ -300,7 +345,8 @@ function show(next) {
   next.blocked ? notify(age(), "blocked") : notify("");
   showAttention();
   patch($("tiles"), tile("messages a second", "rate"), tile("messages wait", "waiting"),
-    tile("active actors", "actors"), tile("dead letters", "dead"),
+    tile("active actors", "actors"), tile("dropped tells", "dead"),
+    points.some(point => point.retrying) && tile("retrying jobs", "retrying"),
     points.some(point => point.failed) && tile("failed runs", "failed"));
   Object.keys(TABLES).forEach(showTable);
   if (document.activeElement !== $("search")) {
@@ -321,7 +367,7 @@ function showLost(reason) {
 /** Splits a sentence around the given actors' names, and makes those links. */
 function linked(sentence, actors) {
   const actor = actors.find(name => name && sentence.includes(name));
-  if (!actor) return [sentence];
+  if (!actor) return withCommands(sentence);
   return sentence.split(actor).flatMap((part, index) => [index && link(actor), ...linked(part, actors)]);
 }
 
@@ -356,13 +402,13 @@ function followHash() {
   $("search").value = hash.get("actor") ?? "";
   chosenRun = hash.has("unique_id") && location.hash.slice(1);
   showsAllSteps = false;
-  if (hash.has("id")) {
-    runSearch = { id: hash.get("id"), class: hash.get("class") ?? "" };
-    [runStatus, runPages] = ["all", []];
-  } else if (runSearch) {
+  if (FILTERS.some(name => hash.get(name))) {
+    runSearch = Object.fromEntries([...FILTERS, "class"].map(name => [name, hash.get(name) ?? ""]));
+    [runStatus, runPages] = [hash.get("status") ?? "all", []];
+  } else if (runSearch && (runSearch.id || !chosenRun)) { // a filtered list stays while its runs are opened
     [runSearch, runPages] = [null, []];
   }
-  $("run-id").value = runSearch?.id ?? "";
+  for (const name of FILTERS) $(`run-${name}`).value = runSearch?.[name] ?? "";
   if (!overview) return;
   find();
   loadRuns();
@@ -372,16 +418,16 @@ function followHash() {
 // ---- Runs
 
 const STATUSES = ["all", "queued", "running", "waiting", "blocked", "done", "failed", "cancelled"];
+const FILTERS = ["id", "error", "group"];
 const STEPS = 40; // shown of a run until the reader asks for all: the first and the latest
 let runStatus = "all", runPages = [], chosenRun, runLookup, showsAllSteps = false, runClass = "";
-let runSearch; // the id and the class that are searched for, and then also the answer as `list`
+let runSearch; // the filters and the class that are searched for, and then also the answer as `list`
 
 const toneOf = status => ({ done: "good", running: "busy", failed: "bad", blocked: "bad", cancelled: "warn",
   approved: "good", denied: "bad", "timed out": "warn" })[status] ?? "soft";
 const statusPill = status => el("span", { class: `pill ${toneOf(status)}` }, status);
-const moment = at => new Date(at * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
 const runQuery = run => String(new URLSearchParams({ class: run.class, row: run.row, unique_id: run.unique_id }));
-const searchHash = (id, className) => "#" + new URLSearchParams({ id, class: className });
+const searchHash = (id, className) => hashFor({ id, class: className });
 const valueLine = (label, text) => text && el("p", { class: "value" }, el("span", { class: "soft" }, label), " ", code(text));
 const traceback = text => text && el("pre", {}, text);
 /** An approval's step is "done" whatever the answer was, so its decision is shown instead. */
@@ -389,12 +435,20 @@ const outcomeOf = step => step.status === "done" && step.decision || step.status
 const runsButton = (action, value, label, isPressed) =>
   el("button", { "data-runs": action, "data-value": value, "aria-pressed": isPressed }, label);
 
+/** A job's actor has the job's id as its key, so its function says enough. */
+const runOwner = run => run.method === "run" && run.actor === `${run.class}['${run.id}']`
+  ? link(run.actor, code(run.class)) : [link(run.actor), code(`.${run.method}`)];
+
+function runNotes(run) {
+  return [run.error && soft(run.error)];
+}
+
 function runTable({ runs, after }) {
   const cell = (label, kind, ...content) => el("td", { class: kind, "data-label": label }, content);
   const head = [["run"], ["actor"], ["status", "short"], ["began", "number"], ["took", "number"]];
   const row = run => el("tr", {},
-    cell("run", null, el("a", { href: `#${runQuery(run)}` }, code(run.id)), run.error && soft(run.error)),
-    cell("actor", null, link(run.actor), code(`.${run.method}`)),
+    cell("run", null, el("a", { href: `#${runQuery(run)}` }, code(run.id)), valueLine("Arguments", run.arguments), runNotes(run)),
+    cell("actor", null, runOwner(run)),
     cell("status", "short", statusPill(run.status)),
     cell("began", "number", moment(run.began)),
     cell("took", "number", run.ended ? duration(run.ended - run.began) : "–"));
@@ -451,7 +505,7 @@ function timeline(run) {
   return el("div", { class: "card" },
     el("p", { class: "title" }, el("strong", {}, code(run.id)), statusPill(run.status),
       run.steps.some(step => step.decision === "denied") && el("span", { class: "pill bad" }, "approval denied"),
-      el("span", {}, link(run.actor), code(`.${run.method}`)), el("a", { href: "#run" }, "Close")),
+      el("span", {}, runOwner(run)), el("a", { href: "#run" }, "Close")),
     soft(`Began ${moment(run.began)}. ${count(run.step_count)} ${run.step_count === 1 ? "step" : "steps"}${omitted}.`),
     run.failure && el("p", { class: "bad" }, run.failure),
     valueLine("Arguments", run.arguments),
@@ -473,12 +527,11 @@ async function loadRuns() {
     .then(response => response.json())
     .catch(() => ({ error: "The server does not answer." }));
   const search = runSearch, className = search?.class ?? runClass;
-  const query = new URLSearchParams({
-    status: runStatus === "all" ? "" : runStatus, after: runPages.at(-1) ?? "", class: className, id: search?.id ?? "",
-  });
+  const query = new URLSearchParams({ status: runStatus === "all" ? "" : runStatus, after: runPages.at(-1) ?? "", class: className });
+  if (search) for (const name of FILTERS) query.set(name, search[name]);
   // A search reads a whole index, so it is not repeated with each refresh. Its only match is shown at once.
   const list = search?.list ?? await load(query);
-  const shownRun = chosenRun || search && list.runs?.length === 1 && runQuery(list.runs[0]);
+  const shownRun = chosenRun || search?.id && list.runs?.length === 1 && runQuery(list.runs[0]);
   const run = shownRun && await load(shownRun);
   if (signal.aborted) return;
   runLookup = null;
@@ -496,9 +549,9 @@ async function loadRuns() {
 }
 
 function searchRuns() {
-  const id = $("run-id").value.trim();
+  const filters = FILTERS.map(name => [name, $(`run-${name}`).value.trim()]).filter(([, value]) => value);
   [runClass, runPages] = [$("run-class").value, []];
-  history.pushState(null, "", id ? searchHash(id, runClass) : "#run");
+  history.pushState(null, "", filters.length ? hashFor([...filters, ["class", runClass]]) : "#run");
   followHash();
 }
 
@@ -582,7 +635,7 @@ prefersDark.onchange = () => setTheme();
 $("theme").onclick = () => setTheme(document.documentElement.dataset.theme === "dark" ? "light" : "dark");
 $("pause").onclick = () => {
   paused = !paused;
-  $("pause").textContent = paused ? "Resume" : "Pause";
+  $("pause").textContent = paused ? "Resume updates" : "Pause updates";
   connect();
 };
 $("login").onsubmit = event => { event.preventDefault(); signIn(); };

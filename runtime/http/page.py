@@ -3,9 +3,28 @@
 import base64
 import functools
 import hashlib
+import re
 from pathlib import Path
 
 from starlette.responses import HTMLResponse
+
+# These patterns need to understand only the page's own files. They match literals in order to leave them unchanged.
+_NEEDLESS = {
+    "css": re.compile(r"""(?P<literal>"[^"]*") | /\*.*?\*/ | (?<=[{};:,])\s+ | \s+(?=[{}])""", re.VERBOSE),
+    "js": re.compile(
+        r"""
+        (?P<literal>
+            "[^"\n]*"
+            | `[^`]*`                                 # a template, which must not have another one inside it
+            | (?<=[=(?:])[ ]?/(?![/*])[^/\n]+/        # a regular expression
+        )
+        | [ ]?//.* | /\*.*?\*/
+        | (?<=[,;:={}()\[\]?&|<>*])[ ] | [ ](?=[:={}()?&|<>*])
+        | (?<=[,;{(\[])\n
+        """,
+        re.VERBOSE,
+    ),
+}
 
 
 def page(status: int = 200) -> HTMLResponse:
@@ -26,6 +45,9 @@ def _assembled() -> tuple[str, str]:
 
 
 def _source(suffix: str) -> str:
-    """Return a file without its indentation, which a browser does not need."""
+    """Return a file without the comments and spaces that a browser does not need."""
     lines = Path(__file__).with_name(f"page.{suffix}").read_text("utf-8").splitlines(keepends=True)
-    return "".join(line.lstrip(" ") for line in lines)
+    text = "".join(line.lstrip(" ") for line in lines)
+    if suffix not in _NEEDLESS:
+        return text
+    return _NEEDLESS[suffix].sub(lambda match: match["literal"] or "", text)

@@ -24,7 +24,16 @@ from .application_metrics import Family, application_families
 from .bridge import BLOCKED, on_loop
 from .exposition import process_series, render
 from .ports import FEATURE
-from .series import ClassSeries, Series, finding_series, node_series, response_series, series, usage_series
+from .series import (
+    ClassSeries,
+    EndedJobSeries,
+    Series,
+    finding_series,
+    node_series,
+    response_series,
+    series,
+    usage_series,
+)
 from .server import THREAD
 from .vitals import Vitals
 
@@ -42,6 +51,7 @@ class Scraper:
         self._vitals = vitals
         self._port_identity = port_identity
         self._classes = ClassSeries()
+        self._ended_jobs = EndedJobSeries()
         self._report: NodeReport | None = None
         self._latest: list[Series] = []
         if port_identity is not None:
@@ -82,6 +92,7 @@ class Scraper:
             self._report = report
             self._latest = [*node_series(report), *usage_series(report), *finding_series(load), *process_series()]
             self._latest += self._classes.update(report["classes"])
+            self._latest += self._ended_jobs.update(self.reports.durable.ended_jobs.tallies)
         return self._latest + self._health()
 
     def _health(self) -> list[Series]:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TypedDict
 
+from ..durable.workflows.run_queue.ended_jobs import END_STATUSES, QueueTally
 from ..reports.attention import OWN_RULES, of_own_report
 from ..reports.rates import Load
 from ..reports.shapes import ClassReport, Histogram, NodeReport
 
 CLASSES_MAX = 50
 METHODS_MAX = 200
+JOB_QUEUES_MAX = 50
 OTHER = "other"
 BY_VALUE = "by value"
 
@@ -63,20 +65,33 @@ def node_series(report: NodeReport) -> Iterator[Series]:
         yield series("sent_messages_delivered_total", report["outbox"]["delivered"])
         yield series("enqueued_messages", report["outbox"].get("enqueued", 0))
         yield series("enqueued_oldest_seconds", report["outbox"].get("enqueued_seconds", 0.0))
-    for queue in report.get("run_queues", ()):
-        yield series("run_queue_running", queue["running"], queue=queue["name"])
-        yield series("run_queue_blocked", queue["blocked"], queue=queue["name"])
-        yield series("run_queue_queued", queue["queued"], queue=queue["name"])
-        yield series("run_queue_oldest_wait_seconds", queue["oldest_wait_seconds"], queue=queue["name"])
-        yield series("run_queue_paused", int(queue.get("paused", False)), queue=queue["name"])
-    for jobs in report.get("failed_jobs", ()):
-        yield series("run_queue_failed", jobs["failed"], queue=jobs["name"])
+    yield from _queue_series(report)
     for state, count in report["members"].items():
         yield series("members", count, state=state)
     for reason, count in report["restarts"].items():
         yield series("actor_restarts_total", count, reason=reason)
     for error, count in {**dict.fromkeys(CALL_ERRORS, 0), **report["call_errors"]}.items():
         yield series("call_errors_total", count, error=error)
+
+
+def _queue_series(report: NodeReport) -> Iterator[Series]:
+    """Yield the series of the queues that the node owns, and of those whose failed or waiting jobs it has."""
+    blocked: Counter[str] = Counter()
+    retrying: Counter[str] = Counter()
+    for queue in report.get("run_queues", ()):
+        yield series("run_queue_running", queue["running"], queue=queue["name"])
+        yield series("run_queue_queued", queue["queued"], queue=queue["name"])
+        yield series("run_queue_oldest_wait_seconds", queue["oldest_wait_seconds"], queue=queue["name"])
+        yield series("run_queue_paused", int(queue.get("paused", False)), queue=queue["name"])
+        blocked[queue["name"]] += queue["blocked"]
+    for waiting in report.get("waiting_jobs", ()):
+        blocked[waiting["name"]] += waiting["blocked"]
+        retrying[waiting["name"]] += waiting["retrying"]
+    for name, count in blocked.items():
+        yield series("run_queue_blocked", count, queue=name)
+        yield series("run_queue_retrying", retrying[name], queue=name)
+    for jobs in report.get("failed_jobs", ()):
+        yield series("run_queue_failed", jobs["failed"], queue=jobs["name"])
 
 
 def finding_series(load: Load) -> Iterator[Series]:
@@ -113,16 +128,55 @@ def response_series(responses: Mapping[int, int]) -> Iterator[Series]:
         yield series("gateway_responses_total", count, status=str(status))
 
 
-class ClassSeries:
-    """The series by class and method of one node.
+class RelabelledCounters:
+    """Counters of which only the busiest have a label of their own.
 
-    The busiest classes change over time, so a plain sum over the rest could fall. Instead, each counter's increase
-    since the last report is added to the label that its class has now.
+    The busiest change over time, so a plain sum over the rest could fall. Instead, each counter's increase since the
+    last report is added to the label that it has now.
     """
 
     def __init__(self) -> None:
         self._reported: dict[Key, list[float]] = {}
         self._totals: dict[Key, list[float]] = {}
+
+    def add(self, source: Key, target: Key, values: Sequence[float]) -> list[float]:
+        """Take the present `values` of the counter `source`, and return those of the series `target`."""
+        zeros = [0.0] * len(values)
+        parts = zip(self._totals.get(target, zeros), values, self._reported.get(source, zeros), strict=True)
+        self._totals[target] = [total + max(now - before, 0) for total, now, before in parts]
+        self._reported[source] = list(values)
+        return self._totals[target]
+
+
+class EndedJobSeries:
+    """The counts and durations of the jobs that have ended on one node."""
+
+    def __init__(self) -> None:
+        self._counters = RelabelledCounters()
+
+    def update(self, tallies: Mapping[str, QueueTally]) -> list[Series]:
+        """Return the series for the present tallies of the queues."""
+        busiest = set(heapq.nlargest(JOB_QUEUES_MAX, tallies, key=lambda name: sum(tallies[name].by_status.values())))
+        counts: dict[str, list[float]] = {}
+        durations: dict[str, list[float]] = {}
+        for name, tally in tallies.items():
+            label = name if name in busiest else OTHER
+            by_status = [tally.by_status[status] for status in END_STATUSES]
+            histogram = [*tally.bucket_counts, tally.seconds]
+            counts[label] = self._counters.add(("counts", name), ("counts", label), by_status)
+            durations[label] = self._counters.add(("durations", name), ("durations", label), histogram)
+        found = [series("run_queue_duration_seconds", *values, queue=label) for label, values in durations.items()]
+        for label, values in counts.items():
+            for status, count in zip(END_STATUSES, values, strict=True):
+                found.append(series("run_queue_ended_total", count, queue=label, status=status))
+        return found
+
+
+class ClassSeries:
+    """The series by class and method of one node."""
+
+    def __init__(self) -> None:
+        self._counters = RelabelledCounters()
 
     def update(self, classes: list[ClassReport]) -> list[Series]:
         """Return the series after the node's next report."""
@@ -133,10 +187,10 @@ class ClassSeries:
             name = one["name"]
             label = labels[one["name"]]
             for metric, values in _counters(one):
-                current[metric, label] = self._add((metric, name), (metric, label), values)
+                current[metric, label] = self._counters.add((metric, name), (metric, label), values)
             for method, histogram in one["handlers"].items():
                 key = "handler_duration_seconds", label, method if (label, method) in methods else OTHER
-                current[key] = self._add((key[0], name, method), key, _flat(histogram))
+                current[key] = self._counters.add((key[0], name, method), key, _flat(histogram))
             for metric, value in _gauges(one):
                 [before] = current.get((metric, label), [0.0])
                 current[metric, label] = [max(before, value) if metric.endswith("_max") else before + value]
@@ -144,13 +198,6 @@ class ClassSeries:
             series(metric, *values, **dict(zip(("actor_class", "method"), rest, strict=False)))
             for (metric, *rest), values in current.items()
         ]
-
-    def _add(self, source: Key, target: Key, values: list[float]) -> list[float]:
-        zeros = [0.0] * len(values)
-        parts = zip(self._totals.get(target, zeros), values, self._reported.get(source, zeros), strict=True)
-        self._totals[target] = [total + max(now - before, 0) for total, now, before in parts]
-        self._reported[source] = values
-        return self._totals[target]
 
 
 def _class_labels(classes: list[ClassReport]) -> dict[str, str]:

@@ -11,14 +11,15 @@ On each node:
 * `reports` takes the requests, and `reporter` assembles a report. `shared_result` lets concurrent callers share one.
 * `census` counts the activations and `listing` lists them, as `rows`. `walk` keeps that from blocking the event loop.
 * `detail` describes one actor, `awaits` what it waits for, and `runs` its workflow runs.
+* `job_rows` describes the jobs that have ended or were refused, and the schedules.
 * `meter` measures durations, with `timed` and `sampling`.
 * `stalls` answers while the event loop is blocked.
 
 In the observer:
 
 * `observer` asks the members through `cluster`. `validation` checks the answers, and `errors` explains missing ones.
-* `overview` combines them, with `rates`, `tree`, `usage`, `failures` and `decider`.
-* `attention` has the rules of the findings, and `throttling` those about CPU limits.
+* `overview` combines them, with `rates`, `tree`, `usage`, `failures`, `run_queues` and `decider`.
+* `attention` has the rules that produce a `finding`, with `job_attention` for jobs and `throttling` for CPU limits.
 * `why` explains one actor across the cluster, and `run_search` finds workflow runs.
 * `planning` predicts the effect of adding or removing nodes, and `plan_caveats` says what that leaves out.
 

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
-from typing import TypedDict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from ..activation.overload.diagnosis import OverloadReport
 from .errors import BlockedError, NoAnswerError, RefusedError
-from .failures import failures_in
+from .finding import Attention, finding
+from .job_attention import of_jobs
 from .rates import Load, notable
 from .rows import is_near_limit
-from .shapes import ActorRow, MemberRow, NodeReport, OutboxReport
+from .shapes import ActorRow, DeadLetterRow, MemberRow, NodeReport, OutboxReport
 from .throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
 from .wording import clipped, counted, duration, messages_wait, percent
 
@@ -46,30 +46,21 @@ OWN_RULES = (
 """The rules that a node can apply to itself."""
 
 
-class Attention(TypedDict):
-    """One finding. `rule` names the rule for programs, `what` is the headline, and `detail` the advice."""
-
-    rule: str
-    grave: bool
-    what: str
-    detail: str
-    node: str | None
-    actor: str | None
-
-
-def finding(
-    rule: str, what: str, detail: str, node: str | None = None, actor: str | None = None, *, grave: bool = False
-) -> Attention:
-    """Return a finding."""
-    return {"rule": rule, "grave": grave, "what": what, "detail": detail, "node": node, "actor": actor}
-
-
 def of_cluster(
-    answers: Sequence[tuple[MemberRow, Load | NoAnswerError]], agreed: bool, vanished: Iterable[MemberRow] = ()
+    answers: Sequence[tuple[MemberRow, Load | NoAnswerError]],
+    agreed: bool,
+    vanished: Iterable[MemberRow] = (),
+    *,
+    repeats_jobs: bool = True,
 ) -> list[Attention]:
-    """Apply all rules."""
+    """Apply all rules. A cause that several nodes share gives one finding.
+
+    With `repeats_jobs`, the finding ``put_aside`` also counts what the findings about jobs name already. Scripts look
+    for it in `ringcast status`.
+    """
+    reports = {member["id"]: answer.report for member, answer in answers if isinstance(answer, Load)}
     findings = [] if agreed else [disagreement()]
-    findings += _of_runs([answer.report for _, answer in answers if isinstance(answer, Load)])
+    findings += of_jobs(list(reports.values()))
     for member, answer in answers:
         if isinstance(answer, Load):
             findings += of_node(member["id"], member["address"], answer.report, is_leaving=member["leaving"])
@@ -77,19 +68,8 @@ def of_cluster(
             findings.append(blocked(answer))
         elif not isinstance(answer, RefusedError):
             findings.append(silent(member, str(answer)))
+    findings += _of_all_nodes(reports, repeats_jobs=repeats_jobs)
     return [*findings, *map(gone, vanished), *(found for entry in notable(answers) for found in of_actor(*entry))]
-
-
-def _of_runs(reports: list[NodeReport]) -> Iterator[Attention]:
-    """Name the most frequent cause of failed runs, and the paused queues."""
-    for group in failures_in(reports)[:1]:
-        handler = clipped(f"{group['actor_class']}.{group['method']}")
-        what = f"{counted(group['count'], 'run')} of {handler} failed with {clipped(group['error'])}"
-        yield finding("failed_runs", what, f"Fix the cause, then run `{group['command']}`.")
-    paused = {queue["name"] for report in reports for queue in report.get("run_queues", ()) if queue.get("paused")}
-    for name in map(clipped, sorted(paused)):
-        detail = f"Its jobs wait until you run `ringcast runs resume {shlex.quote(name)}`."
-        yield finding("paused", f"The job queue {name} is paused", detail)
 
 
 def of_own_report(load: Load) -> list[Attention]:
@@ -97,7 +77,8 @@ def of_own_report(load: Load) -> list[Attention]:
     report = load.report
     node = load.report["id"]
     of_actors = (found for row in report["actors"] for found in of_actor(row, node, load))
-    return [*of_node(node, report["address"], report, is_leaving=False), *of_actors]
+    shared = _of_all_nodes({node: report}, repeats_jobs=True)
+    return [*of_node(node, report["address"], report, is_leaving=False), *shared, *of_actors]
 
 
 def ranked(findings: Sequence[Attention]) -> list[Attention]:
@@ -135,14 +116,11 @@ def disagreement() -> Attention:
 
 
 def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) -> Iterator[Attention]:
-    """Apply the rules about a node and its store."""
+    """Apply the rules whose causes lie in one node."""
     if not report["ready"] and not is_leaving:
         detail = f"It serves no calls, and waits for {clipped(report['waits_for']) or 'a lease'}."
         detail += " If that continues, run `ringcast doctor`."
         yield finding("not_ready", f"Node {node} ({address}) is not ready", detail, node, grave=True)
-    if (error := report["store"]["failing"]) is not None:
-        detail = "Durable actors there cannot load or save their state. Check the store and the connection to it."
-        yield finding("store", f"The store fails on node {node}: {clipped(error)}", detail, node, grave=True)
     throttled = report.get("cpu_throttled", 0.0)
     is_throttled = throttled >= THROTTLED
     if (overload := report.get("overload")) is not None:
@@ -166,11 +144,6 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
             what = f"No node can run {waiting} of {tasks['function']}; the oldest has waited {duration(tasks['age'])}"
             detail = f"The reason: {tasks['waits_for']}. Start a suitable node, or cancel the work on node {node}."
             yield finding("no_node", what, detail, node)
-    if letters := [letter for letter in report["dead_letters"] if report["at"] - letter["at"] < RECENT]:
-        last = letters[0]
-        detail = f"Tells were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
-        detail += " They are not retried, and some may have run. Fix that cause, and resend what is safe to repeat."
-        yield finding("dead_letters", f"Node {node} had dead letters in the last minute", detail, node, last["actor"])
     for backlog in report.get("backlogs", ()):
         what = (
             f"{backlog['actor_class']} has a backlog of {backlog['size']:,} on node {node}; "
@@ -192,6 +165,74 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
             yield finding("failed_items", f"Queue {queue['name']} has {counted(failed, 'failed item')}", detail, node)
 
 
+def _of_all_nodes(reports: Mapping[str, NodeReport], *, repeats_jobs: bool) -> Iterator[Attention]:
+    """Apply the rules whose causes usually affect every node. A finding's `node` is one of them."""
+    store_errors = {node: error for node, one in reports.items() if (error := one["store"]["failing"]) is not None}
+    if store_errors:
+        node, error = next(iter(store_errors.items()))
+        where = f"node {node}" if len(store_errors) == 1 else f"{len(store_errors)} nodes"
+        detail = "Durable actors there cannot load or save their state. Check the store and the connection to it."
+        yield finding("store", f"The store fails on {where}: {clipped(error)}", detail, node, grave=True)
+    yield from _dead_letters(reports)
+    yield from _put_aside(reports, repeats_jobs=repeats_jobs)
+
+
+def _dead_letters(reports: Mapping[str, NodeReport]) -> Iterator[Attention]:
+    latest: dict[str, DeadLetterRow] = {}
+    for node, report in reports.items():
+        if letters := [letter for letter in report["dead_letters"] if report["at"] - letter["at"] < RECENT]:
+            latest[node] = letters[0]
+    if not latest:
+        return
+    node, last = max(latest.items(), key=lambda entry: entry[1]["at"])
+    who = f"Node {node}" if len(latest) == 1 else f"{len(latest)} nodes"
+    detail = f"Tells were dropped. The last was {last['method']} for {last['actor']}: {last['reason']}."
+    detail += " They are not retried, and some may have run. Fix that cause, and resend what is safe to repeat."
+    yield finding("dead_letters", f"{who} had dead letters in the last minute", detail, node, last["actor"])
+
+
+def _put_aside(reports: Mapping[str, NodeReport], *, repeats_jobs: bool) -> Iterator[Attention]:
+    nodes: list[str] = []
+    messages = 0
+    runs = 0
+    other_runs = 0  # those that no finding about jobs names
+    for node, report in reports.items():
+        if "outbox" not in report:
+            continue
+        own_runs = report["outbox"].get("runs_put_aside", 0)
+        own_messages = report["outbox"]["put_aside"] - own_runs
+        failed = sum(row["count"] for row in report.get("failures", ()))
+        blocked_jobs = sum(row["blocked"] for row in report.get("waiting_jobs", ()))
+        own_other_runs = max(own_runs - failed - blocked_jobs, 0)
+        if not repeats_jobs:
+            own_runs = own_other_runs
+            own_messages -= sum(row["count"] for row in report.get("refused_jobs", ()))
+        if own_messages > 0 or own_runs:
+            nodes.append(node)
+            messages += max(own_messages, 0)
+            runs += own_runs
+            other_runs += own_other_runs
+    if not nodes:
+        return
+
+    kinds = [f"{counted(messages, 'sent message')} (dead-lettered)"] if messages else []
+    kinds += [f"{counted(runs, 'run')} (dead-lettered or blocked)"] if runs else []
+    who = f"Node {nodes[0]} has" if len(nodes) == 1 else f"{len(nodes)} nodes have"
+    if messages or other_runs:
+        detail = (
+            "`ringcast state unsent` lists them. Fix the cause, then run `ringcast state retry ID`, "
+            "or delete one with `ringcast state drop ID`."
+        )
+        if runs:
+            detail += " A blocked run needs a deployment of compatible code instead, and dropping it loses its work."
+    else:
+        detail = (
+            "`ringcast runs list --status failed --status blocked` lists them. Fix the cause, then use "
+            "`ringcast runs retry`, or delete them with `ringcast runs drop`."
+        )
+    yield finding("put_aside", f"{who} put aside {', and '.join(kinds)}", detail, nodes[0])
+
+
 def _overloaded(node: str, overload: OverloadReport) -> Attention:
     state = "is overloaded" if overload["age"] < STILL_OVERLOADED else f"was overloaded {duration(overload['age'])} ago"
     waiting = counted(overload["waiting"], "actor")
@@ -208,23 +249,6 @@ def _overloaded(node: str, overload: OverloadReport) -> Attention:
 
 
 def _of_outbox(node: str, outbox: OutboxReport) -> Iterator[Attention]:
-    if count := outbox["put_aside"]:
-        runs = outbox.get("runs_put_aside", 0)
-        kinds = [f"{counted(count - runs, 'sent message')} (dead-lettered)"] if count > runs else []
-        kinds += [f"{counted(runs, 'run')} (dead-lettered or blocked)"] if runs else []
-        what = f"Node {node} has put aside {', and '.join(kinds)}"
-        detail = (
-            "`ringcast state unsent` lists them. Fix the cause, then run `ringcast state retry ID`, "
-            "or delete one with `ringcast state drop ID`."
-        )
-        if count == runs and {row.get("is_grouped") for row in outbox["undelivered"]} == {True}:  # Others come first.
-            detail = (
-                "`ringcast runs list --status failed` lists them. Fix the cause, then use `ringcast runs retry`, "
-                "or delete them with `ringcast runs drop`."
-            )
-        elif runs:
-            detail += " A blocked run needs a deployment of compatible code instead, and dropping it loses its work."
-        yield finding("put_aside", what, detail, node)
     if row := next((one for one in outbox["undelivered"] if not one["is_put_aside"]), None):
         what = f"{row['actor']} cannot deliver {row['method']} to {row['target']}: {row['error']}"
         detail = (

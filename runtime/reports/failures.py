@@ -68,15 +68,17 @@ def _merged_groups(rows: list[FailureRow], status_options: list[str]) -> list[Fa
             groups[key]["count"] += row["count"]
             groups[key]["first_at"] = min(groups[key]["first_at"], row["first_at"])
         else:
-            groups[key] = {**row, "command": _retry_command(row, status_options)}
+            command = retry_command(row["exception"], status_options, (row["actor_class"], row["method"]))
+            groups[key] = {**row, "command": command}
     return sorted(groups.values(), key=lambda group: -group["count"])
 
 
-def _retry_command(row: FailureRow, status_options: list[str]) -> str:
-    """Return a command for a POSIX shell."""
-    values = {"--class": row["actor_class"], "--handler": row["method"], "--error": f"{AT_START}{row['exception']}:"}
+def retry_command(exception: str, options: list[str], handler: tuple[str, str] | None = None) -> str:
+    """Return the POSIX shell command that retries the runs with a class of exception, of one handler or of all."""
+    values = {} if handler is None else dict(zip(("--class", "--handler"), handler, strict=True))
+    values["--error"] = f"{AT_START}{exception}:"
     words = ["ringcast", "runs", "retry"]
     for option, value in values.items():
         # A terminal acts on a pasted control character even between quotes, so a value ends before the first.
         words += [option, "".join(itertools.takewhile(str.isprintable, value))]
-    return shlex.join([*words, *status_options])
+    return shlex.join([*words, *options])

@@ -8,20 +8,23 @@ from collections.abc import Mapping
 
 from ringcast._timing.clock import monotonic
 
+from ..durable.workflows.history.selector import RunSelector
 from .attention import RECENT
 from .cluster import ReportSource, ask_all
 from .errors import NoAnswerError
 from .overview import Overview, build_overview
 from .rates import Load
-from .run_search import RunSearch
+from .run_search import Row, RunSearch
 from .shapes import MemberRow, NodeReport
 from .shared_result import SharedResult
 from .why import Why, explain
+from .wording import clipped
 
 RATE_SPAN = 3.0
 """Rates cover at least this many seconds, once the observer has watched for that long."""
 HISTORY = 60
 RUNS_LISTED = 20
+ARGUMENTS_KEPT = 200
 
 
 class ClusterObserver:
@@ -36,6 +39,8 @@ class ClusterObserver:
         self._seen: dict[str, tuple[MemberRow, float]] = {}
         self._totals: deque[dict[str, float]] = deque(maxlen=HISTORY)
         self._looked = monotonic()
+        self._arguments: dict[str, str | None] = {}
+        """The arguments of recently listed runs, by unique id."""
 
     async def overview(self) -> Overview:
         """Return the overview, which callers share and must not change. The first one has no rates yet.
@@ -52,7 +57,8 @@ class ClusterObserver:
     async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:
         """Return the run of a ``class``, ``row`` and ``unique_id``, or else a page of runs.
 
-        A page can be limited by ``class``, ``status`` and ``id``, and begins ``after`` a place.
+        A page can be limited by ``class`` and ``status``, and by either ``id`` or ``error`` and ``group``. It begins
+        ``after`` a place.
         """
         search = RunSearch(self._cluster)
         if "unique_id" in query:
@@ -66,10 +72,29 @@ class ClusterObserver:
             found = [
                 row for row in matches if status in (None, row["status"]) and row["place"] > query.get("after", "")
             ]
+        elif query.get("error") or query.get("group"):
+            found = await search.newest_selected(chosen, _selector(query), query.get("after", ""), RUNS_LISTED + 1)
         else:
             found = await search.page(chosen, status, query.get("after"), RUNS_LISTED + 1)
         after = found[RUNS_LISTED - 1]["place"] if len(found) > RUNS_LISTED else None
-        return {"classes": list(hosts), "runs": found[:RUNS_LISTED], "after": after}
+        runs = found[:RUNS_LISTED]
+        if self._shows_values:
+            await self._add_arguments(search, runs)
+        return {"classes": list(hosts), "runs": runs, "after": after}
+
+    async def _add_arguments(self, search: RunSearch, runs: list[Row]) -> None:
+        """Give the runs that have an error their ``arguments``. Each takes a request, so the answers are kept."""
+        in_trouble = [run for run in runs if run["error"] or run["status"] == "blocked"]
+        for run in in_trouble:
+            if run["unique_id"] not in self._arguments:
+                try:
+                    arguments = (await search.shown(run, values=True)).get("arguments")
+                except NoAnswerError:
+                    return  # The list is useful without them, and its next refresh tries again.
+                self._arguments[run["unique_id"]] = arguments and clipped(arguments)
+            run["arguments"] = self._arguments[run["unique_id"]]
+            if len(self._arguments) > ARGUMENTS_KEPT:
+                del self._arguments[next(iter(self._arguments))]
 
     async def _build(self) -> Overview:
         answers = await ask_all(self._cluster, await self._cluster.roster(), NodeReport, "report")
@@ -94,6 +119,11 @@ class ClusterObserver:
             overview["rate"] = [totals["rate"] for totals in self._totals]
             overview["waiting"] = [totals["waiting"] for totals in self._totals]
         return overview
+
+
+def _selector(query: Mapping[str, str]) -> RunSelector:
+    statuses = [query["status"]] if query.get("status") else []
+    return RunSelector(statuses, group=query.get("group") or None, error=query.get("error") or None)
 
 
 def _load(earlier: deque[NodeReport], report: NodeReport) -> Load:

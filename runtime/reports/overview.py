@@ -7,10 +7,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypedDict, TypeVar, cast
 
 from . import attention
-from .attention import Attention
 from .errors import BlockedError, NoAnswerError, RefusedError
-from .failures import FailureGroup, failures_in
+from .failures import FailureGroup, failures_in, retrying_in
+from .finding import Attention
 from .rates import ClassLoad, Load, notable
+from .run_queues import QueueActivity, queue_activity_in, schedules_in
 from .shapes import (
     QUEUES_MAX,
     ActorRow,
@@ -18,7 +19,7 @@ from .shapes import (
     DeadLetterRow,
     MemberRow,
     NodeReport,
-    RunQueueRow,
+    ScheduleRow,
     UndeliveredRow,
     ViewId,
     WarningRow,
@@ -32,8 +33,9 @@ Logged = TypeVar("Logged", WarningRow, DeadLetterRow)
 LIMITS = {
     **dict.fromkeys(("nodes", "classes"), 100),
     **dict.fromkeys(("actors", "tree"), 200),
-    **dict.fromkeys(("queues", "run_queues", "tasks", "work_queues", "topics", "locks", "warnings"), QUEUES_MAX),
-    **dict.fromkeys(("dead_letters", "undelivered", "failures"), 20),
+    **dict.fromkeys(("queues", "tasks", "work_queues", "topics", "locks", "warnings"), QUEUES_MAX),
+    **dict.fromkeys(("dead_letters", "undelivered", "failures", "retrying"), 20),
+    **dict.fromkeys(("run_queues", "schedules"), 1000),
     "attention": attention.SHOWN,
 }
 """The most entries in each list of an overview."""
@@ -113,10 +115,14 @@ class Overview(TypedDict):
     actors: list[list[Any]]
     """Notable and spawned actors: class, key, index in `nodes`, None, waiting, state, turns, supervisor, restarts."""
     tree: list[TreeRow]
-    run_queues: list[RunQueueRow]
+    run_queues: list[QueueActivity]
+    schedules: list[ScheduleRow]
     failures: list[FailureGroup]
     failed_total: int
     """The runs in `failures`, including those of omitted groups."""
+    retrying: list[FailureGroup]
+    retrying_total: int
+    """The same for the jobs that wait for another attempt."""
     tasks: list[dict[str, Any]]
     work_queues: list[dict[str, Any]]
     topics: list[dict[str, Any]]
@@ -140,10 +146,11 @@ def build_overview(
     nodes = [_node(member, answer, now) for member, answer in answers]
     nodes.sort(key=lambda node: (node["state"] == "ready", node["address"]))
     agreed = all(report["view"] == reports[0]["view"] for report in reports)
-    findings = attention.of_cluster(answers, agreed, gone)
+    findings = attention.of_cluster(answers, agreed, gone, repeats_jobs=False)
     rate = round(sum(node["rate"] for node in nodes), 1)
     waiting = sum(node["waiting"] for node in nodes)
     failures = failures_in(reports)
+    retrying = retrying_in(reports)
     outboxes = [report["outbox"] for report in reports if "outbox" in report]
     undelivered = [row for outbox in outboxes for row in outbox["undelivered"]]
     overview: Overview = {
@@ -161,9 +168,12 @@ def build_overview(
         "queues": [_queue(*entry) for entry in notable(answers) if entry[0]["mailbox"]],
         "actors": _actors(loads, nodes),
         "tree": build_tree({node: load.report["supervised"] for node, load in loads.items()}),
-        "run_queues": run_queues_in(reports),
+        "run_queues": queue_activity_in(reports),
+        "schedules": schedules_in(reports),
         "failures": failures,
         "failed_total": sum(group["count"] for group in failures),
+        "retrying": retrying,
+        "retrying_total": sum(group["count"] for group in retrying),
         "tasks": cluster_usage("tasks", reports),
         "work_queues": cluster_usage("queues", reports),
         "topics": cluster_usage("topics", reports),
@@ -181,41 +191,6 @@ def build_overview(
         total = outbox.get("undelivered_total", outbox["put_aside"])
         overview["omitted"]["undelivered"] += max(total - len(outbox["undelivered"]), 0)
     return overview
-
-
-def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
-    """Return the queues of handlers with ``concurrency=``, the longest first. One that has just moved counts once."""
-    latest_last = sorted(reports, key=lambda report: report["at"])
-    queues: dict[str, RunQueueRow] = {}
-    for report in latest_last:
-        for queue in report.get("run_queues", ()):
-            queues[queue["name"]] = _idle_queue(queue["name"], queue["limit"]) | queue
-    # A queue that has no queued or running job leaves memory, so that no node reports it.
-    for report in latest_last:
-        for failed in report.get("failed_jobs", ()):
-            queue = queues.setdefault(failed["name"], _idle_queue(failed["name"], failed["limit"]))
-            queue["failed"] = queue.get("failed", 0) + failed["failed"]
-        for waiting in report.get("waiting_jobs", ()):
-            queue = queues.setdefault(waiting["name"], _idle_queue(waiting["name"], waiting["limit"]))
-            queue["retrying"] = queue.get("retrying", 0) + waiting["retrying"]
-            queue["blocked"] += waiting["blocked"]
-            queue["blocked_without_slot"] = queue.get("blocked_without_slot", 0) + waiting["blocked"]
-    return sorted(queues.values(), key=lambda queue: (-queue["queued"], queue["name"]))
-
-
-def _idle_queue(name: str, limit: int | None) -> RunQueueRow:
-    return {
-        "name": name,
-        "limit": limit,
-        "running": 0,
-        "blocked": 0,
-        "queued": 0,
-        "oldest_wait_seconds": 0.0,
-        "paused": False,
-        "failed": 0,
-        "retrying": 0,
-        "blocked_without_slot": 0,
-    }
 
 
 def _summary(nodes: int, reporting: int, agreed: bool, findings: int) -> str:

@@ -19,6 +19,7 @@ from ..routing.node_calls import SYSTEM
 from .census import Census
 from .detail import describe
 from .failures import failures_of_node
+from .job_rows import ended_rows, refused_rows, schedule_row
 from .listing import list_actors
 from .meter import SAVE, Meter
 from .reports import MAX_LISTED, REQUESTS, Reports
@@ -28,6 +29,7 @@ from .shapes import (
     DeadLetterRow,
     NodeReport,
     OutboxReport,
+    RefusedJobsRow,
     RunQueueRow,
     StoreReport,
     WarningRow,
@@ -101,6 +103,8 @@ class Reporter:
         leaving = sum(one.leaving for one in view.members)
         suspect = int(stats.get("membership_members_suspect", 0))
         failures, failed_jobs = failures_of_node(self._durable.run_failures())
+        outbox = self._outbox(stats)
+        recent_jobs = self._durable.ended_jobs.recent(self._host.wall_clock.now())
         return {
             "id": node.id,
             "address": node.address,
@@ -129,7 +133,7 @@ class Reporter:
             "actors_without_node": census.without_node,
             "dead_total": self._host.dead.total,
             "store": store,
-            "outbox": self._outbox(stats),
+            "outbox": outbox,
             "backlogs": [
                 {"actor_class": clipped(name), "size": size, "seconds": seconds, "waits_for": waits_for}
                 for name, size, seconds, waits_for in self._durable.current_backlogs()[:LETTERS_LISTED]
@@ -137,6 +141,9 @@ class Reporter:
             "run_queues": self._run_queues(),
             "failed_jobs": failed_jobs,
             "failures": failures,
+            "ended_jobs": list(ended_rows(recent_jobs, self._host.classes.by_name)),
+            "refused_jobs": self._refused_jobs(outbox),
+            "schedules": [schedule_row(name, reminder) for name, reminder in parts.job_schedules.upcoming()],
             "classes": classes,
             "actors": actors,
             "busiest": self.meter.take_busiest(),
@@ -238,6 +245,10 @@ class Reporter:
                 for row in rows
             ],
         }
+
+    def _refused_jobs(self, outbox: OutboxReport) -> list[RefusedJobsRow]:
+        total = outbox["put_aside"] - outbox.get("runs_put_aside", 0)
+        return refused_rows(self._durable.dead_lettered_messages(), total) if total else []
 
     def _run_queues(self) -> list[RunQueueRow]:
         rows: list[RunQueueRow] = []

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
     from ..durable.workflows.operator_requests import OperatorRequests
+    from ..jobs.schedules import JobSchedules
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
     from ..supervision.supervision import Supervision
@@ -108,6 +109,7 @@ class ReportedParts(Protocol):
     checkpoints: CheckpointService
     store: NodeStore
     durable: DurableLayer
+    job_schedules: JobSchedules
     node_calls: NodeCalls
     tasks: TaskService
     shared: Shared
@@ -142,6 +144,7 @@ class Reports:
         self.tasks = parts.tasks
         self.shared = parts.shared
         self.durable = parts.durable
+        self.job_schedules = parts.job_schedules
         self._node_calls = parts.node_calls
         self._trust = parts.trust
         self._membership = membership

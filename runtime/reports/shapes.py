@@ -237,6 +237,8 @@ class RunQueueRow(TypedDict):
     """The sum of all nodes' `WaitingJobsRow`. A single node's report lacks it."""
     blocked_without_slot: NotRequired[int]
     """How many of `blocked` are jobs that hold no slot. A single node's report lacks it."""
+    refused: NotRequired[int]
+    """The sum of all nodes' `RefusedJobsRow`. A single node's report lacks it."""
 
 
 class FailedJobsRow(TypedDict):
@@ -257,6 +259,37 @@ class WaitingJobsRow(TypedDict):
     """Those whose last attempt has failed, and that wait for the time of the next."""
     blocked: int
     """Those that wait for code that fits them."""
+
+
+class EndedJobsRow(TypedDict):
+    """The jobs of a queue that have ended on one node in the last minutes."""
+
+    name: str
+    limit: int | None
+    ended: list[int]
+    """Their number in each minute of Unix time, with any status. The present minute comes last."""
+    failed: NotRequired[list[int]]
+    """How many of those have failed. Absent if none has."""
+    median_seconds: float | None
+
+
+class RefusedJobsRow(TypedDict):
+    """The dead-lettered messages of one node that were to enqueue jobs. `error` is that of the first."""
+
+    name: str
+    """The name of the queue that they have not reached."""
+    count: int
+    is_exact: bool
+    """False if the node has read only some of its dead-lettered messages."""
+    error: str
+
+
+class ScheduleRow(TypedDict):
+    """A job function with ``schedule=``. `next_at` is a Unix time."""
+
+    name: str
+    schedule: str
+    next_at: float
 
 
 class FailureRow(TypedDict):
@@ -316,6 +349,10 @@ class NodeReport(TypedDict):
     waiting_jobs: NotRequired[list[WaitingJobsRow]]
     retrying: NotRequired[list[FailureRow]]
     """The jobs that wait for another attempt, by the error of their last one."""
+    ended_jobs: NotRequired[list[EndedJobsRow]]
+    refused_jobs: NotRequired[list[RefusedJobsRow]]
+    schedules: NotRequired[list[ScheduleRow]]
+    """The schedules that this node keeps."""
     classes: list[ClassReport]
     actors: list[ActorRow]
     """Notable actors: the longest queues, and those that keep failing, near a time limit or have no node."""

@@ -66,6 +66,10 @@ class Unsent:
         grouped_runs = (run for run in self._stuck_runs() if run["is_grouped"])
         return list(islice(chain(self._stuck_messages(), single_runs, grouped_runs), limit))
 
+    def describe_dead_lettered(self) -> list[dict[str, Any]]:
+        """Describe the dead-lettered messages, without any runs."""
+        return [message for message in self._stuck_messages() if message["is_put_aside"]]
+
     def count_stuck(self) -> int:
         """Return the number of stuck messages and runs."""
         still_retried = sum(not message["is_put_aside"] for message in self._stuck_messages())

@@ -279,6 +279,20 @@ tests:
       - {alertname: RingcastJobsFailed, eval_time: 20m, exp_alerts: []}
   - interval: 1m
     input_series:
+      # One job is running its next attempt at the sixth scrape. The other queue has only a passing failure.
+      - {series: 'ringcast_run_queue_retrying{node="a", queue="mail.run"}', values: 1x4 0 1x9 0x10}
+      - {series: 'ringcast_run_queue_retrying{node="a", queue="export.run"}', values: 0x5 3x2 0x17}
+    alert_rule_test:
+      - {alertname: RingcastJobsRetrying, eval_time: 9m, exp_alerts: []}
+      - alertname: RingcastJobsRetrying
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, queue: mail.run}
+            exp_annotations:
+              summary: Jobs of mail.run have been retrying for ten minutes. `ringcast status` names the errors.
+      - {alertname: RingcastJobsRetrying, eval_time: 20m, exp_alerts: []}
+  - interval: 1m
+    input_series:
       - {series: 'ringcast_run_queue_paused{node="a", queue="mail.run"}', values: 1x70 0x10}
     alert_rule_test:
       - {alertname: RingcastJobQueuePaused, eval_time: 50m, exp_alerts: []}

@@ -1,0 +1,106 @@
+"""The rules of "needs attention" about jobs, runs and their queues. None is grave, so none changes an exit code.
+
+An outage makes many functions fail on many nodes with one exception. So a finding stands for a class of exception in
+the whole cluster, and the table of failures has the details.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from .failures import FailureGroup, failures_in, retry_command, retrying_in
+from .finding import Attention, finding
+from .run_queues import run_queues_in
+from .shapes import NodeReport, RefusedJobsRow, RunQueueRow
+from .wording import clipped, counted
+
+
+def of_jobs(reports: list[NodeReport]) -> Iterator[Attention]:
+    """Apply all rules about jobs."""
+    yield from map(_failed, _by_exception(failures_in(reports)))
+    yield from map(_retrying, _by_exception(retrying_in(reports)))
+    yield from _refused(reports)
+    for queue in sorted(run_queues_in(reports), key=lambda queue: queue["name"]):
+        yield from _of_queue(queue)
+
+
+def _by_exception(groups: list[FailureGroup]) -> list[list[FailureGroup]]:
+    """Gather the groups of all handlers that have the same class of exception. The most frequent comes first."""
+    causes: dict[str, list[FailureGroup]] = {}
+    for group in groups:
+        causes.setdefault(group["exception"], []).append(group)
+    return sorted(causes.values(), key=lambda groups: -_total(groups))
+
+
+def _total(groups: list[FailureGroup]) -> int:
+    return sum(group["count"] for group in groups)
+
+
+def _failed(groups: list[FailureGroup]) -> Attention:
+    largest, *others = groups
+    handlers = clipped(f"{largest['actor_class']}.{largest['method']}")
+    command = largest["command"]
+    if others:
+        handlers += f" and {counted(len(others), 'other handler')}"
+        command = retry_command(largest["exception"], ["--dead-lettered"])
+    what = f"{counted(_total(groups), 'run')} of {handlers} failed with {clipped(largest['error'])}"
+    return finding("failed_runs", what, f"Fix the cause, then run `{command}`.")
+
+
+def _retrying(groups: list[FailureGroup]) -> Attention:
+    largest, *others = groups
+    functions = clipped(largest["actor_class"])
+    command = largest["command"]
+    if others:
+        functions += f" and {counted(len(others), 'other function')}"
+        command = retry_command(largest["exception"], ["--status", "waiting"])
+    total = _total(groups)
+    what = f"{counted(total, 'job')} of {functions} {_are(total)} retrying after {clipped(largest['error'])}"
+    detail = f"They have attempts left. Once the cause is fixed, `{command}` makes the next one immediately."
+    return finding("retrying", what, detail)
+
+
+def _refused(reports: list[NodeReport]) -> Iterator[Attention]:
+    """Report the jobs that never became runs. `ringcast runs` cannot find them, so the advice is about messages."""
+    by_queue: dict[str, list[RefusedJobsRow]] = {}
+    for report in reports:
+        for row in report.get("refused_jobs", ()):
+            by_queue.setdefault(row["name"], []).append(row)
+    for name, rows in sorted(by_queue.items()):
+        jobs = counted(sum(row["count"] for row in rows), "job")
+        if not all(row["is_exact"] for row in rows):
+            jobs = f"At least {jobs}"
+        what = f"{jobs} could not join the queue {clipped(name)}: {clipped(rows[0]['error'])}"
+        detail = (
+            "A node has refused them, usually because its code is older than the sender's. They are kept as "
+            "dead-lettered messages, which `ringcast state unsent` lists. Finish the deployment, then run "
+            "`ringcast state retry ID`."
+        )
+        yield finding("refused_jobs", what, detail)
+
+
+def _of_queue(queue: RunQueueRow) -> Iterator[Attention]:
+    name = clipped(queue["name"])
+    class_name, _, _ = name.rpartition(".")
+    blocked_runs = f"--class {shlex.quote(class_name)} --status blocked"
+    if queue.get("paused"):
+        detail = f"Its jobs wait until you run `ringcast runs resume {shlex.quote(name)}`."
+        yield finding("paused", f"The job queue {name} is paused", detail)
+    if jobs := queue.get("blocked_without_slot", 0):
+        detail = (
+            f"`ringcast runs list {blocked_runs}` says why. Deploy code that fits them, "
+            f"or run `ringcast runs cancel {blocked_runs}`."
+        )
+        yield finding("blocked_jobs", f"{counted(jobs, 'job')} of {class_name} {_are(jobs)} blocked", detail)
+    if queue["limit"] and queue["blocked"] - jobs >= queue["limit"]:
+        what = f"The job queue {name} has stopped, because blocked runs hold all of its slots"
+        detail = (
+            f"`ringcast runs list {blocked_runs}` lists them. Deploy compatible code, "
+            "or use `ringcast runs cancel ID --force`."
+        )
+        yield finding("stopped", what, detail)
+
+
+def _are(number: int) -> str:
+    return "is" if number == 1 else "are"

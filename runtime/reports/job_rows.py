@@ -1,0 +1,71 @@
+"""The rows of a node's report about its recent jobs, its schedules, and the jobs that were refused."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+from ...actors.messages import concurrency_of
+from ..jobs.definition import KEYED_PREFIX, defined_jobs
+from .shapes import EndedJobsRow, RefusedJobsRow, ScheduleRow
+from .wording import clipped, duration
+
+if TYPE_CHECKING:
+    from ..activation.placement.hosted_classes import HostedClass
+    from ..durable.rows.reminder_table import Reminder
+    from ..durable.workflows.run_queue.ended_jobs import RecentJobs
+
+_JOB_HANDLER = "run"
+_JOB_ID = re.compile(rf"'({KEYED_PREFIX})?[0-9a-f]{{32}}'\]")
+"""The end of an actor's name whose key is the id of a job."""
+
+
+def ended_rows(queues: Iterable[RecentJobs], classes: Mapping[str, HostedClass]) -> Iterator[EndedJobsRow]:
+    """Describe the queues in which jobs have ended recently."""
+    for recent in queues:
+        class_name, _, handler = recent.queue.rpartition(".")
+        concurrency = concurrency_of(classes[class_name].message(handler)) if class_name in classes else None
+        row: EndedJobsRow = {
+            "name": recent.queue,
+            "limit": None if concurrency is None else concurrency.limit,
+            "ended": recent.ended,
+            "median_seconds": None if recent.median_seconds is None else round(recent.median_seconds, 3),
+        }
+        if any(recent.failed):
+            row["failed"] = recent.failed
+        yield row
+
+
+def schedule_row(job_name: str, reminder: Reminder) -> ScheduleRow:
+    """Describe the reminder that enqueues a scheduled job."""
+    if reminder.cron is None:
+        schedule = f"every {_period(reminder.every or 0.0)}"
+    else:
+        schedule = f"{reminder.cron.pattern} ({reminder.cron.zone})"
+    return {"name": job_name, "schedule": clipped(schedule), "next_at": reminder.due}
+
+
+def _period(seconds: float) -> str:
+    """Return a period in its largest whole unit. `duration` alone would round 90 minutes to 2 hours."""
+    for size, unit in ((86_400, "d"), (3600, "h"), (60, "min")):
+        if seconds >= size and seconds % size == 0:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.10g} s" if seconds >= 1 else duration(seconds)
+
+
+def refused_rows(messages: list[dict[str, Any]], total: int) -> list[RefusedJobsRow]:
+    """Group the dead-lettered messages that were to enqueue a job. `messages` describes some or all of `total`."""
+    rows: dict[str, RefusedJobsRow] = {}
+    for message in messages:
+        class_name, _, key = message["target"].rpartition("[")
+        # The node that delivers an application's messages need not have imported their jobs.
+        is_job = class_name in defined_jobs or _JOB_ID.fullmatch(key) is not None
+        if not is_job or message["method"] != _JOB_HANDLER:
+            continue
+        name = f"{class_name}.{_JOB_HANDLER}"
+        if name not in rows:
+            error = clipped(message["error"])
+            rows[name] = {"name": name, "count": 0, "is_exact": len(messages) >= total, "error": error}
+        rows[name]["count"] += 1
+    return list(rows.values())

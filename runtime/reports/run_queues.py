@@ -1,0 +1,132 @@
+"""Combines what the nodes report about job queues and schedules, and puts the queues that matter first.
+
+A queue's owner knows its running and queued jobs. Failed, retrying and ended jobs are counted by the nodes of their
+actors, and refused ones by the nodes of their senders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import zip_longest
+
+from .shapes import EndedJobsRow, NodeReport, RunQueueRow, ScheduleRow
+
+
+class QueueActivity(RunQueueRow):
+    """A queue, with the jobs that have ended in it in the whole cluster."""
+
+    ended: int
+    """The sum of `ended_by_minute`."""
+    ended_by_minute: list[int]
+    failed_by_minute: list[int]
+    """As in `EndedJobsRow`. Each is empty if it would have only zeros."""
+    median_seconds: float | None
+    is_idle: bool
+    """Whether it has neither work nor trouble."""
+
+
+def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
+    """Return the queues of handlers with ``concurrency=``, the longest first. One that has just moved counts once."""
+    latest_last = sorted(reports, key=lambda report: report["at"])
+    queues: dict[str, RunQueueRow] = {}
+    for report in latest_last:
+        for queue in report.get("run_queues", ()):
+            queues[queue["name"]] = _idle_queue(queue["name"], queue["limit"]) | queue
+    # A queue that has no queued or running job leaves memory, so that no node reports it.
+    for report in latest_last:
+        for failed in report.get("failed_jobs", ()):
+            queue = queues.setdefault(failed["name"], _idle_queue(failed["name"], failed["limit"]))
+            queue["failed"] = queue.get("failed", 0) + failed["failed"]
+        for waiting in report.get("waiting_jobs", ()):
+            queue = queues.setdefault(waiting["name"], _idle_queue(waiting["name"], waiting["limit"]))
+            queue["retrying"] = queue.get("retrying", 0) + waiting["retrying"]
+            queue["blocked"] += waiting["blocked"]
+            queue["blocked_without_slot"] = queue.get("blocked_without_slot", 0) + waiting["blocked"]
+    # These come last, because the node of a sender does not know the queue's limit.
+    for report in latest_last:
+        for refused in report.get("refused_jobs", ()):
+            queue = queues.setdefault(refused["name"], _idle_queue(refused["name"], None))
+            queue["refused"] = queue.get("refused", 0) + refused["count"]
+    return sorted(queues.values(), key=lambda queue: (-queue["queued"], queue["name"]))
+
+
+def _idle_queue(name: str, limit: int | None) -> RunQueueRow:
+    return {
+        "name": name,
+        "limit": limit,
+        "running": 0,
+        "blocked": 0,
+        "queued": 0,
+        "oldest_wait_seconds": 0.0,
+        "paused": False,
+        "failed": 0,
+        "retrying": 0,
+        "blocked_without_slot": 0,
+        "refused": 0,
+    }
+
+
+def is_idle(queue: RunQueueRow) -> bool:
+    """Return whether a queue has no job at all that runs or waits, and is not paused."""
+    return not (_jobs_in_trouble(queue) or queue.get("paused") or queue["running"] or queue["queued"])
+
+
+def by_urgency(queue: RunQueueRow) -> tuple[bool, int, int, int]:
+    """Return a sort key that puts the queues with trouble first, and then those with the most work."""
+    in_trouble = _jobs_in_trouble(queue)
+    is_well = not (in_trouble or queue.get("paused"))
+    return is_well, -in_trouble, -queue["queued"], -queue["running"]
+
+
+def _jobs_in_trouble(queue: RunQueueRow) -> int:
+    return queue["blocked"] + queue.get("failed", 0) + queue.get("retrying", 0) + queue.get("refused", 0)
+
+
+def queue_activity_in(reports: list[NodeReport]) -> list[QueueActivity]:
+    """Return the queues that are in use or in which jobs have ended recently, the most urgent first."""
+    queues = {queue["name"]: queue for queue in run_queues_in(reports)}
+    ended: dict[str, list[EndedJobsRow]] = {}
+    for report in reports:
+        for row in report.get("ended_jobs", ()):
+            ended.setdefault(row["name"], []).append(row)
+            queues.setdefault(row["name"], _idle_queue(row["name"], row["limit"]))
+    rows = [_activity(queue, ended.get(name, [])) for name, queue in queues.items()]
+    return sorted(rows, key=lambda row: (*by_urgency(row), -row["ended"], row["name"]))
+
+
+def _activity(queue: RunQueueRow, of_nodes: list[EndedJobsRow]) -> QueueActivity:
+    ended_by_minute = _sums(row["ended"] for row in of_nodes)
+    return {
+        **queue,
+        "ended": sum(ended_by_minute),
+        "ended_by_minute": ended_by_minute,
+        "failed_by_minute": _sums(row.get("failed", []) for row in of_nodes),
+        "median_seconds": _median(of_nodes),
+        "is_idle": is_idle(queue) and not of_nodes,
+    }
+
+
+def _sums(of_nodes: Iterable[list[int]]) -> list[int]:
+    """Add up counts by minute. They are aligned at the present minute, which is the last of each list."""
+    latest_first = zip_longest(*(reversed(counts) for counts in of_nodes), fillvalue=0)
+    return [sum(of_minute) for of_minute in latest_first][::-1]
+
+
+def _median(of_nodes: list[EndedJobsRow]) -> float | None:
+    """Estimate the cluster's median from those of the nodes, each weighted by the number of its jobs."""
+    medians = sorted(
+        (row["median_seconds"], sum(row["ended"])) for row in of_nodes if row["median_seconds"] is not None
+    )
+    remaining = sum(jobs for _, jobs in medians) / 2
+    for seconds, jobs in medians:
+        remaining -= jobs
+        if remaining <= 0:
+            return seconds
+    return None
+
+
+def schedules_in(reports: Iterable[NodeReport]) -> list[ScheduleRow]:
+    """Return the schedules, the next one first. One that has just moved counts once."""
+    latest_last = sorted(reports, key=lambda report: report["at"])
+    schedules = {row["name"]: row for report in latest_last for row in report.get("schedules", ())}
+    return sorted(schedules.values(), key=lambda row: (row["next_at"], row["name"]))
