@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 from typing import Protocol
 
@@ -16,6 +17,8 @@ GRACE = 0.25
 """Extra seconds to read data already in the socket, in case this node's own event loop was blocked."""
 PROBE_EVERY = 1.0
 """Seconds between checks that the peer's machine still responds."""
+_PUNCTUAL = 0.05
+"""The share of `PROBE_EVERY` by which a probe may be early or late, and still count as punctual."""
 
 
 class Monitored(Protocol):
@@ -78,10 +81,16 @@ class Liveness:
             self._probe_later(connection, sock)
 
     def _probe_later(self, connection: Monitored, sock: socket.socket) -> None:
-        self._probe_timer = asyncio.get_running_loop().call_later(PROBE_EVERY, self._probe, connection, sock)
+        """Probe at the next multiple of `PROBE_EVERY`, so that the loop wakes once for all of its connections."""
+        now = monotonic()
+        due = math.ceil(now / PROBE_EVERY + _PUNCTUAL) * PROBE_EVERY
+        self._probe_timer = asyncio.get_running_loop().call_later(due - now, self._probe, connection, sock, due)
 
-    def _probe(self, connection: Monitored, sock: socket.socket) -> None:
-        if self._pulse.is_gone(tcp_info_of(sock), monotonic()):
+    def _probe(self, connection: Monitored, sock: socket.socket, due: float) -> None:
+        now = monotonic()
+        # By the clock, two punctual probes may be just short of `GONE_AFTER` apart, which would delay the verdict.
+        probed_at = due if now < due + _PUNCTUAL * PROBE_EVERY else now
+        if self._pulse.is_gone(tcp_info_of(sock), probed_at):
             connection.abort(f"its machine has not answered for {GONE_AFTER:.3g} s: it is down or unreachable")
         else:
             self._probe_later(connection, sock)
