@@ -14,6 +14,9 @@ member too, as when it has founded the cluster from behind NAT. So after a while
 
 A node that all members have reached is not BLOCKED by the hosts that it cannot dial. It passes as `Paths.CALLED_BACK`.
 
+A round of requests goes to a few members at a time, because each costs both ends two handshakes. A member's time to
+answer starts when it is first asked.
+
 The requests are repeated until the state is PASSED, so a node gets in, and gets its keys, as soon as the path works.
 Each incarnation of a node has its own check. A node that was removed for a broken path therefore stays out while that
 lasts.
@@ -38,6 +41,12 @@ __all__ = ["Entry", "EntryCheck"]
 
 _ANSWER_LEASES = 3
 """Lease durations for which a member's answer is awaited. They leave time for a second connection attempt."""
+
+_ASKED_AT_ONCE = 4
+"""The most members that are asked at the same moment."""
+
+_ASK_EVERY = 0.04
+"""Seconds until the next members of a round are asked."""
 
 _NAMED_MAX = 5
 """The most members that a reason names."""
@@ -81,6 +90,8 @@ class EntryCheck:
         self._dialled_by: set[Identity] = set()
         """The incarnations that have connected to this node's advertised address."""
         self._rounds = 0
+        self._rest_of_round: list[Member] = []
+        """The members whose turn in the current round has yet to come."""
         self._repeat_at = float("inf")
 
     @property
@@ -104,6 +115,7 @@ class EntryCheck:
         if is_later and self.state is not Entry.PASSED:
             self.view = view
             self._rounds = 0
+            self._rest_of_round = []
             self._repeat_at = now
 
     def admitted(self, view: View, now: float) -> None:
@@ -131,8 +143,6 @@ class EntryCheck:
         if not checks_paths(self.view) or not (undialled or not_dialled_by):
             self._pass()
             return []
-        for member in (*undialled, *not_dialled_by):
-            self._asked_since.setdefault(member.identity, now)
         if undialled:
             is_blocked = self.state is Entry.BLOCKED or self._is_overdue(undialled, now)
             if is_blocked and self._dialled_by.issuperset(one.identity for one in (*undialled, *not_dialled_by)):
@@ -146,12 +156,11 @@ class EntryCheck:
             self.state = Entry.CHECKING
         if now < self._repeat_at:
             return []
-        self._rounds += 1
-        # A request that is still unanswered is rarely lost. More often its receiver is behind.
-        checking_pause = min(self._rounds * self._profile.retry, self._profile.lease / 2)
-        pause = checking_pause if self.state is Entry.CHECKING else self._profile.renewal
-        self._repeat_at = now + pause * self._pace.factor
-        return self._requests(me, {*undialled, *not_dialled_by}, now)
+        asked = self._take_turns(me, {*undialled, *not_dialled_by})
+        for member in asked:
+            self._asked_since.setdefault(member.identity, now)
+        self._repeat_at = now + self._pause() * self._pace.factor
+        return self._requests(me, asked, now)
 
     def next_deadline(self) -> float:
         """Return when `advance` must be called again at the latest."""
@@ -180,6 +189,25 @@ class EntryCheck:
         self.view = None
         self._repeat_at = float("inf")
 
+    def _take_turns(self, me: Member, missing: set[Member]) -> list[Member]:
+        """Return the next of the missing members to ask. Begin a round if the last one is over."""
+        if not self._rest_of_round:
+            self._rounds += 1
+            # A new view restarts the round. Members that do not answer must not keep the others from their first turn.
+            self._rest_of_round = sorted(self._others(me), key=lambda member: member.identity in self._asked_since)
+        waiting = [member for member in self._rest_of_round if member in missing]
+        self._rest_of_round = waiting[_ASKED_AT_ONCE:]
+        return waiting[:_ASKED_AT_ONCE]
+
+    def _pause(self) -> float:
+        """Return the seconds until the next requests, for a node whose timers run on time."""
+        if self._rest_of_round:
+            return _ASK_EVERY
+        if self.state is not Entry.CHECKING:
+            return self._profile.renewal
+        # A request that is still unanswered is rarely lost. More often its receiver is behind.
+        return min(self._rounds * self._profile.retry, self._profile.lease / 2)
+
     def _others(self, me: Member) -> list[Member]:
         """Return the members, without this node's earlier incarnations and processes that had its address before."""
         assert self.view is not None, "there is nothing to check without a view"
@@ -198,14 +226,15 @@ class EntryCheck:
     def _is_overdue(self, members: list[Member], now: float, leases: float = _ANSWER_LEASES) -> bool:
         """Return whether one of these members lives, and has not answered in time. A dead one leaves the view soon."""
         asked_by = now - leases * self._profile.lease * self._pace.factor
-        return any(self._asked_since[one.identity] <= asked_by and self._is_alive(one.identity) for one in members)
+        late = (member for member in members if self._asked_since.get(member.identity, now) <= asked_by)
+        return any(self._is_alive(member.identity) for member in late)
 
-    def _requests(self, me: Member, missing: set[Member], now: float) -> list[Effect]:
+    def _requests(self, me: Member, asked: list[Member], now: float) -> list[Effect]:
         others = self._others(me)
         connected = self._dialled | self._dialled_by
         relay = next((member for member in others if is_reached_host(member) and member.identity in connected), None)
         requests: list[Effect] = []
-        for member in filter(missing.__contains__, others):
+        for member in asked:
             request = DialBack(member.id, me.address)
             if is_reached_host(member):
                 requests.append(SendDirect(member.address, DialBack(member.id if hosts_actors(me) else "", me.address)))

@@ -63,6 +63,48 @@ def test_nothing_is_checked_beside_an_earlier_release_or_against_the_nodes_prede
     assert check.state is Entry.PASSED
 
 
+CROWD = [replace(A, id=f"h{number}", address=f"h{number}:1") for number in range(10)]
+
+
+def dialled_next(check: EntryCheck) -> list[str]:
+    """Return the hosts that are dialled at the next deadline."""
+    requests = check.advance(ME, check.next_deadline())
+    return [request.address.removesuffix(":1") for request in requests if isinstance(request, SendDirect)]
+
+
+def test_a_round_dials_a_few_members_at_a_time() -> None:
+    check = checking(*CROWD)
+    assert dialled_next(check) == ["h0", "h1", "h2", "h3"]
+    assert check.advance(ME, 0.01) == []
+    check.dialled(CROWD[4].identity)
+    check.dialled_by(CROWD[4].identity)
+    assert dialled_next(check) == ["h5", "h6", "h7", "h8"]
+    assert dialled_next(check) == ["h9"]
+    assert check.next_deadline() == pytest.approx(0.08 + LAN.retry)
+    assert dialled_next(check) == ["h0", "h1", "h2", "h3"]
+
+
+def test_after_a_new_view_the_members_that_were_never_dialled_come_first() -> None:
+    check = checking(*CROWD)
+    dialled_next(check)
+    check.saw(view(*CROWD, number=6), 0.01)
+    assert dialled_next(check) == ["h4", "h5", "h6", "h7"]
+
+
+def test_a_members_time_to_answer_starts_when_it_is_dialled() -> None:
+    *answering, silent = CROWD[:5]
+    check = checking(*answering, silent)
+    dialled_next(check)
+    for member in answering:
+        check.dialled(member.identity)
+        check.dialled_by(member.identity)
+    check.advance(ME, 1.0)
+    check.advance(ME, LATE + 0.9)
+    before = check.state
+    check.advance(ME, LATE + 1.0)
+    assert (before, check.state) == (Entry.CHECKING, Entry.BLOCKED)
+
+
 def test_a_node_that_hosts_nothing_asks_nobody_to_connect() -> None:
     check = checking(A, me=CALLER)
     assert check.advance(CALLER, 0.0) == [SendDirect("a:1", DialBack("", "g:1"))]
