@@ -44,7 +44,7 @@ from .decisions import (
 )
 from .host_choice import HostChoice
 from .leader import Leader
-from .messages import Forget, Message, Put, PutAck, Rows, from_wire, to_wire
+from .messages import Digests, Forget, InSync, Message, Offer, OfferAck, Put, PutAck, Rows, from_wire, to_wire
 from .replicas import BATCH, RowsLost, SendToMember
 from .requests import Requests
 from .rows import RegistryRow, RowId, partition_of_path
@@ -65,6 +65,9 @@ DIALS_EVERY = 0.02
 """Seconds between two of these connections, because each handshake costs both sides processor time."""
 JOIN_WAIT = 0.25
 """Seconds that a member waits for a newer member to connect, before it connects itself."""
+
+_WITHOUT_ROWS = (Offer, OfferAck, Digests, InSync)
+"""The messages that members exchange after every view. The protocol repeats them until they are answered."""
 
 
 class HasEnded(Unreachable):
@@ -277,14 +280,18 @@ class Registry:
         as_table = rpc.reads_batches(self._host.members.get(node))
         messages: list[Any] = []
         size = 0
+        has_rows = False
         while queue and size <= BATCH:
             if (message := next(queue[0], None)) is None:
                 queue.popleft()
             else:
                 messages.append(to_wire(message, as_table))
                 size += _size(message)
-        if messages:
+                has_rows |= not isinstance(message, _WITHOUT_ROWS)
+        if has_rows:  # a node that leaves waits until these have arrived
             self._node_calls.post(node, rpc.REGISTER(self._host.node_id, messages))
+        elif messages:
+            self._node_calls.notify(node, rpc.REGISTER(self._host.node_id, messages))
         if queue:
             self._execute(())
         else:
