@@ -18,7 +18,7 @@ from ...discovery.partitions.table import PARTITIONS
 from ..routing.node_calls import SYSTEM
 from .census import Census
 from .detail import describe
-from .failures import failures_of_node
+from .failures import failures_of_node, waiting_jobs_of_node
 from .job_rows import ended_rows, refused_rows, schedule_row
 from .listing import list_actors
 from .meter import SAVE, Meter
@@ -105,6 +105,9 @@ class Reporter:
         failures, failed_jobs = failures_of_node(self._durable.run_failures())
         outbox = self._outbox(stats)
         recent_jobs = self._durable.ended_jobs.recent(self._host.wall_clock.now())
+        retrying, waiting_jobs = waiting_jobs_of_node(
+            self._durable.failed_attempts(), self._durable.queues_of_blocked_jobs()
+        )
         return {
             "id": node.id,
             "address": node.address,
@@ -144,6 +147,8 @@ class Reporter:
             "ended_jobs": list(ended_rows(recent_jobs, self._host.classes.by_name)),
             "refused_jobs": self._refused_jobs(outbox),
             "schedules": [schedule_row(name, reminder) for name, reminder in parts.job_schedules.upcoming()],
+            "waiting_jobs": waiting_jobs,
+            "retrying": retrying,
             "classes": classes,
             "actors": actors,
             "busiest": self.meter.take_busiest(),

@@ -4,6 +4,8 @@ A `Plan` is the model of one job: it says how each attempt ends, and so what mus
 
 * No attempt starts before its delay or its backoff is over, beside another of the same job, or beyond the limit.
 * A job that waits holds no slot. More jobs than there are slots wait for a day, and all the others must still end.
+* A blocked job holds no slot either, can be cancelled, and runs once code that fits it is deployed.
+* The reports count exactly the jobs that are blocked, and those that wait for another attempt.
 * Only failures use up attempts, and the jobs that a job enqueues exist once if it is done, and otherwise not at all.
 * Each time of a schedule has at most one job, never beside the previous one. In the end the last schedule applies.
 """
@@ -15,15 +17,16 @@ import contextlib
 import time
 from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from typing import TypeVar
 
 from ringcast import CallError, Cron, DurableActor, StoreError, UnknownRun, current_job, handler, job, start, using
-from ringcast.testing import Cluster, ProcessGone, cluster, run
+from ringcast.testing import Cluster, ClusterNode, ProcessGone, cluster, run
 from ringcast.types import CurrentJob
 from tests.fake_tables import FakeTables
 
-from .operating import counts, stored_entries
+from .operating import counts, deploy_parameters, job_counts, stored_entries
 
 T = TypeVar("T")
 
@@ -60,7 +63,8 @@ class Plan:
     timeout=TIMEOUT,
     retry_if=lambda error: error.args[0] if isinstance(error, RetryAfterError) else True,
 )
-async def planned(number: int) -> None:
+async def planned(number: int, is_outdated: bool = False) -> None:
+    """A deployment removes `is_outdated`, and so blocks the jobs that were enqueued with it."""
     story = stories[-1]
     plan = story.plans[number]
     with story.attempt_of("planned", LIMIT) as running:
@@ -106,6 +110,7 @@ class FunctionStory:
         self.rng = Random(seed)
         self.plans: list[Plan] = []
         self.roots: list[Plan] = []
+        self.outdated: list[Plan] = []
         self.violations: list[str] = []
         self.ticks: dict[str, float] = {}
         self.tick_seconds = self.rng.choice([0, 7])
@@ -133,19 +138,23 @@ class FunctionStory:
         for _ in range(LIMIT + 1):
             plan = self.rng.choice([Plan(DAY, 0, []), Plan(0, 0, [DAY])])
             sleepers.append((await self.c.enqueue(planned.using(delay=plan.delay), self._add(plan))).id)
-        for operation in self.rng.choices([self.submit, self.cancel, self.reschedule], [6, 2, 1], k=OPERATIONS):
+        operations = [self.submit, self.cancel, self.reschedule, self.outdate]
+        for operation in self.rng.choices(operations, [6, 2, 1, 1], k=OPERATIONS):
             await asyncio.gather(operation(), self._fault())
             await asyncio.sleep(self.rng.choice([0, 0.05, 1]))
         self.tick_seconds = 0
         for plan in self.roots:
             await self._check_end(plan)
+        await self._check_outdated()
         await self._check_schedule()
 
+        retrying = sum(bool(plan.pauses) for plan in self.plans[: LIMIT + 1])
+        assert await job_counts(self.c, planned) == {"retrying": retrying, "blocked": 0}
         assert {found.id async for found in self.c.runs(planned, "waiting")} == set(sleepers)
         await self.c.until(lambda: counts(self.c) == (0, 0) and not stored_entries(self.c), 60, "empty queues")
         listed = {found.id async for found in self.c.runs(planned)}
         assert listed == {id for plan in self.plans for id in plan.ids} | set(sleepers)
-        for plan in self.roots:  # Nothing has run late, or a second time.
+        for plan in self.roots + self.outdated:  # Nothing has run late, or a second time.
             await self._check_end(plan)
         assert not self.violations, self.violations
 
@@ -197,6 +206,18 @@ class FunctionStory:
             plan.is_cancelled = True
             await _until_answered(lambda: self.c.job_handle(planned, min(plan.ids)).cancel())
 
+    async def outdate(self) -> None:
+        """Enqueue more jobs than there are slots, and deploy code that does not fit them. Some may have begun."""
+        deploy_parameters(planned)
+        for _ in range(LIMIT + 1):
+            number = self._draw(0)
+            plan = self.plans[number]
+            plan.not_before[1] = self.c.now + plan.delay
+            self.outdated.append(plan)
+            keyed = planned.using(delay=plan.delay, idempotency_key=str(number))
+            plan.ids.add((await _until_answered(partial(self.c.enqueue, keyed, number, is_outdated=True))).id)
+        deploy_parameters(planned, removed=["is_outdated"])
+
     async def reschedule(self) -> None:
         """All simulated nodes share the function. The restart in `_check_schedule` completes the rollout."""
         self._period = self.rng.choice([None, 5, 10])
@@ -214,7 +235,9 @@ class FunctionStory:
             await c.degrade_store(delay=0.005)
 
     async def _restart(self, *, is_killed: bool) -> None:
-        node = self.rng.choice(self.c.running)
+        await self._restart_node(self.rng.choice(self.c.running), is_killed=is_killed)
+
+    async def _restart_node(self, node: ClusterNode, *, is_killed: bool) -> None:
         await (self.c.kill(node) if is_killed else self.c.leave(node))
         self._running = [entry for entry in self._running if entry[2] != node.name]
         await self.c.start(node)
@@ -238,6 +261,27 @@ class FunctionStory:
                 await self._check_end(self.plans[number])
             else:
                 assert not self.plans[number].ids, (status, plan)
+
+    async def _check_outdated(self) -> None:
+        """The other jobs have ended beside the blocked ones. Now cancel one of those, and roll the deployment back."""
+        if not self.outdated:
+            return
+        c = self.c
+        await asyncio.sleep(60)  # Each of them ends, or comes to its next attempt and is blocked.
+        blocked = sorted([found.id async for found in c.runs(planned, "blocked")])
+        assert (await job_counts(c, planned))["blocked"] == len(blocked)
+        assert not any(plan.is_cancelled for plan in self.outdated if min(plan.ids) in blocked)
+        for plan in self.outdated:
+            if blocked[:1] == list(plan.ids):
+                plan.is_cancelled = True
+                assert await c.job_handle(planned, blocked[0]).cancel()
+                await self._check_end(plan)
+
+        deploy_parameters(planned)
+        for node in list(c.running):
+            await self._restart_node(node, is_killed=False)
+        for plan in self.outdated:
+            await self._check_end(plan)
 
     async def _check_schedule(self) -> None:
         await self._restart(is_killed=False)
@@ -271,4 +315,5 @@ def play(seed: int) -> None:
         run(main, seed)
     finally:
         scheduled._schedule = None
+        deploy_parameters(planned)
         stories.clear()

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import inspect
+from collections.abc import Collection
 from typing import Any
 
 from ringcast import Actor, handler
 from ringcast.actors.actor import actor_type
+from ringcast.actors.signatures import why_not_bound
+from ringcast.runtime.reports.run_queues import run_queues_in
 from ringcast.testing import Cluster
 
 
@@ -16,6 +20,29 @@ def deploy(cls: type[Actor], name: str, **options: Any) -> None:
 
     marked = handler(resumable=True, **options)(changed)
     object.__setattr__(actor_type(cls).messages[name], "options", vars(marked)["__handler_options__"])
+
+
+def deploy_parameters(function: Any, *, required: Collection[str] = (), removed: Collection[str] = ()) -> None:
+    """Deploy a job in which some parameters have no default, or are gone. With neither, restore its own signature."""
+    declared = [one for one in inspect.signature(function.__wrapped__).parameters.values() if one.name not in removed]
+    changed = [one.replace(default=one.empty) if one.name in required else one for one in declared]
+    actor = inspect.Parameter("_job_actor", inspect.Parameter.POSITIONAL_ONLY)
+    vars(function._workflow)["__signature__"] = inspect.Signature([actor, *changed])
+    why_not_bound.cache_clear()
+
+
+async def reports_of(c: Cluster) -> list[Any]:
+    """Return the report of each running node."""
+    return [await node.run(lambda node: node._instance.reports.report()) for node in c.running]
+
+
+async def job_counts(c: Cluster, function: Any) -> dict[str, int]:
+    """Return how many jobs of a function ``ringcast status`` shows as retrying and as blocked."""
+    queues = [queue for queue in run_queues_in(await reports_of(c)) if queue["name"] == f"{function.name}.run"]
+    return {
+        "retrying": sum(queue.get("retrying", 0) for queue in queues),
+        "blocked": sum(queue["blocked"] for queue in queues),
+    }
 
 
 def counts(c: Cluster) -> tuple[int, int]:

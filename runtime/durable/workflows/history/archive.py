@@ -19,7 +19,18 @@ from ...rows.row_items import PAGE, RUNS, Item, RowItems
 from .approvals import pending_in
 from .event_log import EmittedEvent, read_page
 from .format import decode, decode_header, decode_metadata, decode_record, encode, encode_header, encode_metadata
-from .keys import EVENTS, KEPT, OUTCOME, STEPS, IndexEntry, archive_item, expiry_entry, is_unique_id, key_items
+from .keys import (
+    EVENTS,
+    KEPT,
+    OUTCOME,
+    STEPS,
+    IndexEntry,
+    archive_item,
+    expiry_entry,
+    is_unique_id,
+    key_items,
+    retrying_entry,
+)
 from .reader import stored_runs
 from .records import RunHeader, RunMetadata, StepRecord, keys_of
 
@@ -228,6 +239,7 @@ async def remove_all(store: NodeStore, index: str, row: str, header: bytes | Non
         if RUNS in row_items.committed:
             live = await stored_runs(row_items)
             entries = [run.metadata.entry for run in live if run.metadata.entry]
+            entries += [entry for run in live if (entry := retrying_entry(run.metadata.entry)) is not None]
             entries += [approval.entry for run in live for approval in pending_in(run.records.values())]
     items: list[Removal] = []
 

@@ -129,6 +129,7 @@ class RunExtras(NamedTuple):
         slot: A `SlotState`, or empty if the run needs no slot.
         ticket: Identifies its request for a slot.
         queue: The name of the handler whose queue the ticket is for.
+        blocked_reason: For a job, why it was last found to be blocked. Only listings read it.
     """
 
     needs: tuple[str, ...] = ()
@@ -142,6 +143,7 @@ class RunExtras(NamedTuple):
     slot: str = ""
     ticket: str = ""
     queue: str = ""
+    blocked_reason: str = ""
 
 
 NO_EXTRAS = RunExtras()

@@ -39,17 +39,24 @@ class RunFailure(NamedTuple):
     at: float
 
 
-def _failure_of(actor_class: HostedClass, run: WorkflowRun, error: str) -> RunFailure:
+def _queue_and_limit(actor_class: HostedClass, method: str) -> tuple[str, int] | None:
     actor = actor_class.actor
-    method = run.header.method
     concurrency = concurrency_of(actor_class.message(method))
-    queue = None if concurrency is None else (f"{stored_name(actor)}.{queue_of(actor, method)}", concurrency.limit)
+    return None if concurrency is None else (f"{stored_name(actor)}.{queue_of(actor, method)}", concurrency.limit)
+
+
+def cause_of(actor_class: HostedClass, method: str, error: str) -> FailureCause:
+    """Return the group of a handler's error, which has the form ``class: message``."""
+    exception, _, _ = error.partition(": ")
+    return FailureCause(actor_class.name, method, exception, _queue_and_limit(actor_class, method))
+
+
+def _failure_of(actor_class: HostedClass, run: WorkflowRun, error: str) -> RunFailure:
     records = list(run.records.values())
     with contextlib.suppress(ValueError):  # Damage to a record that is only displayed must not fail the actor.
         records += map(decode_record, run.metadata.failed)
     at = max([run.header.began, *(record.times[-1] / 1000 for record in records if record.times)])
-    exception, _, _ = error.partition(": ")
-    return RunFailure(FailureCause(actor_class.name, method, exception, queue), run.id, error, at)
+    return RunFailure(cause_of(actor_class, run.header.method, error), run.id, error, at)
 
 
 class FailedRunsOfNode(Protocol):
@@ -74,12 +81,14 @@ class FailedRuns:
     Attributes:
         dead_lettered: What operators see of each run, by its id.
         failures: The failed runs among them, if ``ringcast runs`` can find them.
+        blocked_jobs: For each blocked job among them that holds no slot, the name and the limit of its queue.
         due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
     def __init__(self, node: FailedRunsOfNode, actor_class: HostedClass, key: Any) -> None:
         self.dead_lettered: dict[str, dict[str, Any]] = {}
         self.failures: dict[str, RunFailure] = {}
+        self.blocked_jobs: dict[str, tuple[str, int]] = {}
         self.due: float | None = None
         self._node = node
         self._actor = (actor_class, key)
@@ -92,6 +101,13 @@ class FailedRuns:
             self.failures[run.id] = _failure_of(actor_class, run, run.header.error)
         else:
             self.failures.pop(run.id, None)
+        # While a blocked job has a ticket, its queue counts it.
+        is_counted_here = is_stored and run.is_blocked_job and not run.extras.ticket
+        queue = _queue_and_limit(actor_class, run.header.method) if is_counted_here else None
+        if queue is None:
+            self.blocked_jobs.pop(run.id, None)
+        else:
+            self.blocked_jobs[run.id] = queue
         # A run has a `stop_reason` exactly while it is failed or blocked. The fields are those of a stuck message.
         if is_stored and run.stop_reason is not None:
             self.dead_lettered[run.id] = {
@@ -103,6 +119,7 @@ class FailedRuns:
                 "is_put_aside": True,
                 "is_run": True,
                 "is_blocked": run.header.error is None,
+                "is_job": run.is_job,
                 "is_grouped": run.id in self.failures,
                 "tries": 1,
                 "waiting": 0,

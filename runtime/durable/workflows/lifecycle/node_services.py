@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from ..run_queue.node_queues import NodeRunQueues
     from .crash_suspects import CrashSuspects
     from .parent_wakeups import ParentWakeups
+    from .retrying_jobs import RetryingJobs
 
 
 class NodeServices(FailedRunsOfNode, Protocol):
@@ -25,6 +26,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
         parents: Wakes the workflows that wait for a child.
         run_queues: Reaches the queues behind ``concurrency=``.
         ended_jobs: Counts the runs of those queues that end here.
+        retrying_jobs: The jobs that wait for another attempt.
         crash_suspects: Resumes the runs that have shared several crashes one at a time.
         unsaved_steps: The results that steps could not save.
         warned: The class and the topic of each warning that is logged only once, and has been.
@@ -36,6 +38,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
     parents: ParentWakeups
     run_queues: NodeRunQueues
     ended_jobs: EndedJobs
+    retrying_jobs: RetryingJobs
     crash_suspects: CrashSuspects
     unsaved_steps: UnsavedSteps
     warned: set[tuple[str, str]]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from ..history.attempts import JOB_STEP, FailedAttempt, failed_attempt_in
 from ..history.event_feed import EventFeed
 from ..history.records import INTERNAL, NEEDS_JOB, NO_EXTRAS, NO_METADATA, RunExtras, RunHeader, RunMetadata, StepRecord
 from ..history.status import RunStatus, status_of
@@ -30,7 +31,7 @@ class WorkflowRun:
         cause: What the span of its first execution is linked to, if the node traces.
         callers: The asks that wait for its end. It is an ordered set, and only `WaitingCallers` changes it.
         execution: Its execution in this activation, if it has got one. That may have been evicted.
-        blocked_reason: Why the deployed code cannot continue it. This is not stored, since other code may fit.
+        blocked_reason: Why the deployed code cannot continue it. Each activation finds this out for itself.
         feed: The events that it emits, once it has emitted any or is followed.
         was_blocked: Whether the index listed it as blocked when it was loaded.
         is_forced: Whether a cancellation with ``force=True`` is saved, so that it is about to end.
@@ -79,6 +80,18 @@ class WorkflowRun:
     def is_job(self) -> bool:
         """Whether it is the run of a ``@job``, which holds a slot only for its attempts, and never compensates."""
         return NEEDS_JOB in self.extras.needs
+
+    @property
+    def is_blocked_job(self) -> bool:
+        """Whether it is a job that waits for code that fits it."""
+        return self.blocked_reason is not None and self.header.error is None and self.is_job
+
+    @property
+    def failed_attempt(self) -> FailedAttempt | None:
+        """If it is a job that waits for the time of another attempt, the one that has failed."""
+        if self.is_job and self.status is RunStatus.WAITING:
+            return failed_attempt_in(self.records.get(JOB_STEP))
+        return None
 
     @property
     def waits_without_slot(self) -> bool:

@@ -138,6 +138,7 @@ class WorkflowRunner(TurnParticipant):
         """Give each loaded run an execution. Return when the actor may take messages."""
         for run in list(self.table):
             self.slots.follow(run)
+            self._end_if_cancelled_while_blocked(run)
             self.end_if_forced(run)  # The last activation may have ended between the request and the run's end.
         if self._resumer is not None:
             await self._resumer.resume_all()
@@ -256,26 +257,40 @@ class WorkflowRunner(TurnParticipant):
         # run, so that a failure of theirs cannot block it once more.
         self.writer.save_soon(partial(self.table.stage_event, run, StatusEvent.CLEARED), None)
         self.writer.save_soon(partial(self.table.stage_metadata, run), None)
+        if run.is_job:
+            self.writer.save_soon(partial(self.slots.stage_blocked_job, run), None)
         self._log_blocked(run)
+        self._end_if_cancelled_while_blocked(run)
+
+    def _end_if_cancelled_while_blocked(self, run: WorkflowRun) -> None:
+        """End a blocked job that is cancelled. It has nothing to compensate, so it needs no code that fits it."""
+        if not (run.header.is_cancelled and run.is_blocked_job and self._may_execute(run)):
+            return
+        actor = self.actor
+        method = run.header.method
+        text = f"{actor.name}.{method} was cancelled while it was blocked"
+        error = RunCancelled(text, certainty=MAYBE_EXECUTED, actor=actor.name, method=method, node=actor.node_id)
+        self.finisher.finish(run, None, error)
 
     def _block_unwritable(self, run: WorkflowRun, error: Exception) -> None:
         self.block(run, f"what it has to record cannot be stored: {error!r:.300}")
 
     def _log_blocked(self, run: WorkflowRun) -> None:
+        cancel = f"ringcast runs cancel {run.id}" if run.is_job else f"ringcast runs cancel {run.id} --force"
         self.actor.log.error(
             "a run cannot go on",
             actor=self.cell.name,
             method=run.header.method,
             id=run.id,
             error=run.stop_reason,
-            advice=(
-                "the run is blocked, and continues once compatible code is deployed; "
-                f"`ringcast runs cancel {run.id} --force` ends it"
-            ),
+            advice=f"the run is blocked, and continues once compatible code is deployed; `{cancel}` ends it",
         )
 
     def _update_failed_runs(self, run: WorkflowRun) -> None:
-        """Show a run to operators if it is failed or blocked, and otherwise no longer."""
+        """Show a run to operators if it is failed, blocked or being retried, and otherwise no longer."""
+        if run.is_job:
+            attempt = run.failed_attempt if run in self.table else None
+            self.node.retrying_jobs.update(self.cell.actor_class, self.cell.key, run.id, attempt)
         if not self.is_closed:
             self._failed_runs.update(run, self.cell.name, is_stored=run in self.table)
 
@@ -394,6 +409,7 @@ class WorkflowRunner(TurnParticipant):
         self.queues.update(run)
         self.slots.follow(run)
         self._update_failed_runs(run)
+        self._end_if_cancelled_while_blocked(run)
         if run.feed is not None:
             run.feed.wake()  # its followers and those who wait for its result
 
