@@ -27,6 +27,7 @@ from ..reports.wording import counted
 from .long_requests import patient_inquiry, request_to_end
 from .options import QueryOptions, print_json, run
 from .progress import ProgressLine
+from .run_selection import warn_of_old_hosts
 from .tables import print_line
 
 Action = Literal["retry", "cancel", "drop"]
@@ -87,10 +88,13 @@ class RunChange:
         self._action = action
         self._run_selector = selector
         self._details = details
+        self._needs_attempts = selector.includes_attempts or (action == "retry" and "waiting" in selector.statuses)
+        """Whether it changes waiting jobs in a way that release 0.7 cannot."""
         self._progress = ProgressLine()
         self._outcomes = Counter[str]()
         self._errors: list[str] = []
         self._children_left_out = 0
+        self._waiting_left_out = 0
         self._cancelling_children: set[str] = set()
         """With ``--children``, the unique ids of the runs that pass this command's cancellation on."""
 
@@ -120,9 +124,14 @@ class RunChange:
     # ---- selecting ----
 
     async def _select(self, matches: _Matches, wanted: str | None) -> None:
-        async for page in self._search.selected(await self._search.hosts(wanted), self._run_selector):
-            chosen = [one for one in page if not self._is_repeated_by_parent(one)]
-            self._children_left_out += len(page) - len(chosen)
+        hosts = await self._search.hosts(wanted)
+        if self._run_selector.includes_attempts:
+            warn_of_old_hosts(self._search, hosts)
+        async for page in self._search.selected(hosts, self._run_selector):
+            possible = [one for one in page if not self._has_nothing_to_retry(one)]
+            self._waiting_left_out += len(page) - len(possible)
+            chosen = [one for one in possible if not self._is_repeated_by_parent(one)]
+            self._children_left_out += len(possible) - len(chosen)
             matches.add(chosen)
             self._progress.show("Counting runs", f"{matches.counts.total():,}")
 
@@ -131,7 +140,17 @@ class RunChange:
         status = found["status"]
         if status not in self._run_selector.statuses:
             raise RefusedError(f"run {id!r:.100} is {status}; to {self._action} it anyway, add --status {status}")
+        if self._has_nothing_to_retry(found):
+            raise RefusedError(f"run {id!r:.100} is waiting, but is not a job whose last attempt has failed")
         matches.add([found | {"ancestors": []}])
+
+    def _has_nothing_to_retry(self, one: Row) -> bool:
+        """Return whether a retry must leave a run alone: a job that waits for its delay, or a waiting workflow."""
+        if self._action != "retry" or one["status"] != "waiting":
+            return False
+        # The listing of release 0.7 does not tell. Such a run is reported as an error when its turn comes.
+        is_of_old_node = one["node"] is not None and one["node"] not in self._search.knowing_attempts
+        return one.get("attempt_error") is None and ("attempt_error" in one or not is_of_old_node)
 
     def _is_repeated_by_parent(self, one: Row) -> bool:
         """Return whether a retry would duplicate work: the parent of a failed child starts a new one to try again."""
@@ -142,6 +161,9 @@ class RunChange:
             children = counted(self._children_left_out, "failed child workflow is", "failed child workflows are")
             advice = "Retry the parent, which starts a new child, or name the child by its id"
             click.echo(f"{children} left out. {advice}.", err=self._as_json)
+        if self._waiting_left_out:
+            waiting = counted(self._waiting_left_out, "waiting run is", "waiting runs are")
+            click.echo(f"{waiting} left out. Only a job whose last attempt has failed is retried.", err=self._as_json)
         if self._search.unsearched:
             nodes = ", ".join(self._search.unsearched)
             click.echo(f"No answer from {nodes}. Classes that have no other host are left out.", err=self._as_json)
@@ -173,6 +195,8 @@ class RunChange:
         for pause in MOVE_PAUSES:
             await asyncio.sleep(pause)
             members = {member["id"]: member for member in await self._inquiry.roster()}
+            if self._needs_attempts and not self._search.surveyed.issuperset(one["node"] for one in runs):
+                await self._search.hosts(class_name)  # This finds out the release of a node that has joined.
             if any(one["node"] not in members for one in runs):  # Any host can name the new owner.
                 host = (await self._search.hosts(class_name))[class_name]
                 members[host["id"]] = host
@@ -192,6 +216,9 @@ class RunChange:
             for one in runs:
                 await self._send_to_earlier_release(member, one)
             return []
+        runs = self._possible_at(member, runs)
+        if not runs:
+            return []
         names = [{"row": one["row"], "unique_id": one["unique_id"]} for one in runs]
         if len(runs) > 1 and len(json.dumps(names)) > MAX_REQUEST // 2:  # The actors have long keys.
             half = len(runs) // 2
@@ -200,7 +227,7 @@ class RunChange:
         request = {
             "class": runs[0]["class"],
             "action": self._action,
-            "select": self._run_selector._asdict(),
+            "select": self._search.selector_for(member, self._run_selector),
             "runs": names,
         }
         try:
@@ -214,6 +241,15 @@ class RunChange:
             else:
                 self._record(one, kind, detail)
         return moved
+
+    def _possible_at(self, member: MemberRow, runs: list[Row]) -> list[Row]:
+        """Return the runs that a member's release can change, and record an error for each of the others."""
+        if not self._needs_attempts or member["id"] in self._search.knowing_attempts:
+            return runs
+        for one in runs:
+            if one["status"] == "waiting":
+                self._record(one, "error", f"its node {member['id']} runs ringcast 0.7; upgrade that first")
+        return [one for one in runs if one["status"] != "waiting"]
 
     async def _send_to_earlier_release(self, member: MemberRow, one: Row) -> None:
         """Release 0.6 takes one run at a time and does not check the selector again, which only a retry can afford."""

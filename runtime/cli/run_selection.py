@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any, get_args
 
@@ -13,6 +13,9 @@ import click
 
 from ...actors.run_handle import RunStatus
 from ..durable.workflows.history.selector import AT_START, RunSelector
+from ..logs.printable import on_one_line
+from ..reports.run_search import RunSearch
+from ..reports.shapes import MemberRow
 
 _AGE = re.compile(r"(\d{1,9}(?:\.\d+)?) ?(s|m|min|h|d)")
 _UNIX_TIME = re.compile(r"\d{9,11}(\.\d+)?")
@@ -74,7 +77,10 @@ _OPTIONS = (
         metavar="TEXT",
         multiple=True,
         callback=_not_empty,
-        help="Only the runs whose error contains TEXT. With ^TEXT, it must begin with it.",
+        help=(
+            "Only the runs whose error contains TEXT. With ^TEXT, it must begin with it. "
+            "With --status waiting, this also matches the last attempt of a job."
+        ),
     ),
     click.option(
         "--since",
@@ -96,11 +102,22 @@ _OPTIONS = (
 )
 
 
+def warn_of_old_hosts(search: RunSearch, hosts: Mapping[str, MemberRow]) -> None:
+    """Say so if some hosts cannot find retrying jobs, because they run an earlier release."""
+    nodes = sorted({host["id"] for host in hosts.values()} - search.knowing_attempts)
+    if nodes:
+        what = "Retrying jobs that only these nodes host are left out, because they run ringcast 0.7 or older"
+        click.echo(on_one_line(f"{what}: {', '.join(nodes)}"), err=True)
+
+
 def selects_runs(command: Callable[..., None]) -> Callable[..., None]:
     """Add the options to a command, which receives the class as ``wanted``, and the others as a ``selector``."""
 
     @functools.wraps(command)
     def with_selector(*args: Any, **given: Any) -> None:
+        # Only a status that the user has given counts. `cancel --error` fills in "waiting" by itself, and in release
+        # 0.7 it left retrying jobs alone.
+        given["includes_attempts"] = "waiting" in given["statuses"] and given["error"] is not None
         selector = RunSelector(**{name: given.pop(name) for name in RunSelector._fields})
         if selector.since is not None and selector.until is not None and selector.since > selector.until:
             raise click.UsageError("--since is later than --until, so no run can match; swap them")

@@ -1,4 +1,4 @@
-"""`ringcast runs`: lists, shows, cancels, retries and drops workflow runs and jobs, and pauses their queues."""
+"""`ringcast runs`: lists, shows and changes workflow runs and jobs, pauses their queues, and starts jobs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from .inquiry import Answer
 from .long_requests import patient_inquiry, request_to_end
 from .options import QueryOptions, print_json, query_options, run
 from .run_changes import RunChange
-from .run_selection import selects_runs
+from .run_selection import selects_runs, warn_of_old_hosts
 from .tables import print_line, show
 
 PAGE = 200
@@ -33,7 +33,10 @@ _INTERNAL = ("row", "place", "now", "failure", "ancestors")
 
 @click.group()
 def runs() -> None:
-    """List, show, cancel, retry or drop workflow runs and jobs, answer their approvals, and pause their queues."""
+    """List, show, cancel, retry or drop workflow runs and jobs, answer their approvals, and pause their queues.
+
+    It also starts scheduled jobs.
+    """
 
 
 @runs.command("list")
@@ -66,12 +69,27 @@ def list_runs(
     elif not found:
         print_line(f"There is no {status}{' ' * bool(status)}run.")
     else:
-        rows = [
-            (*map(one.get, ("id", "actor", "method", "status")), date_text(one["began"]), one["error"]) for one in found
-        ]
-        show(("id", "actor", "handler", "status", "began", "error"), rows[:limit], ("error", "began"))
+        _show_listing(found[:limit])
         if cursor is not None:
             print_line(f"More follow with --after {cursor}")
+
+
+def _show_listing(found: list[Row]) -> None:
+    """Print a table of runs. The columns about attempts appear only if some job has a use for them."""
+    columns = ["id", "actor", "handler", "status", "began"]
+    rows = [[one["id"], one["actor"], one["method"], one["status"], date_text(one["began"])] for one in found]
+    # Only the rows of jobs have these fields, and release 0.7 sends none.
+    if any(one.get("attempt") or one.get("next_attempt_at") for one in found):
+        columns += ["attempt", "next attempt"]
+        for row, one in zip(rows, found, strict=True):
+            next_at = one.get("next_attempt_at")
+            row += [one.get("attempt") or None, None if next_at is None else date_text(next_at)]
+    reasons = [one.get("blocked_reason") or one.get("attempt_error") for one in found]
+    for row, one, reason in zip(rows, found, reasons, strict=True):
+        row.append(one["error"] or reason)
+    # On a narrow terminal the reason for which a job waits matters more than its actor, which repeats its id.
+    optional = ("began", "handler", "actor") if any(reasons) else ("error", "began")
+    show([*columns, "error"], rows, optional)
 
 
 async def _with_status(
@@ -91,7 +109,10 @@ async def _with_status(
 async def _matching(
     search: RunSearch, wanted: str | None, selector: RunSelector, after: str | None, limit: int
 ) -> list[Row]:
-    return await search.newest_selected(await search.hosts(wanted), selector, after or "", limit)
+    hosts = await search.hosts(wanted)
+    if selector.includes_attempts:
+        warn_of_old_hosts(search, hosts)
+    return await search.newest_selected(hosts, selector, after or "", limit)
 
 
 def _names_run(command: Callable[..., None]) -> Callable[..., None]:
@@ -214,16 +235,23 @@ def retry(
     """Resume one failed run, or all selected ones, and repeat the steps that made them fail.
 
     A selection is counted and confirmed first.
+    With --status waiting, jobs whose last attempt has failed make their next one now.
     With --from it also accepts a run that is done or cancelled, if its handler has keep=.
     Exits with code 1 if the ID is not found, or a run cannot be retried.
     """
-    _check_choice(id, wanted, selector)
-    if id is not None:
+    names_waiting_job = id is not None and "waiting" in selector.statuses
+    _check_choice(id, wanted, selector._replace(statuses=()) if names_waiting_job else selector)
+    if id is not None and not names_waiting_job:
         _act(options, id, wanted, "retry run", "is resumed", {"from": step})
         return
-    rule = "only a failed run can be retried, or with --from one that is done or cancelled"
-    selector = _with_statuses(selector, _FAILED, _FAILED if step is None else (*_FAILED, "done", "cancelled"), rule)
-    RunChange(options, "retry", selector, {"from": step}).carry_out(wanted, is_confirmed=yes)
+    rule = (
+        "only a failed run can be retried, or with --from one that is done or cancelled, "
+        "or without --from a job that is waiting for another attempt"
+    )
+    allowed = ("failed", "waiting") if step is None else ("failed", "done", "cancelled")
+    selector = _with_statuses(selector, _FAILED, allowed, rule)
+    change = RunChange(options, "retry", selector, {"from": step})
+    change.carry_out(wanted, is_confirmed=yes or names_waiting_job, id=id)
 
 
 @runs.command()
@@ -243,12 +271,31 @@ def drop(options: QueryOptions, id: str | None, wanted: str | None, selector: Ru
 
 @runs.command()
 @query_options
+@click.argument("name")
+def start(options: QueryOptions, name: str) -> None:
+    """Enqueue a scheduled job now, and print its id.
+
+    Its schedule does not change, and it may run beside a job of that schedule.
+    Exits with code 1 if there is no such job, or it has no schedule.
+    """
+    inquiry = patient_inquiry(options)
+    job, host = run(RunSearch(inquiry).scheduled_job(name))
+    answer = run(request_to_end(inquiry, host, "start job", {"class": job}))
+    if options.as_json:
+        print_json({"class": job, "id": answer["id"]})
+    else:
+        print_line(f"{job} is enqueued as the job {answer['id']}")
+
+
+@runs.command()
+@query_options
 @click.argument("queue")
 def pause(options: QueryOptions, queue: str) -> None:
     """Stop a job queue from starting jobs, until it is resumed.
 
-    QUEUE is the name that `ringcast status` shows. Running jobs finish, and new ones are queued. The pause survives
-    restarts and deployments. Exits with code 1 if there is no such queue, or a member runs ringcast 0.6.
+    QUEUE is a job's name, or the one that `ringcast status` shows. Running jobs finish, and new ones are queued.
+    The pause survives restarts and deployments.
+    Exits with code 1 if there is no such queue, or a member runs ringcast 0.6.
     """
     _steer_queue(options, queue, "pause queue", "paused")
 
@@ -264,10 +311,11 @@ def resume(options: QueryOptions, queue: str) -> None:
     _steer_queue(options, queue, "resume queue", "resumed")
 
 
-def _steer_queue(options: QueryOptions, name: str, what: str, done: str) -> None:
+def _steer_queue(options: QueryOptions, wanted: str, what: str, done: str) -> None:
     inquiry = patient_inquiry(options)
-    queue, owner = run(RunSearch(inquiry).queue(name))
+    queue, owner = run(RunSearch(inquiry).queue(wanted))
     answer = run(request_to_end(inquiry, owner, what, queue))
+    name = f"{queue['class']}.{queue['handler']}"
     if options.as_json:
         print_json({"queue": name} | answer)
     else:

@@ -239,8 +239,11 @@ def unsent(options: QueryOptions) -> None:
         of_runs = f", and {counted(runs, 'run')}" if runs else ""
         print_line(f"{waiting} messages wait for delivery, {aside - runs} are put aside{of_runs}")
         # Advice goes to stderr, because scripts may read the listing.
-        if any(one["is_put_aside"] and not one.get("is_blocked") for one in messages):
+        failed = [one for one in messages if one["is_put_aside"] and not one.get("is_blocked")]
+        if not all(one.get("is_job") for one in failed):
             click.echo('"Put aside" means dead-lettered. Fix the cause, then run `ringcast state retry ID`.', err=True)
+        if any(one.get("is_job") for one in failed):
+            click.echo("For a job that is put aside, fix the cause, then run `ringcast runs retry ID`.", err=True)
         if any(one.get("is_blocked") for one in messages):
             click.echo("A blocked run resumes when you deploy compatible code.", err=True)
         for error in errors:

@@ -12,10 +12,11 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, cast
 
-from ringcast.errors import CallError, ConfigError, RingcastError
+from ringcast.errors import NOT_SENT, CallError, ConfigError, RingcastError
 
+from ...actors.job_target import has_schedule
 from ...actors.naming import travels_by_value
-from ...actors.run_handle import RunHandle
+from ...actors.run_handle import RunHandle, start
 from ..activation.context.activation_context import cell_of
 from ..durable.outbox.receiver import local_cell
 from ..durable.rows.work import Work
@@ -50,6 +51,16 @@ async def enqueue_scheduled(actor: JobActor) -> None:
         message = job._to_send(context.ref, {})
         await context.send(message.method)
         actor.state = message.id
+
+
+async def enqueue_now(host: Host, actor_class: HostedClass) -> str:
+    """Enqueue a scheduled job for an operator, and return its id. Like any that is enqueued, it changes no schedule."""
+    if not (actor_class.is_here and has_schedule(actor_class.actor.cls)):
+        raise CallError(f"{actor_class.name} is no job with a schedule on node {host.node_id}", certainty=NOT_SENT)
+    job = cast("type[JobActor]", actor_class.actor.cls).__ringcast_job__
+    message = job._to_ask(host.classes.ref, {}, job._new_id())
+    await start(message.method)
+    return message.id
 
 
 def _latest_definition(actor: JobActor) -> AnyJob:
@@ -147,14 +158,14 @@ class JobSchedules:
     async def _check(self, job: AnyJob) -> bool:
         """Store a job's schedule if that is up to this node. Return whether it may have one to keep."""
         classes = self._host.classes
-        has_schedule = job._schedule is not None
+        is_scheduled = job._schedule is not None
         if job.name in self._store.hosted_names:
             actor_class = classes.named(job.name)
             is_owner = classes.owner_or_none(actor_class, SCHEDULE) == self._host.node_id
-            if is_owner and (has_schedule or await self._has_reminder(actor_class)):
+            if is_owner and (is_scheduled or await self._has_reminder(actor_class)):
                 await self._update(actor_class)
-            return has_schedule
-        if has_schedule and self._hosts_by_value and travels_by_value(job.actor_class):
+            return is_scheduled
+        if is_scheduled and self._hosts_by_value and travels_by_value(job.actor_class):
             # The owner may not know a notebook's job. A message takes the class along.
             await classes.ref(job.actor_class, SCHEDULE).reschedule()
         return False

@@ -13,6 +13,7 @@ These are the requests:
     {"what": "cancel run" | "retry run", …}                   see `durable.workflows.operator_requests`
     {"what": "approve" | "deny", "name": approval, …}         the same
     {"what": "change runs" | "pause queue" | "resume queue"}  see `repair_requests`
+    {"what": "start job", "class": name}                      the same
     {"what": "outcome", "token": t}                           see `long_requests`
     {"what": "queues" | "failed items" | "retry items" | …}   see `shared.queues.operator`
     {"what": "restart", "actor": name, "force": bool}         restart an actor; "restart outcome" asks again

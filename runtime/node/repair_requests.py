@@ -1,16 +1,22 @@
-"""Carries out and audits an operator's requests that affect many runs: a change of a batch, and a queue's pause."""
+"""Carries out and audits an operator's requests to change a batch of runs, to pause a queue or to start a job."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
 from ...security.audit import audit, audited
+from ..jobs.schedules import enqueue_now
 
 if TYPE_CHECKING:
     from ...security.identity import Identity
     from ..reports.reports import Reports
 
-REPAIRS: Final = {"change runs": "runs changed", "pause queue": "queue paused", "resume queue": "queue resumed"}
+REPAIRS: Final = {
+    "change runs": "runs changed",
+    "pause queue": "queue paused",
+    "resume queue": "queue resumed",
+    "start job": "job started",
+}
 """The requests, with the event that each leaves in the audit log if it succeeds."""
 
 _EVENTS_OF_RUN: Final = {"retry": "run retried", "cancel": "run cancelled", "drop": "run dropped"}
@@ -22,6 +28,12 @@ async def repair(reports: Reports, request: dict[str, Any], address: str, who: I
     origin = {"node": reports.node.id, "who": who, "address": address, "by": request.get("by")}
     if what == "change runs":
         return await _change_runs(reports, request, origin)
+    if what == "start job":
+        actor_class = reports.actor_class(request["class"])
+        with audited(what, REPAIRS[what], **origin, actor_class=actor_class.name) as results:
+            id = await enqueue_now(reports.host, actor_class)
+            results.update(ids=id)
+        return {"id": id}
     class_name = str(request["class"])
     handler = str(request["handler"])
     with audited(what, REPAIRS[what], **origin, job_queue=f"{class_name}.{handler}"):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._timing.clock import monotonic
 
+from ...actors.job_target import is_job_class
 from ...actors.placement import Labels, LeastLoaded, Near
 from ...actors.ref import display, is_spawned
 from ...discovery.partitions.ring import key_hash, partition_of
@@ -87,6 +88,8 @@ async def describe(node: Reports, meter: Meter, name: str) -> ActorDetail:
         its = cell.runs if isinstance(cell, DurableCell) else None
         found["runs"] = [] if its is None else [runs.run_row(run) for run in its.describe(runs.LISTED)]
         found["run_count"] = len(its or ())
+        if is_job_class(actor_class.actor.cls):
+            found["is_job"] = True
     if (checkpoint := node.checkpoints.size_and_age(actor_class, key)) is not None:
         size, age = checkpoint
         found["checkpoint"] = {"bytes": size, "age_seconds": age}

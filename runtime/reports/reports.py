@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from ringcast.errors import NodeStopped, Unreachable
 
 from ...actors.actor import imported_types
+from ...actors.job_target import has_schedule, is_job_class
 from ...actors.placement import Labels
 from ..routing.node_calls import SYSTEM
 from ..transport import rpc
@@ -166,7 +167,8 @@ class Reports:
         if what == "runs" and "class" not in details:
             classes = [actor.name for actor in self.store.hosted if actor.run_operations]
             queues = self.durable.run_queue_owners() if details.get("queues") else []
-            return {"classes": classes, "queues": queues, "has_selector": True, "has_batches": True}
+            jobs = {actor.name: has_schedule(actor.cls) for actor in self.store.hosted if is_job_class(actor.cls)}
+            return {"classes": classes, "queues": queues, "jobs": jobs, "has_selector": True, "has_batches": True}
         if what in ("runs", "run"):
             desk = self.run_desk(details["class"])
             return await (desk.listed(details) if what == "runs" else desk.shown(details))

@@ -13,16 +13,19 @@ from typing import Any
 
 from ringcast.errors import RingcastError
 
+from ..durable.workflows.history.attempts import JOB_STEP
 from ..durable.workflows.history.selector import RunSelector
 from .cluster import ReportSource
 from .errors import NoAnswerError, RefusedError
-from .names import full_name
+from .names import full_name, is_named
 from .shapes import MemberRow
 
 Row = dict[str, Any]
 
 CLASSES_PER_REQUEST = 50
 """This bounds the size of a request, and the time that its answer takes."""
+
+_JOB_SUFFIX = f".{JOB_STEP}"
 
 _ROUNDING = 0.001
 """Seconds by which the start of a run may differ from the time in its place."""
@@ -37,6 +40,10 @@ class RunSearch:
         """The members that have turned out to run release 0.6 or older, which has no selector and no pause."""
         self.unsearched: list[str] = []
         """The members that have not answered, and host a class that none of the others does."""
+        self.surveyed: set[str] = set()
+        """The members that have said what they host and can do."""
+        self.knowing_attempts: set[str] = set()
+        """The members of a release after 0.7, which can select jobs by the error of an attempt, and retry them."""
         self._taking_batches: set[str] = set()
         """The members that can answer for several classes at once."""
 
@@ -51,6 +58,8 @@ class RunSearch:
         covered = {name for member, _ in replies for name in member["hosts"]}
         self.unsearched = [member["id"] for member in members if not covered.issuperset(member["hosts"])]
         self.outdated = {member["id"] for member, answer in replies if not answer.get("has_selector")}
+        self.surveyed = {member["id"] for member, _ in replies}
+        self.knowing_attempts = {member["id"] for member, answer in replies if "jobs" in answer}
         self._taking_batches = {member["id"] for member, answer in replies if answer.get("has_batches")}
         return sorted(replies, key=lambda reply: (reply[0]["id"] in self.outdated, not reply[1].get("has_batches")))
 
@@ -58,7 +67,7 @@ class RunSearch:
         """Return the ``class`` and the ``handler`` of the job queue with a name, and the member that owns it."""
         replies = await self._survey(queues=True)
         queues = {f"{one['class']}.{one['handler']}": one for _, answer in replies for one in answer.get("queues", ())}
-        queue = queues.get(name)
+        queue = queues.get(name) or _queue_of_job(name, queues)
         if self.outdated and (queue is None or queue["node"] in self.outdated):
             nodes = ", ".join(sorted(self.outdated))
             raise RefusedError(f"ringcast 0.6 and older cannot keep a queue paused. Upgrade these nodes first: {nodes}")
@@ -72,15 +81,32 @@ class RunSearch:
     async def hosts(self, wanted: str | None = None) -> dict[str, MemberRow]:
         """Return a host of each class with a resumable handler, or of the one of a full or short name."""
         hosts: dict[str, MemberRow] = {}
+        jobs: set[str] = set()
         for member, answer in await self._survey():
+            jobs.update(answer.get("jobs", ()))
             for name in answer["classes"]:
                 hosts.setdefault(name, member)
         if wanted is None:
             return hosts
         try:
-            return {(name := full_name(wanted, set(hosts))): hosts[name]}
+            return {(name := _class_named(wanted, set(hosts), jobs)): hosts[name]}
         except RingcastError as error:
             raise RefusedError(f"among the classes with resumable handlers: {error}") from None
+
+    async def scheduled_job(self, wanted: str) -> tuple[str, MemberRow]:
+        """Return the full name of a job with a schedule, and a member whose code has that schedule."""
+        replies = await self._survey()
+        jobs = {name for _, answer in replies for name in answer.get("jobs", ())}
+        is_upgraded = len(self.knowing_attempts) == len(replies)
+        old_nodes = "" if is_upgraded else ". Nodes with ringcast 0.7 or older cannot start jobs, and are left out"
+        try:
+            name = _class_named(wanted, jobs, jobs)
+        except RingcastError as error:
+            raise RefusedError(f"among the jobs: {error}{old_nodes}") from None
+        for member, answer in replies:
+            if answer.get("jobs", {}).get(name):
+                return name, member
+        raise RefusedError(f"the job {name} has no schedule; enqueue it from your code instead{old_nodes}")
 
     async def page(
         self, hosts: Mapping[str, MemberRow], status: str | None, after: str | None, limit: int
@@ -103,7 +129,7 @@ class RunSearch:
     def selected(self, hosts: Mapping[str, MemberRow], selector: RunSelector) -> AsyncIterator[list[Row]]:
         """Yield the matches in each page of each class's index, newest first within a class. A page may have none."""
         self._require_selector(hosts)
-        return self._search(hosts, "", lambda: {"select": selector._asdict()})
+        return self._search(hosts, "", lambda member: {"select": self.selector_for(member, selector)})
 
     async def newest_selected(
         self, hosts: Mapping[str, MemberRow], selector: RunSelector, after: str, limit: int
@@ -112,16 +138,20 @@ class RunSearch:
         self._require_selector(hosts)
         found: list[Row] = []
 
-        def details() -> Row:
+        def details(member: MemberRow) -> Row:
             if len(found) < limit:
-                return {"select": selector._asdict()}
+                return {"select": self.selector_for(member, selector)}
             # An older run than the last one found would not be returned, so the nodes need not read it.
             since = max(found[-1]["began"] - _ROUNDING, selector.since or 0.0)
-            return {"select": selector._replace(since=since)._asdict()}
+            return {"select": self.selector_for(member, selector._replace(since=since))}
 
         async for page in self._search(hosts, after, details):
             found = _newest(found + page, limit)
         return found
+
+    def selector_for(self, member: MemberRow, selector: RunSelector) -> Row:
+        """Return a selector in the form that a member's release accepts."""
+        return selector.for_request(knows_attempts=member["id"] in self.knowing_attempts)
 
     def _require_selector(self, hosts: Mapping[str, MemberRow]) -> None:
         for name, host in hosts.items():
@@ -133,26 +163,27 @@ class RunSearch:
     async def all_with_id(self, hosts: Mapping[str, MemberRow], id: str) -> list[Row]:
         """Return the runs of some classes that have an id or a unique id. This may read the entries of all runs."""
         found: list[Row] = []
-        async for page in self._search(hosts, "", lambda: {"id": id}):
+        async for page in self._search(hosts, "", lambda member: {"id": id}):
             if unique := [row for row in page if row["unique_id"] == id]:
                 return unique[:1]
             found += page
         return found
 
     async def _search(
-        self, hosts: Mapping[str, MemberRow], after: str, details: Callable[[], Row]
+        self, hosts: Mapping[str, MemberRow], after: str, details: Callable[[MemberRow], Row]
     ) -> AsyncIterator[list[Row]]:
         """Yield the matches in each page of each class's index. `details` says what the next request looks for."""
         for member, names in _by_member(hosts):
             while names:
                 batch = self._next_batch(member, names)
-                answer = await self._cluster.request(member, "runs", _naming(batch) | details() | {"after": after})
+                request = _naming(batch) | details(member) | {"after": after}
+                answer = await self._cluster.request(member, "runs", request)
                 first_pages = answer["pages"] if len(batch) > 1 else [answer]
                 # The node may have answered for only the first classes. The others go into the next batch.
                 for name, page in zip(batch, first_pages, strict=False):
                     yield page["runs"]
                     while page["after"] is not None:
-                        request = {"class": name, "after": page["after"]} | details()
+                        request = {"class": name, "after": page["after"]} | details(member)
                         page = await self._cluster.request(member, "runs", request)
                         yield page["runs"]
                 names = names[len(first_pages) :]
@@ -186,6 +217,27 @@ class RunSearch:
         """Describe a run with its steps, as its actor's node sees it."""
         found = await self.ask_owner(run, "run", **details)
         return found if found["node"] in (None, run["node"]) else await self.ask_owner(found, "run", **details)
+
+
+def _class_named(wanted: str, classes: set[str], jobs: set[str]) -> str:
+    """Return the class with a full or short name. Failing that, ``shop.mail.run`` means the job ``shop.mail``."""
+    if wanted.endswith(_JOB_SUFFIX) and not any(is_named(name, wanted) for name in classes):
+        # Not so a workflow, because a command would then also change the runs of the class's other handlers.
+        of_job = wanted.removesuffix(_JOB_SUFFIX)
+        if any(is_named(name, of_job) for name in jobs):
+            return full_name(of_job, jobs)
+    return full_name(wanted, classes)
+
+
+def _queue_of_job(wanted: str, queues: Mapping[str, Row]) -> Row | None:
+    """Return the queue of the job with a full or short name, if there is one."""
+    by_job = {queue["class"]: queue for queue in queues.values() if queue["handler"] == JOB_STEP}
+    if not any(is_named(name, wanted) for name in by_job):
+        return None
+    try:
+        return by_job[full_name(wanted, by_job)]
+    except RingcastError as error:
+        raise RefusedError(str(error)) from None
 
 
 def _by_member(hosts: Mapping[str, MemberRow]) -> list[tuple[MemberRow, list[str]]]:

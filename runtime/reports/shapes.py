@@ -463,4 +463,5 @@ class ActorDetail(TypedDict):
     runs: NotRequired[list[RunRow]]
     """The oldest runs of an active actor. Only a class with resumable handlers has this."""
     run_count: NotRequired[int]
+    is_job: NotRequired[bool]
     failure: str | None

@@ -134,7 +134,8 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
     if (saved := found.get("checkpoint")) is not None:
         yield ["checkpoint", f"{counted(saved['bytes'], 'byte')}, saved {duration(saved['age_seconds'])} ago"]
     if found["state"] == "inactive" and "runs" in found:
-        yield ["runs", "any open runs are waiting; `ringcast state show` lists them"]
+        command = "ringcast runs list" if found.get("is_job") else "ringcast state show"
+        yield ["runs", f"any open runs are waiting; `{command}` lists them"]
     if found["state"] in (*_ABSENT, "nowhere"):
         return
     yield ["doing", _doing(found)]

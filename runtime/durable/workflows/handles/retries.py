@@ -1,4 +1,4 @@
-"""Carries out an operator's ``ringcast runs retry``, for a failed run that is still live or for an archived one.
+"""Carries out an operator's ``ringcast runs retry``, for a failed run, an archived one, or a job that is retrying.
 
 Each function adds to the open transaction, and raises `ValueError` with the reason if the run cannot be retried.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..history.archive import ArchivedRun, items_under, stored_records
+from ..history.attempts import JOB_STEP
 from ..history.format import EXTRAS_RECORD, extras_in
 from ..history.keys import CALL, OUTCOME, STEPS, archive_item
 from ..history.records import CANCEL, PARENT, RunHeader, RunMetadata, StepRecord
@@ -36,7 +37,8 @@ def stage_retry_of_failed(runner: WorkflowRunner, run: WorkflowRun, from_step: s
     # Only a failed run has an `error`. A blocked one needs a deployment instead, and one that is ending is about to
     # give its failure to a caller.
     if run.header.error is None or run.blocked_reason is not None or runner.finisher.is_ending(run):
-        raise ValueError(f"the run is {run.status}; only one that has failed or ended can be retried")
+        advice = "" if run.failed_attempt is None else ". To make its next attempt now, add --status waiting"
+        raise ValueError(f"the run is {run.status}; only one that has failed or ended can be retried{advice}")
     changes = _rewind_to(from_step, list(run.records.values()), run.metadata)
     for name, record in changes.items():
         if record is not None:
@@ -45,6 +47,15 @@ def stage_retry_of_failed(runner: WorkflowRunner, run: WorkflowRun, from_step: s
             runner.table.stage_removal(run, name)
     # This clears the failure. The run gets a new execution when the write has succeeded, or when its queue lets it.
     runner.stage_retry(run)
+
+
+def stage_next_attempt(runner: WorkflowRunner, run: WorkflowRun) -> bool:
+    """End the backoff of a job, so that it joins its queue. Return False unless it waits after a failed attempt."""
+    if run.failed_attempt is None or run.extras.ticket:
+        return False
+    runner.table.stage_record(run, run.records[JOB_STEP]._replace(due=None))
+    runner.slots.stage_queuing_again(run)
+    return True
 
 
 async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun, from_step: str | None) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 AT_START = "^"
 """Before the text of `RunSelector.error`, this means that the error must begin with that text."""
@@ -20,6 +20,7 @@ class RunSelector(NamedTuple):
         since: It began at this Unix time or later.
         until: It began before this Unix time.
         is_dead_lettered: If true, it has failed and waits for an operator, because no caller has got its failure.
+        includes_attempts: If true, `error` also matches the last attempt of a job that waits for another.
     """
 
     statuses: Sequence[str] = ()
@@ -29,6 +30,14 @@ class RunSelector(NamedTuple):
     since: float | None = None
     until: float | None = None
     is_dead_lettered: bool = False
+    includes_attempts: bool = False
+
+    def for_request(self, *, knows_attempts: bool) -> dict[str, Any]:
+        """Return the map to send to a node. Release 0.7 refuses one with `includes_attempts`, even if that is false."""
+        fields = self._asdict()
+        if not knows_attempts:
+            del fields["includes_attempts"]
+        return fields
 
     def matches_start(self, handler: str, began: float) -> bool:
         """Check what never changes about a run, except for its group, which takes a further read."""
@@ -36,8 +45,12 @@ class RunSelector(NamedTuple):
         is_too_late = self.until is not None and began >= self.until
         return self.handler in (None, handler) and not is_too_early and not is_too_late
 
-    def matches_state(self, status: str, error: str | None, *, has_ended: bool) -> bool:
+    def matches_state(
+        self, status: str, error: str | None, *, has_ended: bool, attempt_error: str | None = None
+    ) -> bool:
         """Check what may change between the selection of a run and the operator's confirmation."""
+        if self.includes_attempts and status == "waiting":
+            error = attempt_error
         if self.statuses and status not in self.statuses:
             return False
         if self.is_dead_lettered and (status != "failed" or has_ended):

@@ -20,8 +20,8 @@ from ....stores import with_removal
 from ...access import scan
 from ...indexes.entries import index_id
 from ...rows.row_names import actor_of_row
-from ..history.attempts import JOB_STEP, FailedAttempt, failed_attempt_in
-from ..history.format import decode_header, decode_record, record_suffix
+from ..history.attempts import JOB_STEP, FailedAttempt, failed_attempt_in, step_key
+from ..history.format import decode_header, decode_record
 from ..history.keys import RETRYING, IndexEntry
 from ..history.status import RunStatus, status_of
 from .failed_runs import RunFailure, cause_of
@@ -179,17 +179,17 @@ class RetryingJobs:
         """Remember a job if it is really retrying. Release 0.7 changes and ends jobs without their second entries."""
         run_id = candidate.listed.unique_id
         header_key = candidate.listed.extent + run_id
-        step_key = f"{header_key}:{record_suffix(run_id, 0, JOB_STEP)}"
-        found = await self._store.find_items(candidate.row, [header_key, step_key])
+        record_key = step_key(header_key)
+        found = await self._store.find_items(candidate.row, [header_key, record_key])
         if candidate.actor not in self._reading:
             return
-        if header_key not in found or step_key not in found:  # It has ended, or has failed for good.
+        if header_key not in found or record_key not in found:  # It has ended, or has failed for good.
             removal = (index_id(candidate.actor.class_name), candidate.entry, candidate.row.encode())
             await with_removal(self._store.item_store()).remove_items([removal])
             return
         try:
             is_waiting = status_of(decode_header(found[header_key])) is RunStatus.WAITING
-            attempt = failed_attempt_in(decode_record(found[step_key]))
+            attempt = failed_attempt_in(decode_record(found[record_key]))
         except ValueError:
             return  # It is damaged, and so will be counted as blocked.
         if is_waiting and attempt is not None:

@@ -1,0 +1,206 @@
+"""`ringcast runs` with jobs that are retrying, blocked or scheduled, and with the short names of their queues."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping
+from typing import Any
+
+import pytest
+
+from ringcast import Backoff, Cron, DurableActor, Node, NodeConfig, handler, job, start
+from ringcast.runtime.durable.workflows.history.selector import RunSelector
+from ringcast.runtime.reports import shared_result
+from ringcast.runtime.reports.reports import Reports
+from tests.simulation.jobs.operating import deploy_parameters
+from tests.unit.runtime.cli.beside_nodes import Result, invoke
+from tests.unit.runtime.places import new_cluster
+
+HOUR = 3600
+TIMEOUT = 60
+
+errors: dict[str, Exception] = {}
+attempts: list[str] = []
+
+
+@job(name="commands.mail", tries=5, backoff=Backoff(HOUR, limit=HOUR, jitter=0))
+async def mail(user: str, site: str = "") -> None:
+    attempts.append(user)
+    if user in errors:
+        raise errors[user]
+
+
+@job(name="commands:report", schedule=Cron("0 3 29 2 *"))
+async def report() -> str:
+    return "sent"
+
+
+@job(name="commands.twin")
+async def twin() -> None: ...
+
+
+class Twins(DurableActor[None], name="commands"):
+    """Its queue has the name of the job `twin`."""
+
+    @handler(resumable=True, concurrency=1)
+    async def twin(self) -> None: ...
+
+    @handler(resumable=True)
+    async def run(self) -> None:
+        await self.context.sleep(HOUR, name="wait")
+
+
+@pytest.fixture
+async def node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
+    monkeypatch.setattr(shared_result, "KEPT", 0.0)
+    errors.clear()
+    attempts.clear()
+    config = NodeConfig(task_slots=0)
+    async with Node(cluster=new_cluster(), discovery=[], hosts=[__name__], store="memory:", config=config) as node:
+        yield node
+    deploy_parameters(mail)
+
+
+async def command(node: Node, line: str) -> Result:
+    return await invoke(*shlex.split(line), f"--node={node.address}", f"--cluster={node.cluster}", "--timeout=30")
+
+
+async def answer(node: Node, line: str) -> Any:
+    result = await command(node, f"{line} --json")
+    assert result.exit_code == 0, result
+    return json.loads(result.stdout)
+
+
+async def reach(node: Node, attempt_count: int, **statuses: int) -> None:
+    """Wait until `mail` has made so many attempts, and its jobs have these statuses."""
+    async with asyncio.timeout(TIMEOUT):
+        while len(attempts) < attempt_count or Counter([run.status async for run in node.runs(mail)]) != statuses:  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+async def outage(node: Node) -> dict[str, str]:
+    """Let two jobs wait for their second attempt, and one for its delay. Return their ids."""
+    errors.update(ann=ConnectionError("down"), bob=KeyError("to"))
+    ids = {user: (await node.enqueue(mail, user)).id for user in errors}
+    ids["delayed"] = (await node.enqueue(mail.using(delay=HOUR), "delayed")).id
+    await reach(node, 2, waiting=3)
+    return ids
+
+
+async def test_a_listing_has_the_latest_error_the_attempt_and_the_next_time(node: Node) -> None:
+    before = time.time()
+    await outage(node)
+    delayed, _, ann = (await answer(node, "runs list commands.mail"))["runs"]
+    assert (ann["error"], ann["attempt_error"], ann["attempt"]) == (None, "builtins:ConnectionError: down", 1)
+    assert (delayed["attempt_error"], delayed["attempt"]) == (None, 0)
+    assert all(before <= run["next_attempt_at"] - HOUR <= time.time() for run in (ann, delayed))
+    heading, *_, last = (await command(node, "runs list")).stdout.splitlines()
+    assert heading.split()[-4:] == ["attempt", "next", "attempt", "error"]
+    assert last.split()[-6] == "1"
+    assert last.rstrip().endswith("builtins:ConnectionError: down")
+    assert [run.error async for run in node.runs(mail)] == [None] * 3
+
+
+async def test_error_matches_an_attempt_only_with_an_explicit_status(node: Node) -> None:
+    ids = await outage(node)
+    assert (await answer(node, "runs list --error down"))["runs"] == []
+    for verb in ("cancel", "retry", "drop"):
+        assert (await answer(node, f"runs {verb} --error down --yes"))["matched"] == 0
+    [found] = (await answer(node, "runs list --error ^builtins:ConnectionError: --status waiting"))["runs"]
+    assert found["id"] == ids["ann"]
+    assert (await answer(node, "runs cancel --error down --status waiting --yes"))["changed"] == 1
+    await reach(node, 2, waiting=2, cancelled=1)
+    assert await node.job_handle(mail, ids["ann"]).status() == "cancelled"
+
+
+async def test_retry_makes_the_next_attempt_now_and_leaves_other_waits_alone(node: Node) -> None:
+    ids = await outage(node)
+    workflow = await start(node.ref(Twins, 1).run)
+    status = await answer(node, "status")  # Retrying jobs change no exit code.
+    assert [queue["retrying"] for queue in status["run_queues"] if queue["name"] == "commands.mail.run"] == [2]
+    [group] = [group for group in status["retrying"] if "down" in group["error"]]
+    assert (await answer(node, group["command"].removeprefix("ringcast ") + " --yes"))["changed"] == 1
+    await reach(node, 3, waiting=3)
+    assert [run["attempt"] for run in (await answer(node, "runs list commands.mail"))["runs"]] == [0, 1, 2]
+
+    refused = await command(node, f"runs retry {ids['bob']}")
+    assert (refused.exit_code, "add --status waiting" in refused.error) == (1, True)
+    assert (await command(node, f"runs retry {ids['delayed']} --status waiting")).exit_code == 1
+    assert (await command(node, "runs retry --status waiting --from run --yes")).exit_code == 2
+    assert (await answer(node, f"runs retry {ids['bob']} --status waiting"))["changed"] == 1
+    await reach(node, 4, waiting=3)
+
+    errors.clear()
+    result = await command(node, "runs retry --status waiting --yes")
+    assert (result.exit_code, "2 runs are resumed" in result.stdout, "left out" in result.stdout) == (0, True, True)
+    await reach(node, 6, waiting=1, done=2)
+    assert "delayed" not in attempts
+    assert await workflow.status() in ("running", "waiting")
+    assert (await answer(node, "status"))["retrying"] == []
+
+
+async def test_a_node_of_release_0_7_never_gets_the_new_field(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    await outage(node)
+    answer_as_now = Reports.answer
+    for_request = RunSelector.for_request
+    sent: list[dict[str, Any]] = []
+
+    async def answer_as_released(reports: Reports, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
+        return {name: value for name, value in (await answer_as_now(reports, what, details)).items() if name != "jobs"}
+
+    def record(selector: RunSelector, *, knows_attempts: bool) -> dict[str, Any]:
+        sent.append(for_request(selector, knows_attempts=knows_attempts))
+        return sent[-1]
+
+    monkeypatch.setattr(Reports, "answer", answer_as_released)
+    monkeypatch.setattr(RunSelector, "for_request", record)
+    assert (await answer(node, "runs list --status waiting --error down"))["runs"] == []
+    assert (await answer(node, "runs cancel --status waiting --error down --yes"))["matched"] == 0
+    retried = await command(node, "runs retry --status waiting --yes")
+    assert (retried.exit_code, "runs ringcast 0.7; upgrade that first" in retried.stdout) == (1, True)
+    assert "0.7" in (await command(node, "runs start report")).error
+    assert (await answer(node, "runs cancel --class commands.mail --yes"))["changed"] == 3
+    assert sent
+    assert not any("includes_attempts" in fields for fields in sent)
+
+
+async def test_a_listing_says_why_a_job_is_blocked_and_cancel_ends_it(node: Node) -> None:
+    await answer(node, "runs pause commands.mail")
+    ids = [(await node.enqueue(mail, user)).id for user in ("ann", "bob", "eve")]
+    deploy_parameters(mail, required=["site"])
+    await answer(node, "runs resume commands.mail")
+    await reach(node, 0, blocked=3)
+    reason = "its arguments do not fit its handler: missing a required argument: 'site'"
+    assert [run["blocked_reason"] for run in (await answer(node, "runs list"))["runs"]] == [reason] * 3
+    assert (await command(node, "runs list --status blocked")).stdout.count(reason) == 3
+    assert (await answer(node, f"runs show {ids[0]}"))["error"] == reason
+
+    await answer(node, f"runs cancel {ids[0]}")
+    await answer(node, f"runs drop {ids[1]} --status blocked")
+    await reach(node, 0, blocked=1, cancelled=1)
+    assert (await answer(node, "runs cancel --status blocked --yes"))["changed"] == 1
+    await reach(node, 0, cancelled=2)
+
+
+async def test_start_enqueues_a_scheduled_job(node: Node) -> None:
+    for name in ("commands:report", "commands.report", "report", "commands:report.run"):
+        started = await answer(node, f"runs start {name}")
+        assert started["class"] == "commands:report"
+        assert await node.job_handle(report, started["id"]).result(timeout=TIMEOUT) == "sent"
+    for name, error in {"commands.mail": "has no schedule", "nightly": "commands:report"}.items():
+        refused = await command(node, f"runs start {name}")
+        assert (refused.exit_code, error in refused.error) == (1, True), refused
+
+
+async def test_a_job_and_its_queue_stand_for_each_other_but_an_exact_name_wins(node: Node) -> None:
+    queues = {"mail": "commands.mail.run", "commands.twin": "commands.twin", "commands.twin.run": "commands.twin.run"}
+    for name, queue in queues.items():
+        assert (await answer(node, f"runs pause {name}"))["queue"] == queue
+    assert (await command(node, "runs pause commands")).exit_code == 1
+    await node.enqueue(mail, "ann")
+    assert len((await answer(node, "runs list commands.mail.run"))["runs"]) == 1
+    assert (await command(node, "runs cancel --class commands.run --yes")).exit_code == 1, "it is no job"
