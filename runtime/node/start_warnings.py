@@ -5,9 +5,11 @@ from __future__ import annotations
 import difflib
 import os
 import re
+import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from ...actors.naming import main_module_name
 from ...security.secret import REMOVED_BY_PARENT, was_removed_by_parent
 from ...security.variables import KNOWN, variable
 
@@ -29,6 +31,12 @@ def start_warnings(options: Options) -> Iterator[str]:
         )
     if not options.trust.is_named and was_removed_by_parent():
         yield f"this node uses the user's local secret instead of the cluster's: {REMOVED_BY_PARENT}"
+    for module in options.hosts or ():
+        if module not in sys.modules and module != main_module_name():
+            yield (
+                f"{module!r} is in hosts, but is not imported, so this node runs none of its actors or jobs: "
+                "hosts= and RINGCAST_HOSTS only select among imported modules. Import it before the node starts"
+            )
     for name in sorted(os.environ):
         if name.startswith(_PREFIX) and name not in KNOWN and variable(name) and not _is_service_link(name):
             yield f"{name} is not a ringcast variable, and is ignored: {_advice(name)}"

@@ -19,7 +19,7 @@ from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, use
 
 async def warnings_at_the_start(**options: Any) -> str:
     with capture_logs() as entries:
-        async with Node(discovery=[], hosts=[], listen="127.0.0.1:0", **options):
+        async with Node(discovery=[], listen="127.0.0.1:0", **{"hosts": []} | options):
             return "\n".join(entry["event"] for entry in entries if entry["log_level"] == "warning")
 
 
@@ -34,6 +34,12 @@ async def test_an_unknown_variable_is_named_without_its_value(monkeypatch: pytes
     assert unknown.startswith("RINGCAST_XYZZY")
     assert "did you mean" not in unknown
     assert "hush" not in warnings
+
+
+async def test_a_hosted_module_that_is_not_imported_is_named() -> None:
+    warnings = await warnings_at_the_start(hosts=["ringcast.errors", "__main__", "reports.tasks"])
+    [warning] = (line for line in warnings.splitlines() if "is not imported" in line)
+    assert warning.startswith("'reports.tasks' is in hosts")
 
 
 async def test_a_worker_without_a_secret_says_who_removed_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
