@@ -46,7 +46,8 @@ def pages(guides: dict[str, str]) -> dict[str, str]:
         "Types": "ringcast.types",
     }.items():
         found[title] = "".join(_entry(module, name, guides) for name in importlib.import_module(module).__all__)
-    for module in ("http", "tracing", "dask", "joblib", "pydantic_ai", "langgraph", "openai_agents", "ag_ui"):
+    adapters = ("django", "dask", "joblib", "pydantic_ai", "langgraph", "openai_agents", "ag_ui")
+    for module in ("http", "tracing", *adapters):
         found["Integrations"] += f"ringcast.{module}\n{'-' * 30}\n\n.. automodule:: ringcast.{module}\n   :members:\n\n"
     found["Commands"] = ".. click:: ringcast.runtime.cli.commands:cli\n   :prog: ringcast\n   :nested: full\n"
     found["Metrics"] = _table(("Metric", "Meaning"), ((f"``ringcast_{name}``", METRICS[name]) for name in METRICS))

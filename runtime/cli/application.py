@@ -38,7 +38,7 @@ def application_node(up: Up, load: Callable[[], object]) -> Node:
         ConfigError: If there is no such node, or its code contradicts an option.
     """
     discovery = _discovery(up)
-    with _set(_variables(up, discovery)):
+    with with_variables(_variables(up, discovery)):
         node = loaded_node(str(up.application), load())
     options = node._options
     log = get_logger("ringcast").bind(application=up.application)
@@ -85,7 +85,7 @@ def _variables(up: Up, discovery: str | None) -> dict[str, str | None]:
 
 
 @contextlib.contextmanager
-def _set(variables: Mapping[str, str | None]) -> Generator[None]:
+def with_variables(variables: Mapping[str, str | None]) -> Generator[None]:
     """Set environment variables for a while. If they stayed, the application's subprocesses would inherit them."""
     given = {name: value for name, value in variables.items() if value is not None}
     before = {name: os.environ[name] for name in given if name in os.environ}

@@ -62,6 +62,14 @@ NamedSupervisor = tuple[type[Supervisor], str | None]
 
 
 @dataclass(frozen=True, slots=True)
+class CommandProgram:
+    """Python's arguments that run this command in a worker. ``manage.py`` passes its own as click's object."""
+
+    # -P keeps the current directory off sys.path until ringcast itself is imported.
+    arguments: tuple[str, ...] = ("-P", "-m", "ringcast")
+
+
+@dataclass(frozen=True, slots=True)
 class Up:
     """The parsed arguments of `ringcast up`."""
 
@@ -312,8 +320,8 @@ def _supervise(settings: Up, count: int) -> int:
             )
     if settings.application is None:
         _node(settings)  # report invalid options once, rather than in each worker
-    # -P keeps the current directory off sys.path until ringcast itself is imported.
-    command = ["-P", "-m", "ringcast", "up", "--lifeline", *settings.arguments()]
+    program = click.get_current_context().find_object(CommandProgram) or CommandProgram()
+    command = [*program.arguments, "up", "--lifeline", *settings.arguments()]
     secret = take_secret()
     with contextlib.nullcontext() if secret is None or settings.secret is not None else secret_file(secret) as path:
         given = {} if path is None else {"RINGCAST_SECRET_FILE": str(path)}

@@ -5,6 +5,7 @@
 ``RINGCAST_SECRET``.
 
 Arguments take precedence, and an empty variable counts as unset. `Options.given` records where each value came from.
+A `framework` answers in place of ``RINGCAST_STORE``, and counts as the environment.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from ...security.material import Certificates
 from ...security.secret import Where, take_secret
 from ...security.trust import Trust
 from ...security.variables import variable
+from .. import framework
 from ..activation.middleware import Middleware, checked_middleware
 from ..activation.turns.carry import checked_variables
 from ..config import NodeConfig
@@ -137,6 +139,17 @@ class Options:
         sources = (*self.discovery, *more)
         return replace(self, discovery=sources, describe=describe_user(self.cluster, sources))
 
+    def with_current_store(self) -> Options:
+        """Return a copy with the store that the framework names now, or these options if that is unchanged."""
+        if framework.installed is None or self.given["store"].origin == "code":
+            return self
+        address = framework.installed.store_address()
+        if address == self.given["store"].value:
+            return self
+        given = Given(address, "default" if address is None else "environment")
+        store = store_option(address, self.cluster, self.is_local, environment={})
+        return replace(self, store=store, given={**self.given, "store": given})
+
 
 class _OptionReader:
     """Chooses between each argument and its environment variable, and records the choice in `given`."""
@@ -232,6 +245,10 @@ def options(
     modules = checked_modules(hosts, reader.text("hosts", hosts))
     labels = checked_labels(labels, reader.text("labels", labels))
     describe = describe_user(cluster, sources, environment)
+    if store is None and framework.installed is not None:
+        store = reader.record("store", None, framework.installed.store_address())
+    else:
+        store = reader.choose("store", store)
 
     is_local = is_loopback(ListenOn.parse(listen).host)
     if not is_local:
@@ -252,7 +269,7 @@ def options(
         describe=describe,
         data_dir=os.path.abspath(data_dir) if data_dir else None,
         http=checked_http(reader.choose("http", http), reader.choose("http_token", http_token)),
-        store=store_option(reader.choose("store", store), cluster, is_local, environment),
+        store=store_option(store, cluster, is_local, environment),
         config=config if config is not None else config_from_environment(),
         authorize=authorize,
         provide=providers,

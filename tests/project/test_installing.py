@@ -97,6 +97,8 @@ def environment(tmp_path: Path) -> Environment:
 
 def test_from_a_wheel(source: Path, environment: Environment, tmp_path: Path) -> None:
     environment.install(build("--wheel", source, tmp_path / "dist"))
+    (environment.folder / "settings.py").write_text("INSTALLED_APPS = ['ringcast.django']")
+    assert "ringcast" in environment.run("python", "-B", "-m", "django", "ringcast", "--version", "--settings=settings")
     environment.check_copy()
     environment.check(environment.packages / "ringcast")  # the other ways install the same bytes
 

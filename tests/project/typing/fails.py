@@ -27,6 +27,7 @@ from ringcast import (
     tell,
     using,
 )
+from ringcast.django import send as send_with_django
 from ringcast.runtime.routing.node_calls import NodeCalls
 from ringcast.runtime.transport import rpc
 
@@ -185,6 +186,7 @@ async def jobs(node: Node, blocking: BlockingClient) -> int:
     await node.enqueue(blob_of, "name")  # error: not a job
     await node.send(object(), export, 1)  # error: a sent job's argument
     blocking.enqueue(export, 1)  # error: the same from blocking code
+    send_with_django(export, 1)  # error: and from Django
     if (running := current_job()) is not None:
         running.enqueue(export, 1)  # error: and from a job
     return await node.job_handle(export, "id").result()  # error: a job's result

@@ -57,6 +57,7 @@ from ringcast import (
     using,
     watching,
 )
+from ringcast.django import send as send_with_django
 
 
 class Total(DurableActor[dict[str, int]], name="t.Total"):
@@ -302,6 +303,7 @@ async def jobs(node: Node, client: Client, blocking: BlockingClient, context: Co
     assert_type(await node.enqueue(export.using(delay=60), "acme", pages=2), RunHandle[str])
     assert_type(await client.enqueue(notify, 1), RunHandle[bool])
     assert_type(blocking.enqueue(export, "acme"), RunHandle[str])
+    assert_type(send_with_django(export.using(delay=60), "acme", pages=2), str)
     assert_type(node.job_handle(notify, await node.send(FakeSession(), notify, 1)), RunHandle[bool])
     assert_type(await context.step("export", export, "acme"), str)
     assert_type(await context.step("notify", notify, 1), bool)

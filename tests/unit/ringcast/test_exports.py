@@ -16,7 +16,9 @@ from typing import get_args
 
 import pytest
 
-ADAPTERS = tuple(f"ringcast.{name}" for name in ("dask", "joblib", "langgraph", "openai_agents", "pydantic_ai"))
+ADAPTERS = tuple(
+    f"ringcast.{name}" for name in ("dask", "django", "joblib", "langgraph", "openai_agents", "pydantic_ai")
+)
 """Modules that import another library, which may be missing."""
 
 PUBLIC = ("ringcast", *ADAPTERS, *(f"ringcast.{name}" for name in "errors http stores testing tracing types".split()))  # noqa: SIM905

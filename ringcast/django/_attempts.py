@@ -1,0 +1,76 @@
+"""Prepares Django for jobs: once in each worker process, and around each attempt as it does around a request."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Generator
+from typing import Any
+
+import django
+from asgiref.sync import SyncToAsync, ThreadSensitiveContext
+from django.apps import apps
+from django.conf import settings
+from django.db import close_old_connections, connections, reset_queries
+
+from ringcast.interpreter.event_loop import running_loop
+
+
+def set_up_worker(test_databases: dict[str, Any] | None = None, debug: bool = False) -> None:
+    """Set Django up in a new process. Under tests, it takes the node's ``DATABASES`` and ``DEBUG``."""
+    if apps.ready:  # A simulated cluster has no other processes.
+        return
+    if test_databases is not None:
+        from django.test.utils import setup_test_environment
+
+        settings.DATABASES = test_databases
+        connections.settings = test_databases  # in case the settings module has already looked at them
+        setup_test_environment(debug=debug)  # This also keeps the jobs from sending real mail.
+    django.setup()
+
+
+@contextlib.contextmanager
+def fresh_connections() -> Generator[None]:
+    """Give an attempt database connections that work, and leave none broken or forgotten."""
+    # On an event loop, the ORM runs only through `sync_to_async`.
+    in_this_thread = _checked_connections() if running_loop() is None else contextlib.nullcontext()
+    with in_this_thread, _own_orm_thread():
+        yield
+
+
+@contextlib.contextmanager
+def _checked_connections() -> Generator[None]:
+    """Replace this thread's connections if they are broken, or older than ``CONN_MAX_AGE``."""
+    reset_queries()
+    close_old_connections()
+    # Django notices only through a failed query that the server has ended a connection, which would cost an attempt.
+    for connection in connections.all(initialized_only=True):
+        if connection.connection is not None and not connection.is_usable():
+            connection.close()
+    try:
+        yield
+    finally:
+        if threading.current_thread() is threading.main_thread():
+            close_old_connections()
+        else:  # With `inline_jobs`, the thread ends with the attempt.
+            connections.close_all()
+
+
+@contextlib.contextmanager
+def _own_orm_thread() -> Generator[None]:
+    """Give the block's `sync_to_async` calls their own thread, and close its connections afterwards.
+
+    ``async with ThreadSensitiveContext()`` does the first part for a request. But it ends by waiting for the thread, so
+    a query that hangs would outlast the job's timeout.
+    """
+    owner = ThreadSensitiveContext()
+    token = SyncToAsync.thread_sensitive_context.set(owner)
+    try:
+        yield
+    finally:
+        thread = SyncToAsync.context_to_thread_executor.pop(owner, None)
+        if thread is not None:  # It starts only with the first call.
+            thread.submit(connections.close_all)
+            thread.shutdown(wait=False)
+        with contextlib.suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.
+            SyncToAsync.thread_sensitive_context.reset(token)

@@ -1,0 +1,39 @@
+"""Turns Django's default database into the address of a store."""
+
+from __future__ import annotations
+
+import os
+import sys
+from urllib.parse import quote, urlencode
+
+from django.db import connection
+
+from ..security.variables import variable
+
+SCHEMA = "ringcast"
+
+_FOR_PSYCOPG = frozenset({"autocommit", "client_encoding", "prepare_threshold"})
+"""Plain values among Django's connection parameters that concern only its own driver."""
+
+
+def is_testing() -> bool:
+    """Return whether Django's test runner or pytest-django has set up the test environment."""
+    # Django has no public sign of that. `mail.outbox` also exists outside tests, with the backend that fills it.
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(state, "saved_data")
+
+
+def named_store() -> str | None:
+    """Return the value of ``RINGCAST_STORE``. Tests ignore it, because it names a real store."""
+    return None if is_testing() else variable("RINGCAST_STORE")
+
+
+def database_address() -> str:
+    """Return the address of the store in Django's default database, which must be PostgreSQL."""
+    parameters = {"schema": SCHEMA}
+    for name, value in connection.get_connection_params().items():
+        if isinstance(value, str | int | os.PathLike) and name not in _FOR_PSYCOPG:
+            parameters[name] = str(value)
+    if role := connection.settings_dict["OPTIONS"].get("assume_role"):
+        parameters["role"] = role
+    return "postgresql://?" + urlencode(parameters, quote_via=quote)

@@ -1,0 +1,111 @@
+"""`send`: inserts a job on Django's connection. Unlike a client, it needs no secret and no address of a node."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from concurrent.futures import ThreadPoolExecutor
+from typing import ParamSpec
+
+from django.db import connection
+
+from ringcast.errors import NOT_SENT, ConfigError, StoreError
+
+from ..actors.actor import Actor, actor_type
+from ..actors.ref import ActorRef, ref_class
+from ..actors.unpickled import LateCaller
+from ..runtime.clients.enqueue import ClientSender
+from ..runtime.codec.codec import Codec
+from ..runtime.durable.enqueue.connections import ApplicationConnection
+from ..runtime.durable.enqueue.sender import Inserter, find_in_catalog
+from ..runtime.jobs.definition import JobFunction, require_job
+from ..runtime.stores.enqueue_statements import DATABASE, Location
+from ._database import SCHEMA, named_store
+
+P = ParamSpec("P")
+
+_WITHOUT_TRANSACTION = (
+    "To enqueue after the commit instead, give the job expose=True, and call ringcast.connect().enqueue(job, …) from "
+    "transaction.on_commit"
+)
+
+
+def send(job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+    """Enqueue a job in the current transaction of Django's default database, and return the job's id.
+
+    The job runs if and only if the transaction commits. Outside ``atomic``, it is committed at once. No node is
+    contacted, so none has to be running. In async code, call this through ``sync_to_async``.
+
+    Raises:
+        TypeError: If `job` is not a job, or the arguments do not match its parameters.
+        CodecError: If an argument cannot be stored.
+        ConfigError: If Django's database is not PostgreSQL, lacks the tables, or is not the store.
+        StoreError: If the arguments are too large, or the store of ``RINGCAST_STORE`` cannot be reached.
+    """
+    require_job(job, "send")
+    job._check_arguments(args, kwargs)
+    if connection.vendor != "postgresql":
+        raise ConfigError(
+            f"send cannot enqueue {job.name} in a transaction of {connection.display_name}: use PostgreSQL as "
+            f"DATABASES['default']. {_WITHOUT_TRANSACTION}"
+        )
+    message = job._to_send(_ref, kwargs)
+    _sender_for(named_store()).send_blocking(connection, message.method, args, message.kwargs)
+    return message.id
+
+
+def _ref(cls: type[Actor], key: str) -> ActorRef:
+    actor = actor_type(cls)
+    return ref_class(actor)(LateCaller(None, actor), actor.name, key, None)
+
+
+@functools.cache
+def _sender_for(address: str | None) -> ClientSender:
+    """Return the sender for a value of ``RINGCAST_STORE``. It remembers where the store's table is."""
+    make_codec = functools.partial(
+        Codec,
+        allow_pickle=False,
+        ref_type=ActorRef,
+        ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
+        ref_from_wire=lambda parts: None,  # nothing is decoded
+        actor_type=Actor,
+        is_for_store=True,
+    )
+    return ClientSender(make_codec, Inserter(_locate if address is None else functools.partial(_locate_named, address)))
+
+
+async def _locate(database: ApplicationConnection) -> Location:
+    try:
+        return await find_in_catalog(database, SCHEMA)
+    except ConfigError:
+        raise ConfigError(
+            "send has found no ringcast tables in Django's database: add 'ringcast.django' to INSTALLED_APPS, and "
+            "run `manage.py migrate`"
+        ) from None
+
+
+async def _locate_named(address: str, database: ApplicationConnection) -> Location:
+    """Return where the store at an address is, provided that this is Django's database.
+
+    The address may lead there by another name or role, so the store is asked. Django's catalog alone would not do: it
+    may show the tables of an earlier ``migrate``, from which no node reads.
+    """
+    from ..runtime.durable.enqueue.feature import enqueued_in
+    from ..runtime.node.store_option import store_option
+
+    store = store_option(address, cluster="", is_local=True)
+    assert not callable(store), "an address gives a store"
+    locate = getattr(enqueued_in(store), "locate_unopened", None)  # only PostgreSQL has it
+    ((own_database,),) = await database.fetch(f"SELECT {DATABASE}")
+    try:
+        with ThreadPoolExecutor(1) as thread:  # `asyncio.run` would unset this thread's event loop
+            location: Location | None = None if locate is None else thread.submit(asyncio.run, locate()).result()
+    except StoreError as error:
+        what = f"send cannot tell whether RINGCAST_STORE names Django's database: {error.args[0]}"
+        raise StoreError(f"{what}. Unset that variable to use Django's database", certainty=NOT_SENT) from error
+    if location is None or location.database != own_database:
+        raise ConfigError(
+            f"send needs the store in Django's database, but RINGCAST_STORE names {store.name}, which is another "
+            f"or has no tables yet: unset that variable, and run `manage.py migrate`. {_WITHOUT_TRANSACTION}"
+        )
+    return location

@@ -1,0 +1,1 @@
+"""The commands, which Django finds by the names of their modules."""
