@@ -56,3 +56,12 @@ def has_schedule(cls: type) -> bool:
     """Return whether an actor class is that of a job with a ``schedule``."""
     job = getattr(cls, "__ringcast_job__", None)
     return job is not None and job._schedule is not None
+
+
+def on_failure_class(cls: type) -> type | None:
+    """Return the class of the ``on_failure`` job, if an actor class is that of a job which has one."""
+    job = getattr(cls, "__ringcast_job__", None)
+    if job is None or job._on_failure is None:
+        return None
+    other: type = job._on_failure.actor_class
+    return other

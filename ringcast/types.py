@@ -31,7 +31,7 @@ from .runtime.durable.enqueue.uncommitted import AsyncClosable
 from .runtime.durable.workflows.handles.listing import FoundRun
 from .runtime.flow.dead_letters import DeadLetters
 from .runtime.jobs.current import CurrentJob
-from .runtime.jobs.definition import JobDecorator, JobFunction
+from .runtime.jobs.definition import CatchAllJob, JobDecorator, JobDecoratorFor, JobFunction
 from .runtime.tasks.api import Items, MapKeywords
 from .runtime.tasks.executor import TaskExecutor, TaskFuture
 from .security.identity import Role
@@ -50,6 +50,7 @@ __all__ = [
     "AsyncClosable",
     "AsyncpgPool",
     "CacheOptions",
+    "CatchAllJob",
     "ClassKeywords",
     "CurrentJob",
     "CurrentRun",
@@ -59,6 +60,7 @@ __all__ = [
     "Index",
     "Items",
     "JobDecorator",
+    "JobDecoratorFor",
     "JobFunction",
     "KeepingTasks",
     "MapKeywords",

@@ -110,7 +110,7 @@ def lines_passed_by(error: BaseException, *, skip: str | tuple[str, ...]) -> lis
     return [(frame.f_code, line) for frame, line in passed if not frame.f_globals.get("__name__", "").startswith(skip)]
 
 
-def skip_modules(raised: TracebackType | None, prefix: str) -> TracebackType | None:
+def skip_modules(raised: TracebackType | None, prefix: str | tuple[str, ...]) -> TracebackType | None:
     """Return a traceback from its first frame on whose module's name does not begin with `prefix`."""
     while raised is not None and raised.tb_frame.f_globals.get("__name__", "").startswith(prefix):
         raised = raised.tb_next

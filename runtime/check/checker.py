@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError, ConfigError, StoreError
 
-from ...actors.actor import Actor, imported_type, imported_types
+from ...actors.actor import Actor, actor_type, imported_type, imported_types
+from ...actors.job_target import on_failure_class
 from ...actors.provided import lack, needs_of
 from ...actors.ref import is_spawned
 from ...actors.stored import Stored, declared_in
@@ -37,7 +38,7 @@ from .declared_types import argument_problems, value_problems
 from .dry_replay import DryReplay, blocked
 from .exceptions import problem_of
 from .inert_actor import InertCell, InertNode, NeedsRunningNode, SilentLog
-from .pending_calls import check_message, check_reminder
+from .pending_calls import check_message, check_on_failure, check_reminder
 from .report import CheckProblem, CheckReport, ProblemKind
 
 if TYPE_CHECKING:
@@ -378,6 +379,8 @@ class DeploymentChecker:
             return
         assert call.message.function is not None, "its class is imported"
         row.add_all(argument_problems(call.message.function, call.args, call.kwargs or {}, f"a run of {method}"))
+        row.add_all(check_on_failure(row.actor_class, call.args, call.kwargs or {}))
+        row.add_all(self._why_on_failure_is_unhosted(row.actor_class))
         # A queued run has a history only if an operator has retried it.
         if run.metadata.is_queued and all(record.is_internal for record in run.records.values()):
             return
@@ -391,6 +394,17 @@ class DeploymentChecker:
         else:
             self._stalled.add(asyncio.create_task(self._finish(replay, row.add)))
             await self._wait_for_stalled(at_most=STALLED_MAX)
+
+    def _why_on_failure_is_unhosted(self, actor_class: HostedClass) -> list[CheckProblem]:
+        """Return a problem if a job's class has an ``on_failure`` job that this node would not run."""
+        cls = on_failure_class(actor_class.actor.cls)
+        if cls is None or actor_type(cls).by_value:
+            return []
+        name = actor_type(cls).name
+        found = self._class_named(name)
+        if not isinstance(found, CheckProblem):
+            return []
+        return [found._replace(cause=f"a job has on_failure={name}, but {found.cause}")]
 
     async def _finish(self, replay: DryReplay, add: Callable[[CheckProblem], None]) -> None:
         try:

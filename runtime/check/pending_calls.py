@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ...actors.actor import actor_type
 from ...actors.concurrency import group_and_priority
-from ...actors.job_target import without_job_options
+from ...actors.job_target import on_failure_class, without_job_options
 from ...actors.messages import concurrency_of
 from ...actors.signatures import why_not_bound
 from ..durable.outbox.batches import FROM_SQL
@@ -65,10 +66,26 @@ def check_message(
     try:
         args, kwargs, _ = codec.unpack_stored(message.packed, spare=lambda parts: parts)
         args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
-        return _check_arguments("an undelivered message to", handler, args, kwargs)
+        problems = _check_arguments("an undelivered message to", handler, args, kwargs)
+        return problems + (check_on_failure(actor_class, args, kwargs) if handler.options.resumable else [])
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of an undelivered message do not fit its handler {handler.name}: {error}"
         return [CheckProblem(ProblemKind.MESSAGE, cause, _KEEP_PARAMETERS)]
+
+
+def check_on_failure(actor_class: HostedClass, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[CheckProblem]:
+    """Return the problems that the ``on_failure`` job of this class would have with the arguments of a stored job."""
+    cls = on_failure_class(actor_class.actor.cls)
+    if cls is None:
+        return []
+    other = actor_type(cls)
+    try:
+        return _check_arguments(f"on_failure={other.name}, in its", other.messages["run"], ("", *args), kwargs)
+    except Exception as error:  # whatever a `group_by` makes of them
+        cause = f"if a job fails, its arguments do not fit on_failure={other.name}: {error}"
+        return [
+            CheckProblem(ProblemKind.MESSAGE, cause, "Give it the text of the error, and then the job's parameters.")
+        ]
 
 
 def _check_arguments(what: str, handler: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[CheckProblem]:

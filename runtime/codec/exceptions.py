@@ -41,7 +41,7 @@ _SUBSTITUTES_MAX = 1000
 """Maximum number of undecodable parts in one failure. Each takes far more memory than its packed form."""
 
 _ARGUMENTS_SHOWN = 8
-_LEFT_OUT = "Left out of this exception: "
+LEFT_OUT = "Left out of this exception: "
 
 _RUNTIME_PREFIX = "ringcast.runtime."
 """The prefix of the runtime's module names."""
@@ -81,7 +81,7 @@ class _FailurePacker:
 
     def wire(self, error: BaseException, remote: str) -> list[object]:
         body = None if is_control_flow(error) else self._packed(error)[1]
-        return [_type_name(error), _text(error), remote, body]
+        return [type_name_of(error), text_of(error), remote, body]
 
     def _packed(self, error: BaseException) -> tuple[object, bytes | None]:
         """Return the most complete form of `error` that can be sent, and its bytes."""
@@ -92,7 +92,7 @@ class _FailurePacker:
                     if not isinstance(error, RingcastError) and has_custom_reduce(type(error)):
                         self._codec.unpack(body)  # its `__reduce__` may not match its constructor
                     return form, body
-        return RemoteError(_type_name(error), _text(error), ""), None
+        return RemoteError(type_name_of(error), text_of(error), ""), None
 
     def _forms(self, error: BaseException) -> Iterator[object]:
         """Yield the exception as a whole, and then without the parts that cannot be packed."""
@@ -108,7 +108,7 @@ class _FailurePacker:
         if members:
             args = [cast("Any", error).message, [self._packed(member)[0] for member in members]]
         else:
-            args = [arg if self._fits(arg, f"args[{n}]", notes) else _text(arg, repr) for n, arg in enumerate(args)]
+            args = [arg if self._fits(arg, f"args[{n}]", notes) else text_of(arg, repr) for n, arg in enumerate(args)]
         attributes = {name: part for name, part in attributes.items() if self._fits(part, name, notes)}
         if notes:
             added["__notes__"] = [*own_notes(attributes), *notes]
@@ -118,7 +118,7 @@ class _FailurePacker:
         try:
             self._codec.pack(part)
         except CodecError as refused:
-            notes.append(f"{_LEFT_OUT}{name}{str(refused).removeprefix('frame')}")
+            notes.append(f"{LEFT_OUT}{name}{str(refused).removeprefix('frame')}")
             return False
         return True
 
@@ -180,7 +180,7 @@ def _unpacked(wire: Sequence[Any], codec: Serializer) -> BaseException:
         return RemoteError(str(type_name), str(message), str(remote))
     attributes = vars(error)
     for name in [name for name, part in attributes.items() if type(part) is _LeftOut]:
-        attributes["__notes__"] = [*own_notes(attributes), f"{_LEFT_OUT}{name} {attributes.pop(name)}"]
+        attributes["__notes__"] = [*own_notes(attributes), f"{LEFT_OUT}{name} {attributes.pop(name)}"]
     return error
 
 
@@ -188,7 +188,8 @@ def _members(error: BaseException) -> tuple[BaseException, ...]:
     return cast("BaseExceptionGroup[BaseException]", error).exceptions if isinstance(error, BaseExceptionGroup) else ()
 
 
-def _type_name(error: BaseException) -> str:
+def type_name_of(error: BaseException) -> str:
+    """Return the name of an exception's class, as its wire form has it."""
     return f"{type(error).__module__}:{type(error).__qualname__}"
 
 
@@ -199,7 +200,8 @@ def is_control_flow(error: BaseException) -> bool:
     )
 
 
-def _text(value: object, show: Callable[[object], str] = str) -> str:
+def text_of(value: object, show: Callable[[object], str] = str) -> str:
+    """Return ``show(value)``, or a text which says that this has raised."""
     try:
         return show(value)
     except Exception as failed:
@@ -209,7 +211,7 @@ def _text(value: object, show: Callable[[object], str] = str) -> str:
 def _traceback(error: BaseException, node: str) -> str:
     if isinstance(error, CallError) and not (error.__traceback__ or error.__cause__ or error.__context__):
         # The error was never raised. An overloaded node creates many of these, so skip the costly formatting.
-        return f"{REMOTE_HEADING}{node}:\n{type(error).__module__}.{type(error).__qualname__}: {_text(error)}\n"
+        return f"{REMOTE_HEADING}{node}:\n{type(error).__module__}.{type(error).__qualname__}: {text_of(error)}\n"
     try:
         text = "".join(traceback.format_exception(type(error), error, _skip_runtime_frames(error.__traceback__)))
     except Exception as failed:

@@ -21,8 +21,19 @@ from .record_kind import slot_names, slot_values
 TOO_DEEP = "the value is nested too deeply, or contains itself"
 ACTOR_REFUSED = "an actor cannot be serialized, but its ref can: pass `self.context.me` instead of `self`"
 
+# `str(value)` would not do, because the `__str__` of Django's `SafeString` returns the object itself.
+_CONVERSIONS: dict[type, str] = {str: "str.__str__(value)", dict: "dict(value)", list: "list(value)"}
+
 _STEPS_TO_A_CYCLE = 16
 """Levels to descend into a too deeply nested value in search of a cycle."""
+
+
+def how_to_convert(cls: type) -> str:
+    """For a subclass of a plain type, return the beginning of a list of remedies. For other classes it is empty."""
+    for base, conversion in _CONVERSIONS.items():
+        if issubclass(cls, base):
+            return f"convert it to a plain {base.__name__} with `{conversion}`, "
+    return ""
 
 
 def without_data(error: Exception) -> str:

@@ -7,6 +7,7 @@ happens in the first part: waiting for a turn, starting a process, the initializ
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -169,7 +170,7 @@ class JobWorkers:
         lent = reservation.lent
         if lent is None:
             end_turn()
-        elif lent.process.is_ending or lent.attempts == self._attempts_max:
+        elif lent.process.is_ending or lent.attempts >= (self._attempts_max or math.inf):
             self._links.remove(reservation)  # no job runs in it any more, so the actor need not wait
             lent.process.retire()
             lent.process.gone.add_done_callback(end_turn)

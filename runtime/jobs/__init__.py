@@ -11,11 +11,12 @@ A worker process imports only these, so they must not import the rest of the run
 
 * `definition` has the decorator, and turns a call of a job into a message. `access` gives callers ``enqueue``.
 * `job_actor` generates the class.
-* `current` is what a running function sees: `current_job`.
+* `current` is what a running function sees: `current_job`. `one_attempt` is what surrounds its call.
 
 On a node:
 
 * `starter` saves a message as a job's run.
 * `attempts` makes the attempts, and `child_step` lets a workflow wait for a job.
+* `failures` acts when a job has failed for good, and `failure_log` reports that to the log and to Sentry.
 * `schedules` keeps the stored schedules in line with the code.
 """

@@ -1,16 +1,13 @@
-"""`current_job`, and the code around one call of a job's function, in a worker process or on the node."""
+"""`current_job`: what a job's function sees of its attempt, in a worker process or on the node."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import copy
-import inspect
 from collections.abc import Callable, Generator
 from contextvars import ContextVar
 from typing import Any, NamedTuple, ParamSpec
 
-from ..framework import around_attempt
 from .definition import JobFunction, require_job
 
 P = ParamSpec("P")
@@ -31,12 +28,14 @@ class CurrentJob:
     Attributes:
         id: The id of its handle. It is the same in each attempt, and so serves as an idempotency key.
         attempt: The number of this attempt, starting at 1. One that was interrupted is repeated under the same number.
+        tries: The most attempts that the job gets, as in ``@job(tries=…)``.
     """
 
-    def __init__(self, id: str, attempt: int, emit: Callable[[object], object]) -> None:
+    def __init__(self, id: str, attempt: int, emit: Callable[[object], object], tries: int = 1) -> None:
         """Describe an attempt, whose items go to `emit`."""
         self.id = id
         self.attempt = attempt
+        self.tries = tries
         self._emit = emit
         self._follow_ups: list[FollowUp] = []
         self._has_ended = False
@@ -78,29 +77,12 @@ def current_job() -> CurrentJob | None:
 
 
 @contextlib.contextmanager
-def running(attempt: CurrentJob) -> Generator[list[FollowUp]]:
+def as_current_job(attempt: CurrentJob) -> Generator[list[FollowUp]]:
     """Make `attempt` the current job during a block, and give the list of the jobs that it enqueues."""
     token = _current.set(attempt)
     try:
-        with around_attempt():
-            yield attempt._follow_ups
+        yield attempt._follow_ups
     finally:
         attempt._has_ended = True
         with contextlib.suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.
             _current.reset(token)
-
-
-def attempt_in_worker(
-    function: Callable[..., Any],
-    emit: Callable[[object], object],
-    id: str,
-    attempt: int,
-    args: tuple[Any, ...],
-    kwargs: dict[str, Any],
-) -> tuple[Any, list[FollowUp]]:
-    """Call a plain function as one attempt. Return its result, and the jobs that it has enqueued."""
-    with running(CurrentJob(id, attempt, emit)) as follow_ups:
-        result = function(*args, **kwargs)
-        if inspect.iscoroutine(result):  # A plain decorator hides an `async def`.
-            result = asyncio.run(result)
-    return result, follow_ups

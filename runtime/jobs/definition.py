@@ -11,7 +11,7 @@ import warnings
 import weakref
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar, overload
 
 from ringcast.errors import NOT_SENT, ConfigError, WrongArguments
 from ringcast.interpreter.frames import importing_module
@@ -24,7 +24,7 @@ from ...actors.naming import MAIN_MODULES, main_module_name
 from ...actors.placement import Placement, Ring
 from ...actors.reminders import Cron, Every, in_seconds
 from ...actors.run_handle import ID_MAX
-from ...actors.signatures import why_not_bound
+from ...actors.signatures import signature, why_not_bound
 from ...actors.step_policy import RetryIf, StepPolicy, checked_policy
 from ...actors.supervision import Backoff
 from ...actors.verbs import using
@@ -40,6 +40,9 @@ Result_co = TypeVar("Result_co", covariant=True)
 
 KEYED_PREFIX = "key-"
 """Begins an id that is derived from an idempotency key. Others can compute such an id, so it must grant no access."""
+
+_KEYWORD_ONLY = (inspect.Parameter.KEYWORD_ONLY,)
+_MAY_BE_KEYWORD = (inspect.Parameter.KEYWORD_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 
 
 class JobFunction(JobTarget, Generic[P, Returned_co, Result_co]):
@@ -65,6 +68,7 @@ class JobFunction(JobTarget, Generic[P, Returned_co, Result_co]):
         self.name = name
         self._policy = StepPolicy()
         self._schedule: Cron | Every | None = None
+        self._on_failure: AnyJob | None = None
         self._is_async = inspect.iscoroutinefunction(function)
         self._workflow = workflow_for(function)
         # These differ in the copies that `using` makes.
@@ -191,6 +195,28 @@ class JobDecorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> JobFunction[P, R, R]: ...
 
 
+class JobDecoratorFor(Protocol[P]):
+    """What ``job(on_failure=…)`` returns. The function must have the parameters that follow the other job's first."""
+
+    @overload
+    def __call__(
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> JobFunction[P, Coroutine[object, None, R], R]: ...
+
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> JobFunction[P, R, R]: ...
+
+
+class CatchAllJob(Protocol):
+    """A job that takes ``(error, *args, **kwargs)``, and so can be the ``on_failure`` of any other."""
+
+    actor_class: type[DurableActor[Any]]
+
+    def __call__(self, error: str, /, *args: object, **kwargs: object) -> object:
+        """Call the function."""
+        ...
+
+
 @overload
 def job(function: Callable[P, Coroutine[Any, Any, R]], /) -> JobFunction[P, Coroutine[object, None, R], R]: ...
 
@@ -212,7 +238,25 @@ def job(
     retry_if: RetryIf | None = None,
     timeout: float | timedelta | None = None,
     schedule: Cron | Every | None = None,
+    on_failure: CatchAllJob | None = None,
 ) -> JobDecorator: ...
+
+
+@overload
+def job(
+    *,
+    name: str | None = None,
+    placement: Placement | None = None,
+    expose: bool = False,
+    keep: float | timedelta | None = None,
+    concurrency: int | Concurrency = 10,
+    tries: int = 1,
+    backoff: Backoff | None = None,
+    retry_if: RetryIf | None = None,
+    timeout: float | timedelta | None = None,
+    schedule: Cron | Every | None = None,
+    on_failure: JobFunction[Concatenate[str, P], object, object],
+) -> JobDecoratorFor[P]: ...
 
 
 def job(
@@ -229,6 +273,7 @@ def job(
     retry_if: RetryIf | None = None,
     timeout: float | timedelta | None = None,
     schedule: Cron | Every | None = None,
+    on_failure: Any = None,
 ) -> Any:
     """Make a function a background job, which `Node.enqueue` stores and any node that imports it may run.
 
@@ -247,6 +292,8 @@ def job(
         retry_if: Receives the exception, and returns False to give up, True to retry, or the seconds to wait.
         timeout: The time limit for each attempt, after which it is stopped and fails with `CallTimeout`.
         schedule: Enqueue it without arguments at these times, unless the previous scheduled job has not ended.
+        on_failure: A job that is enqueued when this one has failed for good, also by a timeout or a crash. It gets the
+            text of the error, followed by this job's arguments.
 
     Raises:
         TypeError: If the target is not a function that returns one result, or an option does not fit.
@@ -254,6 +301,8 @@ def job(
     """
     if not isinstance(schedule, Cron | Every | None):
         raise TypeError(f'@job(schedule={schedule!r:.100}): it takes Cron("0 3 * * *") or Every(seconds)')
+    if not isinstance(on_failure, JobFunction | None):
+        raise TypeError(f"@job(on_failure={on_failure!r:.100}): it takes a function whose outermost decorator is @job")
     if keep is not None and not is_timeout(in_seconds(keep)):
         raise TypeError(f"@job(keep={keep!r:.100}): it takes a positive timedelta or number of seconds, or None")
     if _is_exception_class(retry_if):  # It is callable, so the mistake would show only at the first failure.
@@ -276,6 +325,9 @@ def job(
         defined._schedule = schedule
         if schedule is not None and (mismatch := why_not_bound(defined._workflow, 0)):
             raise TypeError(f"the job {job_name} has a schedule, so it is called without arguments: {mismatch}")
+        if on_failure is not None:
+            _check_on_failure(defined, on_failure)
+            defined._on_failure = on_failure
         check_parameters(limit, defined._workflow, f"the job {job_name}")
         mark_as_workflow(defined._workflow)
         defined.actor_class = generate_class(defined, module, Ring() if placement is None else placement, expose=expose)
@@ -292,6 +344,29 @@ def _check_function(function: object) -> None:
         raise TypeError(f'@job goes on a function, and takes keywords, as in @job(name="…"); not {function!r:.100}')
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function.__qualname__} yields, but a job has one result: use current_job().emit(item)")
+
+
+def _check_on_failure(defined: AnyJob, on_failure: AnyJob) -> None:
+    """Raise `TypeError` if `on_failure` has too few or too many parameters for a job's calls.
+
+    Names of parameters matter only if callers use them. That is left to type checkers, and to ``ringcast check``.
+    """
+    parameters = signature(defined.__wrapped__).parameters.values()
+    if any(one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD) for one in parameters):
+        return
+    required = [one for one in parameters if one.default is one.empty]
+    mismatch = None
+    for passed in (required, parameters):
+        for keyword_kinds in (_KEYWORD_ONLY, _MAY_BE_KEYWORD):
+            keywords = [one.name for one in passed if one.kind in keyword_kinds]
+            why = why_not_bound(on_failure._workflow, 1 + len(passed) - len(keywords), *keywords)
+            if not why:
+                return
+            mismatch = mismatch or why
+    raise TypeError(
+        f"the job {defined.name} has on_failure={on_failure.name}, which must take the text of the error, followed by "
+        f"the arguments of {defined.name}: {mismatch}"
+    )
 
 
 def _is_exception_class(value: object) -> bool:

@@ -16,7 +16,9 @@ from ...actors.placement import Placement
 from ...actors.signatures import signature
 
 if TYPE_CHECKING:
+    from ..durable.turn.cell import TransactionalCell
     from .definition import AnyJob
+    from .failures import JobFailures
 
 STEP_NAME = "run"
 """The name of a job's only step. It is stored."""
@@ -57,6 +59,12 @@ class JobActor(DurableActor[str | None]):
         job = self.__ringcast_job__
         call = functools.partial(job.__wrapped__, *args, **kwargs)
         return await self.context._steps("step()").step(STEP_NAME, call, job._policy, JobAttempts)
+
+    @classmethod
+    def _failures(cls, cell: TransactionalCell) -> JobFailures:
+        from .failures import JobFailures
+
+        return JobFailures(cls.__ringcast_job__, cell)
 
 
 forget_class(JobActor)

@@ -1,1 +1,1 @@
-"""Log configuration, and the escaping of untrusted text in logs and terminal output."""
+"""Log configuration, reports to `logging` and Sentry, and the escaping of untrusted text in logs and terminals."""

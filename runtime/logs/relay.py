@@ -11,6 +11,7 @@ from typing import Any, cast
 
 from .printable import on_one_line
 from .quoting import print_traceback
+from .sentry import active_sdk
 
 _SUBJECTS = ("actor", "method", "handler", "node", "error", "why", "reason")
 """The fields that are part of a record's message. All fields are in its attribute ``ringcast``."""
@@ -31,14 +32,8 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
     level = logging.CRITICAL if method == "critical" else logging.ERROR
     if not logger.isEnabledFor(level):
         return False
-    values = dict(fields)
-    raised = _exc_info(values.pop("exc_info", method == "exception"))
-    subjects = ", ".join(f"{one}={on_one_line(str(values[one]))}" for one in _SUBJECTS if values.get(one))
-    # Error trackers group records by the message without its arguments.
-    text, args = (
-        (on_one_line(event).replace("%", "%%") + " (%s)", (subjects,)) if subjects else (on_one_line(event), ())
-    )
-    record = logger.makeRecord(name, level, __file__, 0, text, args, raised, extra={"ringcast": values})
+    record = _record(logger, level, event, {"exc_info": method == "exception", **fields})
+    raised = record.exc_info
     handlers = [one for one in _handlers(logger) if one.level <= level and not isinstance(one, logging.NullHandler)]
     if handlers and raised is not None:  # formatters use this text, in which a caller's input cannot forge a line
         print_traceback(printed := StringIO(), raised)
@@ -48,6 +43,28 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
         return False
     _report_to_sentry(record)
     return any(getattr(one, "stream", None) is sys.stderr and one.filter(record) for one in handlers)
+
+
+def would_relay(name: str, event: str, fields: Mapping[str, Any]) -> bool:
+    """Return whether the level and the filters of a logger would let an error pass."""
+    logger = logging.getLogger(name)
+    return logger.isEnabledFor(logging.ERROR) and bool(logger.filter(_record(logger, logging.ERROR, event, fields)))
+
+
+def relay_to_sentry(name: str, event: str, fields: Mapping[str, Any]) -> None:
+    """Make a Sentry event of an error that another process logs."""
+    _make_sentry_event(_record(logging.getLogger(name), logging.ERROR, event, fields))
+
+
+def _record(logger: logging.Logger, level: int, event: str, fields: Mapping[str, Any]) -> logging.LogRecord:
+    values = dict(fields)
+    raised = _exc_info(values.pop("exc_info", None))
+    subjects = ", ".join(f"{one}={on_one_line(str(values[one]))}" for one in _SUBJECTS if values.get(one))
+    # Error trackers group records by the message without its arguments.
+    text, args = (
+        (on_one_line(event).replace("%", "%%") + " (%s)", (subjects,)) if subjects else (on_one_line(event), ())
+    )
+    return logger.makeRecord(logger.name, level, __file__, 0, text, args, raised, extra={"ringcast": values})
 
 
 def _exc_info(given: object) -> Any:
@@ -65,12 +82,16 @@ def _report_to_sentry(record: logging.LogRecord) -> None:
     From version 3, its SDK turns records into events only on request. But the runtime has caught these exceptions in
     the application's place, so they would otherwise never show as crashes.
     """
-    sentry: Any = sys.modules.get("sentry_sdk")
-    if sentry is None or not (client := sentry.get_client()).is_active():
+    sentry = active_sdk()
+    if sentry is None:
         return
-    integration = client.get_integration("logging")
+    integration = sentry.get_client().get_integration("logging")
     if integration is None or getattr(integration, "_event_handler", True) is None:
-        importlib.import_module("sentry_sdk.integrations.logging").EventHandler().handle(record)
+        _make_sentry_event(record)
+
+
+def _make_sentry_event(record: logging.LogRecord) -> None:
+    importlib.import_module("sentry_sdk.integrations.logging").EventHandler().handle(record)
 
 
 def _handlers(logger: logging.Logger | None) -> Iterator[logging.Handler]:

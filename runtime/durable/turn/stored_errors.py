@@ -21,7 +21,7 @@ from ringcast.errors import CodecError, RemoteError, RingcastError
 
 from ....actors.run_handle import FINAL
 from ....actors.supervision import Fatal
-from ...codec.exceptions import error_from_wire, error_to_wire
+from ...codec.exceptions import LEFT_OUT, error_from_wire, error_to_wire
 from ..rows.printable import printable
 
 if TYPE_CHECKING:
@@ -99,9 +99,11 @@ def _instance_of(cls: type[BaseException], args: tuple[Any, ...], attributes: di
 def rebuild_error(wire: list[Any], codec: Codec) -> BaseException:
     """Rebuild a stored exception. One that was stored as a base class gets its own class back, if that can be found."""
     error = error_from_wire(wire, codec)
-    class_name = wire[0]
-    if isinstance(error, RemoteError) or _qualified_name(type(error)) == class_name:
+    class_name, message, *_ = wire
+    if isinstance(error, RemoteError):
         return error
+    if _qualified_name(type(error)) == class_name:
+        return _constructed_again(error, message) if has_lost_its_text(error) else error
     own_class = _replaced_classes.get(class_name)
     if own_class is None:  # Another process has stored it.
         own_class = next((cls for cls in _subclasses(type(error)) if _qualified_name(cls) == class_name), None)
@@ -115,6 +117,30 @@ def rebuild_error(wire: list[Any], codec: Codec) -> BaseException:
         return own_class(*error.args)
     except Exception:
         return error
+
+
+def has_lost_its_text(error: BaseException) -> bool:
+    """Return whether the ``__str__`` of an exception raises, as it may if an attribute could not be stored."""
+    try:
+        str(error)
+    except Exception:
+        return True
+    return False
+
+
+def _constructed_again(error: BaseException, message: str) -> BaseException:
+    """Return a complete copy of an exception, if its constructor makes one with the stored text from its `args`.
+
+    Django's ``ValidationError`` is such a class. It contains itself, so its attributes cannot be stored.
+    """
+    with contextlib.suppress(Exception):
+        complete = type(error)(*error.args)
+        if str(complete) == message:
+            vars(complete).update(vars(error))
+            complete.__notes__ = [note for note in error.__notes__ if not str(note).startswith(LEFT_OUT)]
+            complete.__cause__ = error.__cause__
+            return complete
+    return error
 
 
 def has_lost_its_class(wire: list[Any], error: BaseException) -> bool:

@@ -20,6 +20,7 @@ from ringcast.logger import get_logger
 from ....actors.ref import display
 from ....actors.run_operations import RunVerb
 from ...links.authorization import ActorName, actor_name
+from ...logs.remote_frames import with_remote_frames
 from ..mounts import own_path, with_mount_point
 from . import approvals, events, runs
 from .access import GatewayAccess
@@ -30,7 +31,6 @@ from .endpoints import Endpoint
 from .invocation import Backend, Invocation
 from .openapi import describe
 from .problems import INTERNAL, Errors, Problem, check_errors, problem_of, problem_of_status
-from .remote_frames import with_remote_frames
 from .server_stop import watch_server
 
 T = TypeVar("T")

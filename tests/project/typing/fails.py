@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Literal
+from typing import Any, Literal
 
 from ringcast import (
     Actor,
@@ -178,6 +178,41 @@ async def between_nodes(node_calls: NodeCalls) -> str:
 @job(tries=3)
 def export(tenant: str) -> str:
     return tenant
+
+
+@job
+def export_failed(error: str, tenant: str) -> None: ...
+
+
+@job
+def alert(error: str, *args: Any, **kwargs: Any) -> None: ...
+
+
+@job
+def without_error(user: int) -> None: ...
+
+
+@job(on_failure=export_failed)
+def guarded(tenant: str) -> None: ...
+
+
+@job(on_failure=alert)
+def alerting(user: int) -> None: ...
+
+
+def of_user(user: int) -> None: ...
+
+
+def of_two(tenant: str, pages: int) -> None: ...
+
+
+async def jobs_with_on_failure(node: Node) -> None:
+    job(on_failure=export_failed)(of_user)  # error: on_failure takes another type
+    job(on_failure=export_failed)(of_two)  # error: on_failure lacks a parameter
+    job(on_failure=without_error)  # error: on_failure does not take the error first
+    job(on_failure=of_two)  # error: on_failure is not a job
+    await node.enqueue(guarded, 1)  # error: the job's arguments are still checked
+    await node.enqueue(alerting, "1")  # error: also if on_failure takes anything
 
 
 async def jobs(node: Node, blocking: BlockingClient) -> int:

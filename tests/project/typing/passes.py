@@ -297,6 +297,36 @@ async def notify(user: int) -> bool:
     return user > 0
 
 
+@job
+def export_failed(error: str, tenant: str, *, pages: int = 1) -> None: ...
+
+
+@job
+async def alert(error: str, *args: object, **kwargs: object) -> None: ...
+
+
+@job(on_failure=export_failed)
+def guarded(tenant: str, *, pages: int = 1) -> str:
+    return tenant * pages
+
+
+@job(on_failure=export_failed.using(delay=5))
+async def guarded_on_loop(tenant: str, *, pages: int = 1) -> int:
+    running = current_job()
+    return pages if running is None else running.tries
+
+
+@job(on_failure=alert)
+def alerting(user: int) -> bool:
+    return user > 0
+
+
+async def jobs_with_on_failure(node: Node) -> None:
+    assert_type(await node.enqueue(guarded, "acme", pages=2), RunHandle[str])
+    assert_type(await node.enqueue(guarded_on_loop, tenant="acme"), RunHandle[int])
+    assert_type(await node.enqueue(alerting, user=1), RunHandle[bool])
+
+
 async def jobs(node: Node, client: Client, blocking: BlockingClient, context: Context[Adviser]) -> None:
     assert_type(export("acme"), str)
     assert_type(await notify(1), bool)

@@ -7,6 +7,7 @@ A `Plan` is the model of one job: it says how each attempt ends, and so what mus
 * A blocked job holds no slot either, can be cancelled, and runs once code that fits it is deployed.
 * The reports count exactly the jobs that are blocked, and those that wait for another attempt.
 * Only failures use up attempts, and the jobs that a job enqueues exist once if it is done, and otherwise not at all.
+* A job that fails for good has exactly one ``on_failure`` job, and no other job has any.
 * Each time of a schedule has at most one job, never beside the previous one. In the end the last schedule applies.
 """
 
@@ -54,6 +55,15 @@ class Plan:
     attempts: list[int] = field(default_factory=list[int])
     ids: set[str] = field(default_factory=set[str])
     is_cancelled: bool = False
+    reports: dict[str, str] = field(default_factory=dict[str, str])
+    """The error that each of its ``on_failure`` jobs has got, by the id of that job."""
+
+
+@job(name="jobs.report")
+async def report(error: str, number: int, is_outdated: bool = False) -> None:
+    running = current_job()
+    assert running is not None
+    stories[-1].plans[number].reports[running.id] = error
 
 
 @job(
@@ -62,6 +72,7 @@ class Plan:
     tries=TRIES,
     timeout=TIMEOUT,
     retry_if=lambda error: error.args[0] if isinstance(error, RetryAfterError) else True,
+    on_failure=report,
 )
 async def planned(number: int, is_outdated: bool = False) -> None:
     """A deployment removes `is_outdated`, and so blocks the jobs that were enqueued with it."""
@@ -154,6 +165,8 @@ class FunctionStory:
         await self.c.until(lambda: counts(self.c) == (0, 0) and not stored_entries(self.c), 60, "empty queues")
         listed = {found.id async for found in self.c.runs(planned)}
         assert listed == {id for plan in self.plans for id in plan.ids} | set(sleepers)
+        reported = {found.id async for found in self.c.runs(report)}
+        assert reported == {id for plan in self.plans for id in plan.reports}
         for plan in self.roots + self.outdated:  # Nothing has run late, or a second time.
             await self._check_end(plan)
         assert not self.violations, self.violations
@@ -255,6 +268,7 @@ class FunctionStory:
         if not (plan.is_cancelled and status == "cancelled"):
             assert status == ("done" if len(plan.pauses) < TRIES else "failed"), (status, plan)
             assert set(plan.attempts) == set(range(1, min(len(plan.pauses) + 1, TRIES) + 1)), plan
+        await self._check_reports(plan, has_failed=status == "failed")
         assert plan.attempts == sorted(plan.attempts), plan
         for number in plan.follow_ups:
             if status == "done":
@@ -282,6 +296,14 @@ class FunctionStory:
             await self._restart_node(node, is_killed=False)
         for plan in self.outdated:
             await self._check_end(plan)
+
+    async def _check_reports(self, plan: Plan, *, has_failed: bool) -> None:
+        if not has_failed:
+            assert not plan.reports, plan
+            return
+        await self.c.until(lambda: bool(plan.reports), 180, f"the on_failure of {plan}")
+        [error] = plan.reports.values()
+        assert ("CallTimeout" if plan.pauses[-1] is None else f"RetryAfterError: {plan.pauses[-1]}") in error, plan
 
     async def _check_schedule(self) -> None:
         await self._restart(is_killed=False)

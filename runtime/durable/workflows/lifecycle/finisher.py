@@ -13,16 +13,17 @@ import asyncio
 import contextlib
 from collections.abc import Coroutine
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast._timing.delays import delays
-from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RunCancelled, StoreError, Unreachable
+from ringcast.errors import MAYBE_EXECUTED, CallError, CodecError, RemoteError, RunCancelled, StoreError, Unreachable
 
+from .....actors.job_target import is_job_class
 from .....actors.messages import RunOptions, run_options
 from ....activation.messages.idempotency import REPLY_TTL, IdempotentCall
 from ...turn.keyed_calls import stored_result
 from ...turn.step_receipts import StepAsk, stage_receipt
-from ...turn.stored_errors import leaves, mark_final, stored_error, unstored_result
+from ...turn.stored_errors import has_lost_its_text, leaves, mark_final, stored_error, unstored_result
 from ..history.format import encode_record
 from ..history.reader import stored_runs
 from ..history.records import NEEDS_APPROVAL, StepRecord, StepStatus, as_text, keys_of
@@ -49,6 +50,16 @@ PARENT_TIMEOUT = 5.0
 
 FAILED_STEPS_SHOWN = 50
 """The most steps whose failures a failed run still shows."""
+
+
+class JobEnds(Protocol):
+    """What the layer of ``@job`` adds to the failure of a run. A job's class returns one from ``_failures(cell)``."""
+
+    def stage(self, run: WorkflowRun, error: str) -> None:
+        """Add to the open transaction, which saves that a job has failed with the text `error`."""
+
+    def log(self, run: WorkflowRun) -> None:
+        """Log that a job is put aside."""
 
 
 class RunFinisher:
@@ -142,7 +153,7 @@ class RunFinisher:
             # A run that was put aside has its exception in its header. A forced cancellation replaces that. A *final*
             # error tells a caller that asking again would only repeat it.
             earlier_failure = None if run.is_forced else run.header.failure
-            failure = earlier_failure or self._encode_error(mark_final(error))
+            failure = earlier_failure or self._encode_failure(run, error)
             is_cancellation = all(isinstance(leaf, RunCancelled) for leaf in leaves(error))
             status = end_of(run.header, has_raised=True, is_cancellation=is_cancellation)
             if status is RunStatus.FAILED:
@@ -160,6 +171,25 @@ class RunFinisher:
             self._start_task(self._read_back_and_save_end(run, result, error, outcome))
         else:
             self._save_end(run, result, error, outcome)
+
+    def _encode_failure(self, run: WorkflowRun, error: BaseException) -> list[Any]:
+        """Encode the exception that has ended a run. If it is a step's, that step's record may describe it better.
+
+        The handler has only got a copy, which was rebuilt from that record, and may lack what its text is made from.
+        """
+        recorded = _recorded_failure(run, error)
+        if recorded is not None and run.is_job:
+            # A job's handler only takes that step, so the copy's frames are all the engine's.
+            error.with_traceback(None)
+        class_name, message, traceback, body = self._encode_error(mark_final(error))
+        if recorded is not None:
+            _, recorded_message, recorded_traceback, _ = recorded
+            if run.is_job:
+                traceback = recorded_traceback
+            # The text of a `RemoteError` has the recorded message already, behind the name of the class.
+            if (run.is_job and not isinstance(error, RemoteError)) or has_lost_its_text(error):
+                message = recorded_message
+        return [class_name, message, traceback, body]
 
     def _encode_error(self, error: BaseException) -> list[Any]:
         store = self._cell.store
@@ -237,6 +267,8 @@ class RunFinisher:
             if parent is not None and header.key is not None:
                 # A reply expires after a day, but the parent may ask later. The run's own key has the last reply.
                 stage_receipt(cell, parent, header.key, replies[-1].reply)
+            if outcome.status == RunStatus.FAILED:
+                self.stage_job_failure(run, outcome.error or "")
             if archive_seconds:
                 # Archive the history without the steps that failed, so that a retry runs those again.
                 if error is not None and outcome.status == RunStatus.FAILED:
@@ -328,6 +360,7 @@ class RunFinisher:
         def stage() -> None:
             self._stage_rewind(run, error)
             table.stage_emitted(run)
+            self.stage_job_failure(run, as_text(failure))
             table.stage_event(run, StatusEvent.RAISED, as_text(failure), failure)
             self._queues.stage_next(run.header.method)
 
@@ -345,8 +378,22 @@ class RunFinisher:
 
         self._writer.save(stage, run).add_done_callback(after_write, context=Context())
 
+    def _job_ends(self) -> JobEnds | None:
+        cls: Any = self._cell.actor_class.actor.cls
+        return cls._failures(self._cell) if is_job_class(cls) else None
+
+    def stage_job_failure(self, run: WorkflowRun, error: str) -> None:
+        """If the open transaction makes a job fail, add what follows from that."""
+        # A job that was put aside ends again when a caller comes for its failure. And an operator may have dropped it.
+        is_new_failure = run.header.error is None and self._table.header(run) is not None
+        if is_new_failure and (job_ends := self._job_ends()) is not None:
+            job_ends.stage(run, error)
+
     def log_put_aside(self, run: WorkflowRun, error: BaseException | None) -> None:
         """Tell operators that a run has failed and waits for them."""
+        if (job_ends := self._job_ends()) is not None:
+            job_ends.log(run)
+            return
         self._cell.host.log.error(
             "a run is put aside",
             actor=self._cell.name,
@@ -414,6 +461,17 @@ class RunFinisher:
 
     def _log_warning(self, event: str, run: WorkflowRun, **fields: Any) -> None:
         self._cell.host.log.warning(event, actor=self._cell.name, method=run.header.method, id=run.id, **fields)
+
+
+def _recorded_failure(run: WorkflowRun, error: BaseException) -> list[Any] | None:
+    """Return the stored form of `error`, if one of the run's steps has raised that very exception in the handler."""
+    if run.execution is None:
+        return None
+    for name, failure in run.execution.step_failures.items():
+        if failure is error and name in run.records:
+            recorded: list[Any] = run.records[name].outcome
+            return recorded
+    return None
 
 
 def _with_brief_failure(record: StepRecord) -> StepRecord:

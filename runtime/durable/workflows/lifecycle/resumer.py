@@ -176,6 +176,9 @@ class RunResumer:
         if has_survived:
             table.stage_event(run, StatusEvent.SURVIVED)
         table.stage_event(run, StatusEvent.RESUMED)
+        header = table.header(run)
+        if header is not None and header.error is not None:
+            self._runner.finisher.stage_job_failure(run, header.error)
         table.stage_metadata(run)  # lists it in the index
         self._runner.queues.stage_next(run.header.method)  # in case it has just failed for its crashes
         # Release 0.3 marks a cancellation only in the header. Unless a step has raised it, it needs a record now.

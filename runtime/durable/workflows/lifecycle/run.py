@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ..history.attempts import JOB_STEP, FailedAttempt, failed_attempt_in
 from ..history.event_feed import EventFeed
@@ -25,6 +25,8 @@ class WorkflowRun:
     Attributes:
         id: A random text that names it for good.
         call: Its encoded arguments, trace and caller. They are dropped once an execution has decoded them.
+        job_call: For a job, what `call` was before it was dropped. Its ``on_failure`` gets the same arguments.
+        for_sentry: For a job that is failing, what Sentry's SDK has recorded in its last attempt. It is not stored.
         call_bytes: The size that `call` had.
         records: Its history, by name. A result is dropped from here once the handler has got it.
         last_order: The highest number that any of its records has been given.
@@ -65,6 +67,8 @@ class WorkflowRun:
     lock_releases: int = 0
     ended_as: str | None = None
     unstored: Exception | None = None
+    job_call: bytes = b""
+    for_sentry: dict[str, Any] | None = None
 
     @property
     def status(self) -> RunStatus:

@@ -205,6 +205,8 @@ class WorkflowRunner(TurnParticipant):
         run.execution = execution
         start_handler(execution, WorkflowApi(execution))
         # The execution has what it needs. A run may wait for months, so it keeps no second copy.
+        if run.is_job:
+            run.job_call = run.call
         run.call = b""
         run.cause = None
 

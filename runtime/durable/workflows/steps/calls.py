@@ -341,7 +341,7 @@ class StepCall:
             if (self._target.is_child or self._policy.once) and is_final(error):
                 record = record.with_next_attempt()
         if isinstance(error, Fatal) and not self._only_restarts_another_actor(error):
-            return self._execution.failed_record(record, error), None
+            return self._failed(record, error), None
         try:
             pause = self._policy.pause(error, record.tries, actor.default_backoff, actor.rng)
             if pause is not None and isinstance(error, Fatal):  # Release 0.4 gave up here, and 0.3 did not.
@@ -350,9 +350,13 @@ class StepCall:
                     step=record.name,
                     advice="if the call must not be repeated, pass retry_if=lambda error: not isinstance(error, Fatal)",
                 )
-            return self._execution.failed_record(record, error), pause
+            return self._failed(record, error), pause
         except Exception as error_of_policy:  # The application's `retry_if` has raised, which ends the step.
             return self._execution.failed_record(record, error_of_policy), None
+
+    def _failed(self, record: StepRecord, error: Exception) -> StepRecord:
+        """Return the record of a try that has raised `error`. A job knows more about it than the exception does."""
+        return self._execution.failed_record(record, error)
 
     def _only_restarts_another_actor(self, error: Fatal) -> bool:
         """Return whether a `Fatal` says that another actor restarts, and not that this step must give up.

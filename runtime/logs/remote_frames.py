@@ -1,7 +1,7 @@
-"""Gives an exception from an actor the frames in which it was raised there.
+"""Gives an exception from an actor or a job the frames in which it was raised there.
 
-Its traceback arrives as text. Error trackers show and group an exception by its frames, so with the gateway's own
-frames, all bugs of one exception class would look like one.
+Its traceback arrives as text. Error trackers show and group an exception by its frames, so with those of the code that
+logs it, all bugs of one exception class would look like one.
 """
 
 from __future__ import annotations
@@ -22,11 +22,23 @@ _HEADING = "\nTraceback (most recent call last):\n"
 
 def with_remote_frames(error: BaseException) -> BaseException:
     """Replace the traceback of `error` by the remote one, if it has one, and return it."""
-    frames = _FRAME.findall(str(getattr(error, "remote_traceback", "")).rpartition(_HEADING)[2])
+    traceback = frames_in(str(getattr(error, "remote_traceback", "")))
+    return error if traceback is None else error.with_traceback(traceback)
+
+
+def frames_in(text: str) -> TracebackType | None:
+    """Return the frames of the last traceback in a text, or None if it has none."""
+    frames = _FRAME.findall(text.rpartition(_HEADING)[2])
     traceback: TracebackType | None = None
     for file, line, function in reversed(frames[-FRAMES_MAX:]):
         traceback = TracebackType(traceback, made_up_frame(_module_in(file), file, int(line), function), -1, int(line))
-    return error if traceback is None else error.with_traceback(traceback)
+    return traceback
+
+
+def has_one_traceback(text: str) -> bool:
+    """Return whether `frames_in` finds all frames of a text. It misses those of causes, and of a group's members."""
+    frame_count = text.count('  File "')
+    return text.count(_HEADING) <= 1 and frame_count == len(_FRAME.findall(text)) <= FRAMES_MAX
 
 
 @lru_cache(maxsize=1000)

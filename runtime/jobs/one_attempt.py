@@ -1,0 +1,102 @@
+"""What surrounds one call of a job's function, in a worker process or on the node. It needs no actor and no run."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from ringcast.interpreter.frames import skip_modules
+
+from ..codec.exceptions import text_of, type_name_of
+from ..framework import around_attempt
+from ..logs import sentry
+from .current import CurrentJob, FollowUp, as_current_job
+
+
+class Attempt(NamedTuple):
+    """Attempt `number` of at most `tries`, for the job `id` of the function `name`."""
+
+    name: str
+    id: str
+    number: int
+    tries: int
+
+
+class FailureDetails(NamedTuple):
+    """What is known of an exception only where it is raised, since a copy may lack attributes and has no frames."""
+
+    type_name: str
+    message: str
+    for_sentry: sentry.EventDetails | None
+
+
+def sentry_tags(name: str, id: str) -> dict[str, str]:
+    """Return the tags by which Sentry's users find the events of a function, or of one job."""
+    return {"job": name, "job_id": id}
+
+
+class AttemptScope:
+    """A ``with`` block that runs as an attempt, and gives the list of the jobs that it enqueues.
+
+    It is no generator, because `contextlib` would assign to the exception's attributes, which a frozen class refuses.
+    """
+
+    def __init__(
+        self, attempt: Attempt, emit: Callable[[object], object], on_error: Callable[[FailureDetails], object]
+    ) -> None:
+        """`emit` gets the attempt's progress. If the block raises, `on_error` is called before it ends."""
+        self._attempt = attempt
+        self._emit = emit
+        self._on_error = on_error
+        self._entered = contextlib.ExitStack()
+
+    def __enter__(self) -> list[FollowUp]:
+        """Give the attempt its own scope in Sentry, make it the current job, and let the web framework prepare it."""
+        attempt = self._attempt
+        with contextlib.ExitStack() as entered:
+            entered.enter_context(sentry.own_scope(sentry_tags(attempt.name, attempt.id)))
+            current = CurrentJob(attempt.id, attempt.number, self._emit, attempt.tries)
+            follow_ups = entered.enter_context(as_current_job(current))
+            entered.enter_context(around_attempt())
+            self._entered = entered.pop_all()
+        return follow_ups
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        """Describe a failure while its scope is still there, and end the attempt."""
+        with self._entered:
+            if isinstance(error, Exception | SystemExit):
+                # Its traceback should begin in the job.
+                error.with_traceback(skip_modules(error.__traceback__, ("ringcast.", "asyncio.")))
+                self._on_error(FailureDetails(type_name_of(error), text_of(error), sentry.describe(error)))
+
+
+def attempt_in_worker(
+    function: Callable[..., Any],
+    emit: Callable[[object], object],
+    attempt: Attempt,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+) -> tuple[Any, list[FollowUp]]:
+    """Call a plain function as one attempt. Return its result, and the jobs that it has enqueued.
+
+    If it raises, the last item for `emit` is a `FailureDetails`.
+    """
+    with AttemptScope(attempt, emit, on_error=emit) as follow_ups:
+        result = function(*args, **kwargs)
+        if inspect.iscoroutine(result):  # A plain decorator hides an `async def`.
+            result = asyncio.run(result)
+    return result, follow_ups
+
+
+def send_to_sentry(
+    _function: object, _emit: object, event: str, fields: dict[str, Any], details: sentry.EventDetails
+) -> None:
+    """In the worker of a failed attempt, send an error of the node's log to Sentry, and to nothing else."""
+    from ..logs.relay import relay_to_sentry  # Few workers ever need it.
+
+    with sentry.adding_details(details, {}, ""):
+        relay_to_sentry("ringcast", event, fields)
+    sentry.active_sdk().flush()  # The next job's timeout may kill this process.

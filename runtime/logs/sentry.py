@@ -1,0 +1,113 @@
+"""Carries what Sentry knows about an exception from where it is raised to where it is logged.
+
+A job raises in a worker process, or in a task of its own. Only later does the node decide whether that is an error:
+another attempt may follow, or a caller may get the exception. So `describe` turns the frames and the scope into plain
+data and sends nothing. If the node then logs an error, `adding_details` puts that data into the event which the log
+record becomes. There is thus one event, and the node's filters and ``before_send`` apply to it.
+
+Sentry's SDK is used only if the application has imported it. Nothing here raises because of it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import sys
+from collections.abc import Generator
+from typing import Any
+
+EventDetails = dict[str, Any]
+"""Fields of a Sentry event, as values of JSON's types. It is empty if the application's code has dropped the event."""
+
+_MERGED_FIELDS = ("tags", "contexts", "extra", "_meta")
+"""The fields in which the node's entries stay, unless the details have the same key."""
+
+
+def active_sdk() -> Any:
+    """Return the module ``sentry_sdk`` if this process has a client of it, and otherwise None."""
+    sentry: Any = sys.modules.get("sentry_sdk")
+    # Version 1 has no scopes of this kind, and another thread may be in the middle of the import.
+    if not hasattr(sentry, "get_client") or not sentry.get_client().is_active():
+        return None
+    return sentry
+
+
+@contextlib.contextmanager
+def own_scope(tags: dict[str, str]) -> Generator[None]:
+    """Keep the tags, the user and the breadcrumbs of a block apart from those of all other code."""
+    sentry = active_sdk()
+    if sentry is None:
+        yield
+        return
+    isolation = sentry.isolation_scope()
+    scope = isolation.__enter__()
+    try:
+        scope.clear_breadcrumbs()
+        scope.set_tags(tags)
+        yield
+    finally:
+        with contextlib.suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.
+            isolation.__exit__(None, None, None)
+
+
+def describe(error: BaseException) -> EventDetails | None:
+    """Return an exception's frames and the present scope, or None if this process has no client."""
+    sentry = active_sdk()
+    if sentry is None:
+        return None
+    attributes = dict(vars(error))
+    try:
+        return _event_of(sentry, error)
+    except Exception:
+        return None  # The event then gets its frames from the text of the traceback.
+    finally:
+        # The SDK marks an exception that it has seen. That mark would travel, and hide the event on the node.
+        for name in vars(error).keys() - attributes.keys():
+            del vars(error)[name]
+
+
+def _event_of(sentry: Any, error: BaseException) -> EventDetails:
+    options = sentry.get_client().options
+    event, hint = importlib.import_module("sentry_sdk.utils").event_from_exception(
+        error, mechanism={"type": "ringcast", "handled": False}
+    )
+    merged = sentry.Scope()
+    for scope in (sentry.get_global_scope(), sentry.get_isolation_scope(), sentry.get_current_scope()):
+        merged.update_from_scope(scope)
+    # This runs the event processors. One of them drops an exception that the job has already reported itself.
+    event = merged.apply_to_event(event, hint, options)
+    if event is None:
+        return {}
+    limits = {name: options.get(name) for name in ("max_request_body_size", "max_value_length", "custom_repr")}
+    details: EventDetails = importlib.import_module("sentry_sdk.serializer").serialize(event, **limits)
+    return details
+
+
+@contextlib.contextmanager
+def adding_details(details: EventDetails | None, tags: dict[str, str], message: str) -> Generator[None]:
+    """Complete the event of an exception that the block logs.
+
+    Args:
+        details: What `describe` has returned where the exception was raised.
+        tags: They are added even without details.
+        message: The text of the original exception. The logged one is a copy, which may have lost it.
+    """
+    sentry = active_sdk()
+    if sentry is None:
+        yield
+        return
+
+    def complete(event: dict[str, Any], _exc_info: object) -> dict[str, Any] | None:
+        if details is None:
+            event["exception"]["values"][-1]["value"] = message
+            return event
+        if not details:
+            return None
+        merged = {name: {**event.get(name, {}), **details[name]} for name in _MERGED_FIELDS if name in details}
+        return event | details | merged
+
+    with sentry.new_scope() as scope:
+        scope.set_tags(tags)
+        # Error processors run before all event processors, so those which remove private data see the details too.
+        scope.add_error_processor(complete)
+        yield
