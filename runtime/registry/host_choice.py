@@ -12,7 +12,6 @@ from ringcast.errors import NOT_SENT, CallError, CodecError, Unreachable
 from ...actors.placement import Labels, LeastLoaded, Near, Placement
 from ...actors.ref import SPAWNED, ActorRef, display
 from ...discovery.member import FEATURE, Identity
-from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.ring import key_hash, partition_of
 from ..transport import rpc
 from .decisions import Effect
@@ -140,7 +139,8 @@ class HostChoice:
         if not ids:
             return classes.owner(actor_class, key, None)  # raises the error for a class that no member hosts
         while ids:
-            node = owners_of(classes.fittest(actor_class, ids))[partition_of(key_hash(actor_class.name, key))]
+            owners = classes.owners_among(classes.fittest(actor_class, ids))
+            node = owners[partition_of(key_hash(actor_class.name, key))]
             if await self.is_unrestricted(node):
                 return node
             ids = tuple(other for other in ids if other != node)

@@ -247,6 +247,10 @@ def predict(
     total = sum(one["actors"] for load in loads.values() for one in load.report["classes"])
     staying = sorted((member for member in members if not member["leaving"]), key=lambda member: member["id"])
     everyone = tuple(member["id"] for member in staying if member["hosts"]) or tuple(one["id"] for one in staying)
+    # New nodes are taken to have the setting of those that remain.
+    remaining = [member for member in staying if member["id"] not in remove] or staying
+    is_bounded = all(member.get("even_loads") for member in staying)
+    is_bounded_after = all(member.get("even_loads") for member in remaining)
 
     def changed(hosts: tuple[str, ...]) -> tuple[str, ...]:
         return tuple(sorted({*hosts, *add} - {*remove}))
@@ -264,7 +268,8 @@ def predict(
                 outcome.unhosted.add(name)
             overhead = (load.busy - load.handlers) * load.classes[name].rate / (load.rate or 1)
             each = (load.classes[name].loop + overhead) / found["actors"]
-            for heir, part in _heirs(hosts, changed(hosts)).get(node, {}).items():
+            heirs = _heirs(hosts, is_bounded, changed(hosts), is_bounded_after)
+            for heir, part in heirs.get(node, {}).items():
                 moving = part * (found["actors"] if node in remove else keyed)
                 outcome.actors += moving / total
                 outcome.busy[heir] += moving * each
@@ -272,19 +277,24 @@ def predict(
     rings = +rings or Counter([everyone])
     for hosts, actors in rings.items():
         weight = actors / rings.total() / PARTITIONS
-        after = owners_of(changed(hosts))
-        outcome.keys += weight * sum(old != new for old, new in zip(owners_of(hosts), after, strict=False))
+        before = owners_of(hosts, is_bounded)
+        after = owners_of(changed(hosts), is_bounded_after)
+        outcome.keys += weight * sum(old != new for old, new in zip(before, after, strict=False))
         for node, partitions in Counter(after).items():
             outcome.share[node] += weight * partitions
     return outcome
 
 
 @functools.lru_cache(maxsize=64)
-def _heirs(before: tuple[str, ...], after: tuple[str, ...]) -> dict[str, dict[str, float]]:
+def _heirs(
+    hosts: tuple[str, ...], is_bounded: bool, hosts_after: tuple[str, ...], is_bounded_after: bool
+) -> dict[str, dict[str, float]]:
     """Return, for each node, the fraction of its partitions that goes to each other node."""
-    owned = Counter(owners_of(before))
+    before = owners_of(hosts, is_bounded)
+    after = owners_of(hosts_after, is_bounded_after)
+    owned = Counter(before)
     heirs: dict[str, dict[str, float]] = {}
-    for (old, new), partitions in Counter(zip(owners_of(before), owners_of(after), strict=False)).items():
+    for (old, new), partitions in Counter(zip(before, after, strict=False)).items():
         if old != new:
             heirs.setdefault(old, {})[new] = partitions / owned[old]
     return heirs

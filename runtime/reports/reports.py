@@ -26,6 +26,7 @@ from ringcast.errors import NodeStopped, Unreachable
 from ...actors.actor import imported_types
 from ...actors.job_target import has_schedule, is_job_class
 from ...actors.placement import Labels
+from ...discovery.partitions.groups import EVEN_LOADS
 from ..routing.node_calls import SYSTEM
 from ..transport import rpc
 from .errors import NoAnswerError, RefusedError
@@ -203,8 +204,9 @@ class Reports:
 
     def member_rows(self) -> list[MemberRow]:
         """Describe the members, most senior first."""
-        return [
-            {
+        rows: list[MemberRow] = []
+        for member in self.standing()[0].members:
+            row: MemberRow = {
                 "id": member.id,
                 "incarnation": member.incarnation,
                 "address": member.address,
@@ -213,8 +215,10 @@ class Reports:
                 "leaving": member.leaving,
                 "started_ms": member.started_ms,
             }
-            for member in self.standing()[0].members
-        ]
+            if EVEN_LOADS in member.features:
+                row["even_loads"] = True
+            rows.append(row)
+        return rows
 
     async def roster(self) -> list[MemberRow]:
         """See `Cluster.roster`."""

@@ -35,6 +35,8 @@ class MemberRow(TypedDict):
     hosts: list[str]
     leaving: bool
     started_ms: int
+    even_loads: NotRequired[bool]
+    """Present if the member has set ``NodeConfig(even_loads=True)``."""
 
 
 class ViewId(TypedDict):

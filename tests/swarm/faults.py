@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
+from dataclasses import replace
 from random import Random
 from typing import Any
 
+from ringcast import NodeConfig
 from ringcast.testing import Cluster, ClusterClient, ClusterNode, Quality
 
 from .record import Fault, process_of, record
@@ -39,8 +41,9 @@ def first_size() -> int:
 class Faults:
     """Injects the faults that are switched on, for some seconds."""
 
-    def __init__(self, c: Cluster, seconds: float) -> None:
+    def __init__(self, c: Cluster, seconds: float, config: NodeConfig) -> None:
         self._c = c
+        self._config = config
         self._end = c.now + seconds
         self._most = len(c) + 2
         self._broken_paths = self._joins = 0
@@ -133,10 +136,14 @@ class Faults:
         if self._is_misdated:
             await c.until(lambda: not self._is_misdated, 10, "the right date")
         record.faults.append(Fault(c.now, "join", node.name if node else f"node-{len(c)}"))
+        options: dict[str, Any] = {"bootstrap": "join"}
+        if "even_loads" in record.on and record.random(f"even loads {c.now}").random() < 0.5:
+            # This switches even loads off in the whole cluster, until the node ends.
+            options["config"] = replace(self._config, even_loads=False)
         if node is None:
-            node = await c.add(bootstrap="join")
+            node = await c.add(**options)
         else:
-            await c.start(node, bootstrap="join")
+            await c.start(node, **options)
         self._joins -= 1
         await node.run(start_load)
 

@@ -10,6 +10,7 @@ from unittest import mock
 
 from ringcast import Actor, Node
 from ringcast.actors.actor import actor_type
+from ringcast.discovery.partitions import groups, ring
 from ringcast.runtime.links.calls import OutboundMessage, OutstandingCall
 from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.routing import recovery
@@ -61,6 +62,22 @@ def probes() -> Generator[None]:
         mock.patch.object(MemoryStore, "read_rows", note_reads),
     ):
         yield
+
+
+@contextlib.contextmanager
+def even_loads_for_few_hosts() -> Generator[None]:
+    """Bound the loads from two hosts on and without slack, so that a small cluster moves keys between healthy nodes."""
+    try:
+        with mock.patch.object(groups, "BOUNDED_FROM", 2), mock.patch.object(ring, "LOAD_PERCENT", 100):
+            _forget_owners()
+            yield
+    finally:
+        _forget_owners()
+
+
+def _forget_owners() -> None:
+    groups.owners_of.cache_clear()
+    groups.share_of.cache_clear()
 
 
 async def json_of_states(node: Node, cls: type[Actor], keys: Iterable[str]) -> list[list[object]]:

@@ -14,7 +14,7 @@ from . import checks
 from .checks.promises import Violation
 from .faults import STORE_DELAY, Faults, first_size
 from .lasting_faults import lasting_faults
-from .probes import probes
+from .probes import even_loads_for_few_hosts, probes
 from .record import record
 from .switches import BACKLOG, LASTING, OVERLOAD, SURGES
 from .workload import (
@@ -83,7 +83,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
 
     record.begin(seed, on)
     try:
-        with traces.provider(), ends.frequent_walks(), probes():
+        with traces.provider(), ends.frequent_walks(), probes(), even_loads_for_few_hosts():
             run(story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
     except Exception as error:
         if not str(error).startswith("exceptions that nobody caught"):  # the checks list those
@@ -130,6 +130,7 @@ def _config(**options: Any) -> NodeConfig:
     }
     options |= limits if "limits" in record.on else {}
     options["tracing"] = "tracing" in record.on
+    options["even_loads"] = "even_loads" in record.on
     return NodeConfig(ask_timeout=TIMEOUT, dead_letters=LETTERS, root=actors.TIRELESS, **options)
 
 
@@ -157,7 +158,7 @@ async def _load(c: Cluster, seconds: float) -> None:
         if "trees" in record.on:
             await client.run(supervision.ask_for_tree)
         await client.run(start_load)
-    await Faults(c, seconds).run()
+    await Faults(c, seconds, _config()).run()
     await lasting_faults(c)
     if OVERLOAD in record.on:
         await surges.burst(c)

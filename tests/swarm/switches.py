@@ -70,6 +70,7 @@ FEATURES = {
     "middleware": 0.3,
     "tracing": 0.3,  # some calls are in traces
     "arbiter": 0.3,  # split_brain="store"
+    "even_loads": 0.3,  # on most nodes, and from two hosts on
 }
 """The probability of each feature."""
 
