@@ -7,6 +7,7 @@ can take the place of its standard output and error.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import contextlib
 import mmap
 import os
@@ -20,6 +21,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol, cast
 
+from ..interpreter.shared_segments import SharedSegments
 from .pipes import POLL_SECONDS, new_pipe
 
 if sys.platform != "win32":
@@ -215,6 +217,12 @@ class Parent:
                 os.dup2(descriptor, number)
             while self._inherited and not is_redirected:
                 os.close(self._inherited.pop())
+
+
+def free_shared_memory_at_exit() -> None:
+    """Have this worker unlink the `SharedMemory` that it creates from now on. Windows does that by itself."""
+    if sys.platform != "win32":
+        atexit.register(SharedSegments().free, process_groups.kill_own_group_except)
 
 
 def in_background(function: Callable[[], None]) -> None:

@@ -21,6 +21,16 @@ def kill_group(pid: int) -> None:
         os.killpg(pid, signal.SIGKILL)
 
 
+def kill_own_group_except(spared: int) -> None:
+    """Kill the members of the group that this process leads, apart from itself and the process `spared`."""
+    me = os.getpid()
+    with contextlib.suppress(OSError, ValueError, subprocess.SubprocessError):
+        for pid, _, _, group in list(_processes()):
+            if int(group) == me and int(pid) not in (me, spared):
+                with contextlib.suppress(OSError):
+                    os.kill(int(pid), signal.SIGKILL)
+
+
 def suspend_group(pid: int, is_suspended: bool) -> None:
     """Suspend a process group, or let it continue."""
     with contextlib.suppress(OSError):

@@ -16,9 +16,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 
-from .child import Child, Exit, Parent, WorkerEntry, WorkerStarter
+from .child import Child, Exit, Parent, WorkerEntry, WorkerStarter, free_shared_memory_at_exit
 
-__all__ = ["Child", "Exit", "Parent", "WorkerEntry", "WorkerStarter", "new_starter"]
+__all__ = ["Child", "Exit", "Parent", "WorkerEntry", "WorkerStarter", "free_shared_memory_at_exit", "new_starter"]
 
 FORKS = sys.platform not in ("darwin", "win32")
 """Whether workers are forked. On macOS, the system's libraries may crash in a child that has not called ``exec``."""

@@ -133,6 +133,11 @@ class SpawnStatePort(Protocol):
         ...
 
     @property
+    def is_named(self) -> bool:
+        """Whether the actor was given a name."""
+        ...
+
+    @property
     def outlives_its_node(self) -> bool:
         """Whether the actor is started elsewhere when its node leaves or is lost."""
         ...
@@ -342,3 +347,10 @@ class ProcessPort(Protocol):
     def end(self) -> asyncio.Future[None]:
         """Begin to end the process. The future completes within a bounded time, when it is gone."""
         ...
+
+    def last_call(self) -> asyncio.Future[None] | None:
+        """Return the end of a call that `on_stop` must wait for, if there is one. It comes within a bounded time."""
+        ...
+
+    def begin_cleanup(self) -> None:
+        """Take note that `on_stop` is next."""

@@ -6,7 +6,8 @@ running tasks. A *link* ties a process to an activation, which does not end befo
 take over this node's actors, all links are *revoked*, which ends their processes without waiting for the actors.
 
 * `service` is what the node talks to. It loads the rest on first use.
-* `isolated_object` and `streams` implement `Context.isolate`.
+* `isolated_object` and `streams` implement `Context.isolate`. `declared_methods` finds the method that a call means,
+  and `grace` lets a revoked object finish, where two copies of an actor are allowed.
 * `job_workers` lends processes to jobs, in the order that `job_turns` decides. `job_code` says how a job's function
   gets there, and `inline_jobs` uses threads instead, for tests.
 * `links` keeps the node's links, and follows its lease.

@@ -270,6 +270,12 @@ class Reservation:
         cell = self._cell
         self.fail(JobInterrupted(f"job {self.name} was stopped: {why}", actor=cell.name, node=cell.host.node_id))
 
+    def last_call(self) -> None:
+        """Return None, because a revoked attempt is not waited for."""
+
+    def begin_cleanup(self) -> None:
+        """Do nothing, because a job has no clean-up."""
+
     def end(self) -> asyncio.Future[None]:
         """Interrupt an attempt that has outlasted its activation's tasks."""
         self.revoke("its actor has ended")

@@ -10,14 +10,20 @@ their replacements, so they follow the node's lease:
 
 Where the store decides who serves, an overdue lease usually means that the store is restarting. No node serves or takes
 over meanwhile, so the third step waits for longer.
+
+While all members have ``split_brain="continue"``, two copies of an actor are allowed anyway. Isolated objects are then
+not suspended, and a revocation lets their running calls finish. Jobs follow the three steps in every mode.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
 from ringcast.errors import NOT_SENT, NodeStopped
+
+from ...discovery.agreement.continuing import all_continue
+from ..activation.interfaces import ProcessPort
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -41,7 +47,7 @@ class RunningCall(NamedTuple):
     since: float
 
 
-class ProcessLink(Protocol):
+class ProcessLink(ProcessPort, Protocol):
     """An activation's use of a process: an isolated object, or a job's reservation."""
 
     name: str
@@ -52,12 +58,16 @@ class ProcessLink(Protocol):
         """The process."""
         ...
 
-    def end(self) -> asyncio.Future[None]:
-        """End the process because the activation ends; see `ProcessPort`."""
-        ...
-
     def revoke(self, why: str) -> None:
         """Kill running work at once, and end the process soon, whatever the activation does."""
+
+
+@runtime_checkable
+class GracefulLink(Protocol):
+    """A link whose work may continue beside a second copy, if the cluster allows that."""
+
+    def revoke_gracefully(self, why: str) -> None:
+        """Let running work finish within a few seconds, and then end the process, whatever the activation does."""
 
 
 class ProcessLinks:
@@ -98,8 +108,12 @@ class ProcessLinks:
 
     def revoke_all(self, why: str) -> None:
         """Revoke every link."""
+        allows_two_copies = self._allows_two_copies()
         for link in list(self._cells):
-            link.revoke(why)
+            if allows_two_copies and isinstance(link, GracefulLink):
+                link.revoke_gracefully(why)
+            else:
+                link.revoke(why)
             self._resume(link)  # an idle object may still clean up
 
     async def close(self, why: str) -> None:
@@ -125,15 +139,26 @@ class ProcessLinks:
         elif watch.is_overdue and not may_return:
             self.revoke_all(f"node {host.node_id} has lost its lease")
         else:
-            for link, cell in self._cells.items():
-                # The link of a fenced activation has been revoked, and its object is cleaning up.
-                if link not in self._suspended and not cell.life.is_fenced:
-                    self._suspended[link] = None
-                    link.process.suspend()
+            self._suspend_all()
 
         self._timer = None
         if self._cells:
             self._check_after(seconds_left or POLL_SECONDS)
+
+    def _allows_two_copies(self) -> bool:
+        """Return whether each side of a split continues. A node that has finished its drain hands its actors over."""
+        view = self._host.view
+        return view is not None and all_continue(view) and not self.is_closed
+
+    def _suspend_all(self) -> None:
+        allows_two_copies = self._allows_two_copies()
+        for link, cell in self._cells.items():
+            if allows_two_copies and isinstance(link, GracefulLink):
+                self._resume(link)  # it may have been suspended under an earlier view
+            # The link of a fenced activation has been revoked, and its object is cleaning up.
+            elif link not in self._suspended and not cell.life.is_fenced:
+                self._suspended[link] = None
+                link.process.suspend()
 
     def _check_after(self, seconds: float) -> None:
         self._timer = self._host.loop.call_later(min(seconds, WAKE_SECONDS), self._check_lease)

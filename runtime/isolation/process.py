@@ -92,6 +92,7 @@ class DedicatedProcess:
         """The call of the request that is being answered."""
         self._timers: list[asyncio.TimerHandle] = []
         self._suspended_at: float | None = None
+        self._resumed = asyncio.Event()
         self._suspended_seconds = 0.0
         """The total length of the suspensions that have ended."""
         worker.ended.add_done_callback(self._on_ended)
@@ -109,6 +110,10 @@ class DedicatedProcess:
             self.discard(*payloads)
             raise
         return number, payloads[0], payloads[1], payloads[2]
+
+    def pack_error(self, error: BaseException) -> Payload:
+        """Copy an exception. This always succeeds, and needs no file."""
+        return self._packer.dump_error(error)
 
     def _number_of(self, function: object) -> int:
         if type(function) is not FunctionType:
@@ -176,8 +181,19 @@ class DedicatedProcess:
 
     # ---- suspension ------------------------------------------------------------------------------
 
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the process is suspended."""
+        return self._suspended_at is not None
+
+    async def wait_while_suspended(self) -> None:
+        """Wait until the process is resumed, which also happens when it has ended."""
+        while self.is_suspended:
+            await self._resumed.wait()
+
     def suspend(self) -> None:
         """Suspend the process and its subprocesses."""
+        self._resumed.clear()
         self._suspended_at = monotonic()
         self.worker.suspend(True)
 
@@ -186,6 +202,7 @@ class DedicatedProcess:
         assert self._suspended_at is not None
         self._suspended_seconds += monotonic() - self._suspended_at
         self._suspended_at = None
+        self._resumed.set()
         if not self.is_killed:
             self.worker.suspend(False)
 

@@ -12,9 +12,13 @@ import os
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, cast
 
+from ringcast.errors import CodecError
+from ringcast.system.processes import free_shared_memory_at_exit
+
 from ..tasks.packing import Packer
 from ..tasks.scheduling.jobs import Payload, handles_in
 from ..tasks.workers.execution import completed
+from ..tasks.workers.worker_main import WorkerMain
 
 Request = tuple[Any, ...]
 Reply = tuple[str, Payload]
@@ -38,6 +42,8 @@ RUN_JOB = "run job"
 # The kinds of replies. Any number of `PROGRESS` may precede one of the others.
 RETURNED = "returned"
 RAISED = "raised"
+UNSENDABLE = "unsendable"
+"""An isolated object's call has returned a value that cannot be packed. The payload is the reason, as text."""
 PROGRESS = "progress"
 
 
@@ -46,6 +52,16 @@ def load(packer: Packer, payload: Payload) -> Any:
     if handles := handles_in(payload):
         payload = [packer.files.private_view(handles[0])]
     return packer.load(payload)
+
+
+def reason_of(error: CodecError) -> str:
+    """Return why a value could not be packed, without the packer's wording, which is about tasks."""
+    return str(error.__cause__ or error)
+
+
+def call_method(target: object, name: str, /, *args: object, **kwargs: object) -> object:
+    """Call an object's own method."""
+    return getattr(target, name)(*args, **kwargs)
 
 
 class RequestHandler:
@@ -81,11 +97,19 @@ class RequestHandler:
             result = self._methods[request[0]](*request[1:])
             if os.getpid() != pid:
                 raise SystemExit
-            return RETURNED, self._packer.dump(result, is_result=True).payload
+            return self._reply_with(result, request[0])
         except BaseException as error:
             if os.getpid() != pid:
                 raise
             return RAISED, self._packer.dump_error(error)
+
+    def _reply_with(self, result: object, kind: str) -> Reply:
+        try:
+            return RETURNED, self._packer.dump(result, is_result=True).payload
+        except CodecError as error:
+            if kind not in (CALL, NEXT_ITEM):
+                raise
+            return UNSENDABLE, reason_of(error)
 
     def _invoke(self, call: PackedCall, *first: object) -> Any:
         """Run a call, with `first` in front of its own arguments."""
@@ -110,6 +134,8 @@ class RequestHandler:
     # ---- an isolated object ----------------------------------------------------------------------
 
     def _create(self, call: PackedCall) -> None:
+        if WorkerMain.is_this_process:  # a simulation runs this in the node's own process
+            free_shared_memory_at_exit()
         created = self._set_up(call)
         self._object = created
         if isinstance(created, contextlib.AbstractContextManager):
@@ -132,12 +158,22 @@ class RequestHandler:
         if stream in self._streams:
             self._streams.pop(stream).close()
 
-    def _exit(self, call: None) -> None:
-        """Close the generators that are still open, and then exit the object."""
+    def _exit(self, call: None, packed_failure: Payload) -> None:
+        """Close the generators that are still open, and then exit the object, with its actor's failure if any."""
         for generator in self._streams.values():
             self._exits.callback(generator.close)
         self._object = None
-        self._exits.close()
+        if packed_failure is None:
+            self._exits.close()
+            return
+
+        failure = self._packer.load_error(packed_failure)
+        try:
+            with self._exits:
+                raise failure
+        except BaseException as error:
+            if error is not failure:
+                raise
 
     # ---- jobs ------------------------------------------------------------------------------------
 

@@ -91,6 +91,11 @@ class SpawnState:
         return self.parent if self.parent is not None and self.parent._type_name == POOL else None
 
     @property
+    def is_named(self) -> bool:
+        """Whether the actor was given a name."""
+        return self.row is not None and self.row.is_named
+
+    @property
     def outlives_its_node(self) -> bool:
         """Whether the actor restarts elsewhere when its node leaves or is lost."""
         return self.row is not None and not self.row.is_local and self.restart is not TEMPORARY

@@ -129,6 +129,24 @@ def test_two_machines_go_on_without_their_cable_and_without_each_other(tmp_path:
 
 
 @pytest.mark.alone
+def test_a_driver_finishes_its_call_when_the_other_machine_loses_power(tmp_path: Path) -> None:
+    log = tmp_path / "valve.log"
+    log.touch()
+
+    def events() -> list[str]:
+        return log.read_text().splitlines()
+
+    with machines(2, tmp_path) as lab:
+        for number, bench in enumerate(["valve", "idle"]):
+            lab.run(number, str(Path(__file__).with_name("valve.py")), bench)
+        lab.within(START, "the valve is open", lambda: "open" in events())
+        lab.power_off(1)
+        lab.within(30, "the actor has restarted", lambda: events().count("enter") == 2)
+
+    assert events() == ["enter", "open", "lease lost", "finally", "on_stop", "exit with WorkerLost", "enter"]
+
+
+@pytest.mark.alone
 @pytest.mark.parametrize(("count", "split_brain"), [(2, "majority"), (2, "continue"), (3, "majority"), (4, "majority")])
 def test_all_is_back_after_a_late_switch_and_new_addresses(tmp_path: Path, count: int, split_brain: str) -> None:
     with machines(count, tmp_path) as lab:

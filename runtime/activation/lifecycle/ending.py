@@ -125,6 +125,8 @@ async def _deactivate(cell: Cell, reason: str) -> None:
             await absorb_late_cancellation(cell)
         # This stops the children, unless they are kept for the actor's next start.
         await cell.host.supervision.close(cell, reason)
+        if cell.processes:
+            await _wait_for_last_calls(cell)
         await _run_on_stop(cell, reason)
         await _end_tasks(cell)
         if cell.processes:
@@ -190,8 +192,23 @@ async def _end_tasks(cell: Cell) -> None:
 async def _end_processes(cell: Cell) -> None:
     """End the activation's worker processes. Even an overdue end waits for them, or the successor would overlap."""
     while cell.processes:
+        await _wait_even_if_overdue(cell, [process.end() for process in list(cell.processes)])
+
+
+async def _wait_for_last_calls(cell: Cell) -> None:
+    """Let revoked isolated objects finish the calls that they may finish, so that `on_stop` finds them idle."""
+    calls = [process.last_call() for process in cell.processes or ()]
+    await _wait_even_if_overdue(cell, [call for call in calls if call is not None])
+    for process in cell.processes or ():
+        process.begin_cleanup()
+
+
+async def _wait_even_if_overdue(cell: Cell, futures: list[asyncio.Future[None]]) -> None:
+    """Wait for futures that have time limits of their own."""
+    while futures:
         try:
-            await asyncio.wait([process.end() for process in list(cell.processes)])
+            await asyncio.wait(futures)
+            return
         except asyncio.CancelledError:
             if cell.host.runners.is_closed or (task := asyncio.current_task()) is None:
                 raise

@@ -112,11 +112,12 @@ async def start_actor(cell: Cell) -> bool:
 
 def can_create_inline(cell: Cell) -> bool:
     """Return whether a keyed actor can be instantiated at once. If so, the cell is now counted in its partition."""
+    fenced = cell.host.fenced_actors
     return (
         cell.actor_class.can_start_inline
         and cell.spawn_state is None
         and not cell.life.not_before  # it has failed before, and has a backoff
-        and not (cell.host.fenced_actors.stopping and cell.host.fenced_actors.earliest_start(cell))
+        and not ((fenced.stopping or fenced.processes) and fenced.earliest_start(cell))
         and not cell.host.is_leaving  # while the node leaves, `Host.admit` decides
         and (cell.partition != NOT_ADMITTED or cell.host.ownership.enter(cell))
     )

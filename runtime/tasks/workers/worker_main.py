@@ -176,6 +176,9 @@ class WorkerMain:
 
     def _serve_requests(self, dedication: Dedication) -> None:
         """Answer requests until the node closes the data socket, which raises."""
+        # A call that hangs or crashes never reaches the flush below, and its output is needed most.
+        with contextlib.suppress(AttributeError, OSError, ValueError):  # the stream is missing, replaced or closed
+            cast("Any", sys.stdout).reconfigure(line_buffering=True)
         handle = dedication.make_handler(self._packer, self._send)
         try:
             while True:

@@ -44,8 +44,10 @@ async def test_an_object_lives_in_one_process_until_after_on_stop(node: Node, tm
         await driver.call(Driver.throw, KeyError("lens"))
     with pytest.raises(RemoteError, match="SystemExit"):
         await driver.call(lambda _: sys.exit(3))
-    with pytest.raises(CodecError):
+    with pytest.raises(CodecError, match=r"<lambda> has run in the process of Driver .* result cannot be pickled"):
         await driver.call(lambda _: threading.Thread())
+    with pytest.raises(CodecError, match=r"Driver\.note was not called, .* a lock"):
+        await driver.call(Driver.note, threading.Lock())
     with pytest.raises(CodecError, match="cannot be sent or stored"):
         pickle.dumps(driver)
     assert await driver.call(Driver.pid) == pid
@@ -163,3 +165,19 @@ async def test_a_forked_child_does_not_answer_in_place_of_its_parent(node: Node)
     assert await driver.call(exit_code_of_child, 3) == 3
     assert await driver.call(exit_code_of_child, None) == 0
     assert await driver.call(Driver.pid) == pid
+
+
+async def test_the_output_of_a_call_that_crashes_is_not_lost(
+    capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def print_and_die(_: object) -> None:
+        print("waiting for the scale")
+        os._exit(1)
+
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    monkeypatch.setattr(sys, "stdout", sys.__stdout__)  # otherwise the node takes itself for a notebook
+    async with Node(cluster=new_cluster(), discovery=[]) as node:
+        driver = await (await device_on(node)).context.isolate(Driver)
+        with pytest.raises(WorkerLost):
+            await driver.call(print_and_die)
+    assert "waiting for the scale" in capfd.readouterr().out

@@ -1,0 +1,62 @@
+"""Which function runs when a call names the method of an interface."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Protocol
+
+import pytest
+
+from tests.unit.runtime.isolation.devices import Device
+from tests.unit.runtime.isolation.test_isolated_objects import with_device
+
+
+class Supply(ABC):
+    @abstractmethod
+    def set(self, volts: int, name: str = "") -> object: ...
+
+    @abstractmethod
+    def ramp(self) -> Iterator[int]: ...
+
+    def make(self) -> str:
+        return "unknown"
+
+
+class BenchSupply(Supply):
+    def set(self, volts: int, name: str = "") -> object:
+        return volts, name
+
+    def ramp(self) -> Iterator[int]:
+        yield from (1, 2)
+
+    def make(self) -> str:
+        return "bench"
+
+
+@with_device()
+async def test_an_abstract_method_runs_the_objects_own(device: Device) -> None:
+    supply = await device.context.isolate(BenchSupply)
+    assert await supply.call(Supply.set, 3, name="left") == (3, "left")
+    assert await supply.call(partial(Supply.set, name="right"), 4) == (4, "right")
+    assert [volts async for volts in supply.stream(Supply.ramp)] == [1, 2]
+
+
+@with_device()
+async def test_the_method_of_a_protocol_runs_the_objects_own(device: Device) -> None:
+    class Branded(Protocol):
+        def make(self) -> str: ...
+        def year(self) -> int: ...
+
+    supply: Any = await device.context.isolate(BenchSupply)
+    assert await supply.call(Branded.make) == "bench"
+    with pytest.raises(AttributeError, match="year"):
+        await supply.call(Branded.year)
+
+
+@with_device()
+async def test_an_ordinary_method_runs_as_it_is_given(device: Device) -> None:
+    supply = await device.context.isolate(BenchSupply)
+    assert await supply.call(Supply.make) == "unknown"
+    assert await supply.call(lambda it: it.make()) == "bench"
