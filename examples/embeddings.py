@@ -4,11 +4,12 @@
     python examples/embeddings.py
 
 Expect ``Closest to 'a hot drink': green tea``. The first run downloads the model, about 90 MB, from Hugging Face. To
-serve for longer, run this on each machine, or on several ports of one, and then restart the processes one at a time:
+serve for longer, run this on several ports of one machine, and then restart the processes one at a time:
 
     uvicorn --app-dir examples --port 8000 embeddings:app
     curl 'localhost:8000/embed?text=tea'
 
+On several machines, also set ``RINGCAST_LISTEN=0.0.0.0:7400``, and give each the same ``RINGCAST_SECRET_FILE``.
 docs/guides/models.md explains the parts.
 """
 
@@ -57,19 +58,25 @@ class Model:
         ids = np.array([encoding.ids for encoding in encodings], np.int64)
         mask = np.array([encoding.attention_mask for encoding in encodings], np.int64)
         inputs = {"input_ids": ids, "attention_mask": mask, "token_type_ids": np.zeros_like(ids)}
-        tokens = self._session.run(None, inputs)[0]
+        try:
+            tokens = self._session.run(None, inputs)[0]
+        except Exception as error:  # onnxruntime's own exceptions have no common base class
+            raise RuntimeError(f"the model has failed: {error}") from error
         sums = (tokens * mask[:, :, None]).sum(axis=1)
         return np.asarray(sums / np.linalg.norm(sums, axis=1, keepdims=True), np.float32)
 
 
-class Embedder(Actor, name="embeddings.Embedder"):
+class Embedder(Actor, name="embeddings.Embedder", restart_on=(RuntimeError,)):
+    """Restarts with a new model when its own has failed. A broken one would answer fastest, and get most calls."""
+
     async def on_start(self) -> None:
         env = {
             "CUDA_VISIBLE_DEVICES": str(self.context.replica),  # matters for a model that runs on a GPU
             "ORT_DISABLE_TELEMETRY": "1",
             "HF_HUB_DISABLE_TELEMETRY": "1",
         }
-        self._model = await self.context.isolate(Model, call_timeout=30, env=env)
+        async with asyncio.timeout(600):  # call_timeout does not limit the download and the load
+            self._model = await self.context.isolate(Model, call_timeout=30, env=env)
 
     @handler(timeout=120)  # the first calls of a new cluster wait for the model to load
     async def embed(self, texts: list[str]) -> Vectors:
