@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from typing import TypeVar
+from weakref import WeakKeyDictionary
 
-from ..member import KEY_BYTES, Identity, View, once_per_view
+from ..member import KEY_BYTES, Identity, Member, View, once_per_view
 from ..messages.sizes import view_bytes
 
 __all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "fitting", "wire_digest_of"]
@@ -51,19 +52,33 @@ def digest_of(view: View) -> bytes:
 @once_per_view
 def wire_digest_of(view: View) -> bytes:
     """Return a hash of the whole view that, unlike one of `repr`, does not depend on Python's version of Unicode."""
-    return blake2b(ascii(_contents(view)).encode(), digest_size=KEY_BYTES).digest()
+    # This is ``ascii(_contents(view))``, which all releases hash.
+    records = ", ".join(map(_record_text, view.members))
+    text = f"({view.lineage!a}, {view.number}, {view.lease_ms}, [{records}])"
+    return blake2b(text.encode(), digest_size=KEY_BYTES).digest()
+
+
+_record_texts: WeakKeyDictionary[Member, str] = WeakKeyDictionary()
+"""The texts of the records in use. Consecutive views have nearly all records in common."""
+
+
+def _record_text(member: Member) -> str:
+    text = _record_texts.get(member)
+    if text is None:
+        text = _record_texts[member] = ascii(_fields(member))
+    return text
 
 
 def _contents(view: View) -> tuple[object, ...]:
-    fields = [
-        (
-            *(member.id, member.address, member.incarnation, member.key),
-            *(member.wire_labels, sorted(member.hosts), member.hosts_by_value),
-            *(member.leaving, member.has_record, member.store),
-        )
-        for member in view.members
-    ]
-    return view.lineage, view.number, view.lease_ms, fields
+    return view.lineage, view.number, view.lease_ms, [_fields(member) for member in view.members]
+
+
+def _fields(member: Member) -> tuple[object, ...]:
+    return (
+        *(member.id, member.address, member.incarnation, member.key),
+        *(member.wire_labels, sorted(member.hosts), member.hosts_by_value),
+        *(member.leaving, member.has_record, member.store),
+    )
 
 
 class ViewLog:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 
-from ..member import Identity, View
+from ..member import Identity, View, once_per_view
 from ..messages.agreement import Accept, Accepted, Alive, Denial, Nack, Prepare, Promised, Proof
 from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Persist, Record, Send
@@ -24,6 +24,11 @@ from .quorum import voters_of
 from .voter import Voter
 
 __all__ = ["Voting"]
+
+
+@once_per_view
+def _voter_ids(view: View) -> frozenset[str]:
+    return frozenset(voter.id for voter in voters_of(view))
 
 
 class Voting:
@@ -45,7 +50,7 @@ class Voting:
     @property
     def is_voter(self) -> bool:
         """Whether the view's voters include this node, under this incarnation or an older one."""
-        return any(voter.id == self._planner.me.id for voter in voters_of(self._planner.view))
+        return self._planner.me.id in _voter_ids(self._planner.view)
 
     @property
     def needs_view(self) -> bool:
@@ -154,6 +159,9 @@ class Voting:
 
     def consider(self, now: float) -> list[Effect]:
         """Recompute the proposal, and start or retry a ballot if one is due."""
+        if not self.is_voter:  # it never proposes, so it need not look at each member to find out what
+            self.proposer.reset()
+            return []
         return self.proposer.consider(self._proposal(now), self._planner.me.identity, now)
 
     def _proposal(self, now: float) -> Proposal:

@@ -296,7 +296,8 @@ class Handoff:
 
     def _open(self) -> list[HandoffEffect]:
         """Open the OPENING partitions that no other member holds any more."""
-        if self._view is None or not any(share.opening for share in self.shares.values()):
+        # A member that has not reported may hold anything. Until the last report, none costs a look at all classes.
+        if self._view is None or self._unreported or not any(share.opening for share in self.shares.values()):
             return []
         clear = _ALL & ~self._waiting()
         effects: list[HandoffEffect] = []
@@ -309,9 +310,7 @@ class Handoff:
         return effects
 
     def _waiting(self) -> int:
-        """Return a bitmask of the partitions that another member may still hold."""
-        if self._unreported:
-            return _ALL
+        """Return a bitmask of the partitions that the other members hold, given that all have reported."""
         waiting = 0
         for who in self._holding:
             waiting |= self._reports[who].held

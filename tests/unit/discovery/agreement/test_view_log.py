@@ -2,7 +2,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.agreement.view_log import VIEWS_KEPT, ViewLog, digest_of
+from ringcast.discovery.agreement.view_log import VIEWS_KEPT, ViewLog, digest_of, wire_digest_of
 from ringcast.discovery.member import Member, View
 
 A, B = Member("a", "a:1", {}, 1), Member("b", "b:1", {}, 2)
@@ -55,3 +55,11 @@ def test_digests_differ_where_views_do() -> None:
     assert digest_of(view(1, replace(A, labels={"x": "1", "y": "2"}))) == digest_of(
         view(1, replace(A, labels={"y": "2", "x": "1"}))
     )
+
+
+def test_the_hash_of_a_view_is_that_of_earlier_releases() -> None:
+    hosts = frozenset({"Cart", "O'Clock"})
+    unusual = Member("b", "b:1", {"zone": "süd"}, 2, hosts, key=bytes(32), features={"paths": ""})
+    wire_digest_of(view(2, A, replace(unusual, leaving=True)))  # another record of the same incarnation
+    digest = wire_digest_of(View("x", 3, (A, unusual), 2000))
+    assert digest.hex() == "f640a18df6398f3875ffd4a82c14b733b910599e3369ba6f6ace257ef8e2401c"

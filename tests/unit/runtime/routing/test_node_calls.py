@@ -80,3 +80,22 @@ async def test_an_rpc_method_is_offered_by_the_members_that_announce_its_feature
         assert node_calls.can_call(peer, rpc.HALT)
         assert not node_calls.can_call(peer, rpc.RpcMethod[[], None]("later", feature="of a later release"))
         assert not node_calls.can_call("no member", rpc.HALT)
+
+
+@simulated
+async def test_a_notification_arrives_and_leaves_no_call_behind_unless_it_is_large() -> None:
+    note: rpc.RpcMethod[[bytes], None] = rpc.RpcMethod("note")
+    arrived: asyncio.Queue[bytes] = asyncio.Queue()
+    async with cluster(2) as c:
+        sender, receiver = (c.node(number).node for number in range(2))
+        receiver._parts.node_calls.serve(note, arrived.put)
+        calls = sender._parts.node_calls
+        await calls.call(receiver.id, note(b"connect"))
+        await arrived.get()
+        await asyncio.sleep(1)
+        for payload, new_calls in ((b"small", 0), (bytes(1 << 20), 1)):
+            before = sender._parts.router.number
+            calls.notify(receiver.id, note(payload))
+            assert await arrived.get() == payload
+            assert sender._parts.router.number - before == new_calls
+        calls.notify("no member", note(b""))
