@@ -28,6 +28,8 @@ COMMANDS = {
     "growth": "growth.work",
     "overload": "overload.command",
     "scale": "growth.scale",
+    "cluster": "growth.cluster",
+    "protocol": "growth.protocol",
 }
 """For each command, the module whose `main` takes the rest of the command line."""
 

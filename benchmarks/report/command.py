@@ -54,6 +54,8 @@ class Table(NamedTuple):
 TABLES = {
     "actors": Table("staged:actors", (*PEERS.values(), *PAGE_PEERS.values()), ("pydantic",)),
     "failover": Table("failover:table"),
+    "cluster": Table("real_clusters:table", software=()),
+    "protocol": Table("simulated_clusters:table", software=()),
     "sql": Table("staged:sql"),
     "dbos": Table("staged:dbos", (DURABLE_PEERS["dbos"],)),
     "restate": Table("staged:restate", (DURABLE_PEERS["restate"],)),

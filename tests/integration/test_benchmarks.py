@@ -168,3 +168,10 @@ def test_the_page_keeps_a_table_that_fails_and_gets_the_next_one(tmp_path: Path)
     assert section(after, "restate") == section(before, "restate")
     assert section(after, "checkpoints").count("× |") == 2
     assert "page checkpoints --quick`: ringcast " in section(after, "checkpoints")
+
+
+def test_a_small_cluster_gets_through_all_steps() -> None:
+    done = command("cluster", "4", "--quick")
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.startswith("| Real nodes | 4 |")
+    assert "| A pod is replaced | " in done.stdout
