@@ -18,7 +18,6 @@ import gc
 import importlib
 import multiprocessing
 import os
-import secrets
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -31,6 +30,7 @@ import psutil
 from benchmarks.harness.comparison import markdown
 from benchmarks.harness.counter import Counter
 from ringcast import LeaseLost, Node, NodeConfig, Seeds, ViewChanged, run
+from ringcast.security.secret import Secret, new_key
 
 SIZES = (10, 30)
 
@@ -84,7 +84,7 @@ class ClusterFigures:
 
 
 class SaturatedError(Exception):
-    """The cluster did not get through its steps in time."""
+    """The cluster did not get through its steps in time, or one of its nodes gave up."""
 
 
 # ---- in a node's process -------------------------------------------------------------------------
@@ -150,7 +150,10 @@ class ForkedNode:
         theirs.close()
 
     def read(self) -> None:
-        report = self.pipe.recv()
+        try:
+            report = self.pipe.recv()
+        except (EOFError, OSError):
+            raise SaturatedError("a node has ended; its error is printed above") from None
         if isinstance(report, Serves):
             self.serves = report
         else:
@@ -168,7 +171,7 @@ class ForkedCluster:
     def __init__(self) -> None:
         self._living: list[ForkedNode] = []
         self._started: list[ForkedNode] = []
-        self._secret = secrets.token_urlsafe(32)
+        self._secret = Secret((new_key(time.time()),)).render().encode()
         self._deadline = time.monotonic() + CLUSTER_SECONDS
         self._idle_share = 0.0
 
@@ -282,7 +285,7 @@ def measure(size: int, *, is_quick: bool = False) -> ClusterFigures:
     """Run a cluster of `size` nodes through all steps.
 
     Raises:
-        SaturatedError: If that takes longer than `CLUSTER_SECONDS`.
+        SaturatedError: If that takes longer than `CLUSTER_SECONDS`, or a node ends.
     """
     # A node imports these only when it starts.
     for module in ("ringcast.discovery.membership", "ringcast.security.authority", "uvloop"):

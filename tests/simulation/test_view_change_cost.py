@@ -17,7 +17,6 @@ from ringcast.discovery.messages.codec import MembershipCodec
 from ringcast.discovery.messages.membership import MembershipPacket
 from ringcast.discovery.profile import LAN
 from ringcast.discovery.swim.gossip import retransmit_limit
-from ringcast.discovery.swim.suspicion import Suspicion
 from ringcast.runtime.links.outbound import LinkWriter
 from ringcast.runtime.routing.incoming import IncomingMessages
 from ringcast.runtime.simulation import Simulation
@@ -61,7 +60,6 @@ def test_a_kill_costs_each_node_a_few_messages_for_each_peer(monkeypatch: pytest
         await asyncio.gather(*(sim.start(f"n{number}", config=config) for number in range(1, NODES)))
         await asyncio.sleep(3)
         count(MembershipCodec, "decode", kind_of_packet)
-        count(Suspicion, "__init__", lambda _: "suspicion")
         count(NextViewPlanner, "desired", lambda _: "proposal")
         count(view_log, "_fields", lambda _: "record hashed")
         count(IncomingMessages, "node_call", lambda _: "RPC")
@@ -70,14 +68,17 @@ def test_a_kill_costs_each_node_a_few_messages_for_each_peer(monkeypatch: pytest
         view = sim.node("n0").view
         victim, *bystanders = (sim.name_of(one.id) for one in view.members if one not in voters_of(view))
         sim.kill(victim)
-        await asyncio.sleep(3)
+        await asyncio.sleep(1)
+        assert [node.stats()["membership_members_dead"] for node in sim.nodes.values()] == [1] * (NODES - 1)
+        await asyncio.sleep(2)
 
         assert sim.agree(NODES - 1)
         assert total("Drained") == total("DrainedSeen") == (NODES - 1) * PEERS
         assert 0 < total("RPC") <= 2 * (NODES - 1) * PEERS  # the registry's offer, and its acknowledgement
         assert total("reply") == 0
-        assert total("suspicion") == 0
-        assert total("Gossip") <= retransmit_limit(NODES, LAN.retransmit_multiplier) * (NODES - 1)  # for one claim
+        # One claim says that the node is dead. Before that, the first accusations have had about one round of gossip.
+        transmissions = retransmit_limit(NODES, LAN.retransmit_multiplier) + LAN.gossip_fanout
+        assert total("Gossip") <= transmissions * (NODES - 1)
         assert total("record hashed") == 0
         assert [counts[name, "proposal"] for name in bystanders] == [0, 0]
 

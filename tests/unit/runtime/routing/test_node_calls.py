@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import CallError, CodecError, NodeStopped
+from ringcast import CallError, CodecError, Node, NodeStopped
 from ringcast.errors import NOT_SENT
 from ringcast.runtime.routing.node_calls import AT_ONCE, TryAgain
 from ringcast.runtime.transport import rpc
@@ -85,17 +85,21 @@ async def test_an_rpc_method_is_offered_by_the_members_that_announce_its_feature
 @simulated
 async def test_a_notification_arrives_and_leaves_no_call_behind_unless_it_is_large() -> None:
     note: rpc.RpcMethod[[bytes], None] = rpc.RpcMethod("note")
-    arrived: asyncio.Queue[bytes] = asyncio.Queue()
-    async with cluster(2) as c:
-        sender, receiver = (c.node(number).node for number in range(2))
-        receiver._parts.node_calls.serve(note, arrived.put)
-        calls = sender._parts.node_calls
-        await calls.call(receiver.id, note(b"connect"))
-        await arrived.get()
+    arrived: list[bytes] = []
+
+    async def on_note(payload: bytes) -> None:
+        arrived.append(payload)
+
+    async def calls_made(node: Node, payload: bytes) -> int:
+        before = node._parts.router.number
+        node._parts.node_calls.notify(c.node(1).id, note(payload))
+        node._parts.node_calls.notify("no member", note(payload))
         await asyncio.sleep(1)
-        for payload, new_calls in ((b"small", 0), (bytes(1 << 20), 1)):
-            before = sender._parts.router.number
-            calls.notify(receiver.id, note(payload))
-            assert await arrived.get() == payload
-            assert sender._parts.router.number - before == new_calls
-        calls.notify("no member", note(b""))
+        return node._parts.router.number - before
+
+    async with cluster(2) as c:
+        c.node(1).node._parts.node_calls.serve(note, on_note)
+        await c.node(0).run(partial(calls_made, payload=b"connect"))
+        assert await c.node(0).run(partial(calls_made, payload=b"small")) == 0
+        assert await c.node(0).run(partial(calls_made, payload=bytes(1 << 20))) == 1
+        assert arrived == [b"connect", b"small", bytes(1 << 20)]
