@@ -27,8 +27,8 @@ from typing import Any, NamedTuple, cast
 
 import psutil
 
+from benchmarks.harness import counter
 from benchmarks.harness.comparison import markdown
-from benchmarks.harness.counter import Counter
 from ringcast import LeaseLost, Node, NodeConfig, Seeds, ViewChanged, run
 from ringcast.security.secret import Secret, new_key
 
@@ -228,7 +228,7 @@ class ForkedCluster:
             "secret": self._secret,
             "listen": "127.0.0.1:0",
             "discovery": [Seeds(seeds)] if seeds else [],
-            "hosts": [Counter],
+            "hosts": [counter],
             "config": NodeConfig(profile="lan"),
         }
         for _ in range(count):

@@ -18,8 +18,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+from benchmarks.harness import counter
 from benchmarks.harness.comparison import markdown
-from benchmarks.harness.counter import Counter as CounterActor
 from ringcast import testing
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.view_log import wire_digest_of
@@ -150,20 +150,18 @@ def real_record(jobs: int) -> Member:
     lines = ["from ringcast import job"]
     for number in range(jobs):
         lines += [f"@job(name='shop.billing.tasks.send_invoice_{number:03}')", f"async def task_{number}(): ..."]
+
+    async def record() -> Member:
+        async with testing.cluster(1, hosts=[counter, importlib.import_module(name)]) as cluster:
+            return cluster.node(0).members[0]
+
     with TemporaryDirectory() as folder:
         Path(folder, f"{name}.py").write_text("\n".join(lines))
         sys.path.insert(0, folder)
         try:
-            module = importlib.import_module(name)
+            return testing.run(record)
         finally:
             sys.path.remove(folder)
-
-    async def record() -> Member:
-        hosts = [CounterActor, *(getattr(module, f"task_{number}") for number in range(jobs))]
-        async with testing.cluster(1, hosts=hosts) as cluster:
-            return cluster.node(0).members[0]
-
-    return testing.run(record)
 
 
 def view_of(record: Member, size: int) -> View:

@@ -175,3 +175,11 @@ def test_a_small_cluster_gets_through_all_steps() -> None:
     assert done.returncode == 0, done.stderr
     assert done.stdout.startswith("| Real nodes | 4 |")
     assert "| A pod is replaced | " in done.stdout
+
+
+def test_the_protocols_traffic_is_counted() -> None:
+    done = command("protocol", "30")
+    assert done.returncode == 0, done.stderr
+    rows = dict(line.strip("| ").split(" | ") for line in done.stdout.splitlines())
+    # Each peer sends a renewal, a hand-off report and an acknowledgement. The voters also answer the ballot.
+    assert 3 * 29 <= int(rows["Messages that this voter receives"]) < 4 * 29

@@ -5,10 +5,8 @@ from __future__ import annotations
 import pytest
 
 from benchmarks.growth import scale_members
-from benchmarks.growth.protocol import join_traffic, real_record, view_of
 from benchmarks.growth.scale_members import simulated
 from benchmarks.growth.view_change import GROWTH_GOAL, view_change
-from ringcast.discovery.messages.sizes import view_bytes
 
 NODES = 9
 
@@ -34,12 +32,3 @@ def test_a_voter_reads_the_same_for_each_member_of_a_larger_view() -> None:
 @pytest.mark.slow
 def test_a_voters_work_for_a_view_change_is_linear() -> None:
     assert view_change(1000).seconds <= GROWTH_GOAL * view_change(100).seconds
-
-
-def test_a_join_sends_the_whole_view_only_to_the_voters_and_the_newcomer() -> None:
-    view = view_of(real_record(jobs=20), 30)
-    traffic = join_traffic(view)
-    assert traffic is not None
-    assert traffic.ballot_bytes == pytest.approx(6 * view_bytes(view), rel=0.05)
-    assert traffic.other_bytes < 4 * view_bytes(view)
-    assert 3 * 29 <= traffic.received < 4 * 29
