@@ -302,12 +302,12 @@ def _cells(figures: ClusterFigures) -> dict[str, str]:
         return f"{seconds:.2f} s, {cpu_ms:.0f} ms"
 
     return {
-        "Start": f"{figures.start.seconds:.1f} s, {figures.start.views} views",
+        "Start: time, and views": f"{figures.start.seconds:.1f} s, {figures.start.views}",
         "Idle CPU, median and busiest node": f"{median(figures.idle_cpu):.1%}, {max(figures.idle_cpu):.1%}",
         "Open files, median and busiest node": f"{median(figures.open_files):.0f}, {max(figures.open_files)}",
         "A node is killed: time, and CPU per node": change(figures.kills),
         "A node joins: time, and CPU per node": change(figures.joins),
-        "A pod is replaced": f"{figures.pod.seconds:.1f} s, {figures.pod.views} views",
+        "A pod is replaced: time, and views": f"{figures.pod.seconds:.1f} s, {figures.pod.views}",
         "Leases lost in all steps": str(figures.leases_lost),
     }
 

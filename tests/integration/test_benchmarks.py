@@ -174,7 +174,7 @@ def test_a_small_cluster_gets_through_all_steps() -> None:
     done = command("cluster", "4", "--quick")
     assert done.returncode == 0, done.stderr
     assert done.stdout.startswith("| Real nodes | 4 |")
-    assert "| A pod is replaced | " in done.stdout
+    assert "| A pod is replaced" in done.stdout
 
 
 def test_the_protocols_traffic_is_counted() -> None:
