@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import os
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -52,6 +53,7 @@ class AttemptScope:
         self._emit = emit
         self._on_error = on_error
         self._entered = contextlib.ExitStack()
+        self._pid = os.getpid()
 
     def __enter__(self) -> list[FollowUp]:
         """Give the attempt its own scope in Sentry, make it the current job, and let the web framework prepare it."""
@@ -67,7 +69,8 @@ class AttemptScope:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         """Describe a failure while its scope is still there, and end the attempt."""
         with self._entered:
-            if isinstance(error, Exception | SystemExit):
+            # A child that the job has forked shares the connection to the node, and must not report its own exit.
+            if isinstance(error, Exception | SystemExit) and os.getpid() == self._pid:
                 # Its traceback should begin in the job.
                 error.with_traceback(skip_modules(error.__traceback__, ("ringcast.", "asyncio.")))
                 self._on_error(FailureDetails(type_name_of(error), text_of(error), sentry.describe(error)))

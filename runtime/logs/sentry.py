@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import json
 import sys
 from collections.abc import Generator
 from typing import Any
@@ -79,7 +80,9 @@ def _event_of(sentry: Any, error: BaseException) -> EventDetails:
     if event is None:
         return {}
     limits = {name: options.get(name) for name in ("max_request_body_size", "max_value_length", "custom_repr")}
-    details: EventDetails = importlib.import_module("sentry_sdk.serializer").serialize(event, **limits)
+    serialized = importlib.import_module("sentry_sdk.serializer").serialize(event, **limits)
+    # That leaves subclasses of `str` and `int` as they are, and the node may be unable to import those.
+    details: EventDetails = json.loads(json.dumps(serialized))
     return details
 
 

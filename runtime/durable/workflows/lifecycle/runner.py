@@ -204,9 +204,9 @@ class WorkflowRunner(TurnParticipant):
         execution.is_forced = run.is_forced  # It then only replays, to find the children that are to be cancelled.
         run.execution = execution
         start_handler(execution, WorkflowApi(execution))
-        # The execution has what it needs. A run may wait for months, so it keeps no second copy.
-        if run.is_job:
+        if run.is_job:  # It leaves memory whenever it waits.
             run.job_call = run.call
+        # The execution has what it needs. A run may wait for months, so it keeps no second copy.
         run.call = b""
         run.cause = None
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Backoff, NodeConfig, current_job, job
+from ringcast import Backoff, DurableActor, Labels, NodeConfig, current_job, job
 from ringcast.runtime.durable.workflows.history.status import CRASHES_MAX
 from ringcast.testing import Cluster, cluster, simulated
 from tests.simulation.jobs.operating import retry
@@ -75,6 +75,27 @@ async def fitting(order: int) -> None: ...
 @job(name="failing.order2", on_failure=with_other_name)  # type: ignore[arg-type]
 async def misnamed(order: int) -> None:
     raise ValueError
+
+
+@job(name="failing.elsewhere", placement=Labels(gpu="1"))
+async def elsewhere(error: str, order: int) -> None: ...
+
+
+@job(name="failing.order3", on_failure=elsewhere)
+async def with_unhosted(order: int) -> None: ...
+
+
+@job(name="failing.sent1", placement=Labels(gpu="1"))
+async def undelivered(order: int) -> None: ...
+
+
+@job(name="failing.sent2", on_failure=with_other_name)  # type: ignore[arg-type]
+async def undelivered_and_misnamed(order: int) -> None: ...
+
+
+class Sender(DurableActor[None], name="failing.Sender"):
+    async def send(self) -> None:
+        await self.context.send(undelivered.using(delay=1), order=1)
 
 
 both_forms = pytest.mark.parametrize("work", [plain, on_loop], ids=["plain", "async"])
@@ -219,4 +240,16 @@ async def test_a_check_tries_stored_jobs_on_their_on_failure() -> None:
         await c.kill(0)
         assert (await check(c.sim.store)).problems == []
         [(_, problem)] = (await check_renamed(c.sim.store, "failing.order1", "failing.order2")).problems
+        assert "do not fit on_failure=failing.other_name" in problem.cause
+        unhosted = await check_renamed(c.sim.store, "failing.order1", "failing.order3")
+        [cause] = {problem.cause for _, problem in unhosted.problems}
+        assert cause.startswith("a job has on_failure=failing.elsewhere, but this node does not host")
+
+
+@simulated
+async def test_a_check_also_tries_the_jobs_that_are_not_delivered_yet() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.ref(Sender, 1).send()
+        await c.kill(0)
+        [(_, problem)] = (await check_renamed(c.sim.store, "failing.sent1", "failing.sent2")).problems
         assert "do not fit on_failure=failing.other_name" in problem.cause

@@ -1,0 +1,107 @@
+"""The details of an exception reach the event of a later log record, with the real SDK and no network."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import sentry_sdk
+from sentry_sdk.envelope import Envelope
+from sentry_sdk.integrations.dedupe import DedupeIntegration
+from sentry_sdk.transport import Transport
+
+from ringcast.runtime.logs import sentry
+from ringcast.runtime.logs.relay import relay, relay_to_sentry, would_relay
+
+
+@pytest.fixture
+def events() -> Iterator[list[Any]]:
+    collected: list[Any] = []
+
+    class Collector(Transport):
+        def capture_envelope(self, envelope: Envelope) -> None:
+            collected.append(envelope.get_event())
+
+    client = sentry_sdk.Client(
+        "http://key@127.0.0.1/1",
+        transport=Collector,
+        release="test",
+        default_integrations=False,
+        integrations=[DedupeIntegration()],
+    )
+    with sentry_sdk.isolation_scope() as scope:
+        scope.set_client(client)
+        yield collected
+    client.close()
+
+
+def fail_in_own_scope(*, reports_itself: bool = False) -> sentry.EventDetails | None:
+    with sentry.own_scope({"job": "export"}):
+        sentry_sdk.add_breadcrumb(message="inside")
+        try:
+            raise KeyError("currency")
+        except KeyError as error:
+            raised = error
+        if reports_itself:
+            sentry_sdk.capture_exception(raised)
+        before = dict(vars(raised))
+        details = sentry.describe(raised)
+        assert vars(raised) == before
+        return details
+
+
+def log_copy(details: sentry.EventDetails | None) -> None:
+    with sentry.adding_details(details, {"job_id": "1"}, "the original text"):
+        relay("ringcast", "error", "it has failed", {"exc_info": KeyError("a copy")})
+
+
+def test_the_event_has_the_frames_and_the_scope_of_the_original(events: list[Any]) -> None:
+    sentry_sdk.add_breadcrumb(message="outside")
+    details = fail_in_own_scope()
+    assert not events
+    log_copy(details)
+    sentry_sdk.capture_message("later")
+    event, later = events
+    assert event["exception"]["values"][0]["stacktrace"]["frames"][0]["function"] == "fail_in_own_scope"
+    assert event["tags"] == {"job": "export", "job_id": "1"}
+    assert [crumb["message"] for crumb in event["breadcrumbs"]["values"]] == ["inside"]
+    assert not later.get("tags")
+
+
+def test_the_nodes_processors_see_the_details(events: list[Any]) -> None:
+    details = fail_in_own_scope()
+    sentry_sdk.get_isolation_scope().add_event_processor(lambda event, _: None if "job" in event["tags"] else event)
+    log_copy(details)
+    assert not events
+
+
+def test_an_exception_that_was_reported_already_is_not_reported_again(events: list[Any]) -> None:
+    log_copy(fail_in_own_scope(reports_itself=True))
+    assert len(events) == 1
+
+
+def test_without_details_the_event_gets_the_original_text(events: list[Any]) -> None:
+    log_copy(None)
+    assert events[0]["exception"]["values"][0]["value"] == "the original text"
+
+
+def test_a_failure_of_the_sdk_leaves_no_details(events: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("sentry_sdk.serializer.serialize")
+    assert fail_in_own_scope() is None
+
+
+def test_without_a_client_there_are_no_details() -> None:
+    assert fail_in_own_scope() is None
+
+
+def test_another_process_can_send_what_the_filters_let_pass(events: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    def is_wanted(record: logging.LogRecord) -> bool:
+        return vars(record)["ringcast"]["actor"] == "wanted"
+
+    monkeypatch.setattr(logging.getLogger("ringcast"), "filters", [is_wanted])
+    assert not would_relay("ringcast", "it has failed", {"actor": "other"})
+    assert would_relay("ringcast", "it has failed", {"actor": "wanted"})
+    relay_to_sentry("ringcast", "it has failed", {"actor": "wanted"})
+    assert [event["logentry"]["params"] for event in events] == [["actor=wanted"]]
