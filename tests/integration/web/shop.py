@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from ringcast import Actor, ChildSpec, DurableActor, Node, OneForOne, Seeds, Supervisor, props, tell
+from ringcast import Actor, ChildSpec, Cron, DurableActor, Node, OneForOne, Seeds, Supervisor, job, props, tell
 
 CUSTOMERS = int(os.environ.get("SHOP_CUSTOMERS", "3"))
 """Customers in each tick."""
@@ -35,6 +35,8 @@ class Sold:
 class Stock(DurableActor[Sold], name="shop:Stock"):
     async def take(self) -> None:
         self.state.items += 1
+        if self.context.key % 5 == 0:
+            await self.context.send(send_receipt, self.state.items)
 
 
 class Payment(Actor):
@@ -49,6 +51,15 @@ class Mailer(Actor):
 
 async def rebuild_index() -> None:
     await asyncio.sleep(600)
+
+
+@job
+async def send_receipt(order: int) -> None:
+    await asyncio.sleep(0.3)
+
+
+@job(schedule=Cron("30 3 * * *"))
+async def close_the_day() -> None: ...
 
 
 def read_from_disk() -> None:

@@ -85,7 +85,7 @@ def queries() -> Iterator[str]:
     """Yield the query of each panel, and of each alert without its threshold."""
     panels = json.loads((DEPLOY / "grafana.json").read_text())["panels"]
     alerts = re.findall(r"expr: (.*) [=>]+ \d+", (DEPLOY / "alerts.yaml").read_text())
-    assert (len(panels), len(alerts)) == (16, 19)
+    assert (len(panels), len(alerts)) == (20, 19)
     yield from (target["expr"] for panel in panels for target in panel["targets"])
     yield from alerts
     yield "sum(up) == 3"
@@ -97,6 +97,7 @@ def check_findings(page: Page) -> None:
         ("#todo", "/mailer) keeps failing: ConnectionError: smtp.shop.test"),
         ("#queues", f"shop:Payment['{MARKUP}']growing"),
         ("#tree", "shop:Storefront(/office/front)"),
+        ("#run_queues", "shop:send_receipt"),
         ("#tasks", "rebuild_index"),
         ("#work_queues", "invoices"),
         ("#topics", "orders"),

@@ -2,8 +2,9 @@
 
 import random
 
+from ringcast.runtime.durable.workflows.run_queue.ended_jobs import EndedJobs
 from ringcast.runtime.http.exposition import render
-from ringcast.runtime.http.series import CLASSES_MAX, METHODS_MAX, ClassSeries
+from ringcast.runtime.http.series import CLASSES_MAX, JOB_QUEUES_MAX, METHODS_MAX, ClassSeries, EndedJobSeries
 from ringcast.runtime.reports.shapes import ClassReport
 
 
@@ -49,3 +50,25 @@ def test_counters_never_fall_while_the_busiest_classes_change() -> None:
         assert sum(values[0] for key, values in last.items() if key[0] == "ringcast_turns_total") == sum(turns)
     assert last["ringcast_mailbox_messages", "by value"] == [3]
     assert last["ringcast_mailbox_messages_max", "by value"] == [2]
+
+
+def test_ended_jobs_of_many_functions_have_few_series_whose_counters_never_fall() -> None:
+    jobs = EndedJobs()
+    bounded = EndedJobSeries()
+    earlier: dict[str, list[float]] = {}
+    total = 0
+    for busiest in (range(200), range(100, 160), range(140, 200)):
+        for number in busiest:
+            jobs.count(f"job{number}.run", "done", 45.0, now=0)
+            total += 1
+        found = bounded.update(jobs.tallies)
+        assert len(found) == 4 * (JOB_QUEUES_MAX + 1)
+        for one in found:
+            key = f"{one['name']} {one['labels']}"
+            assert all(now >= before for now, before in zip(one["values"], earlier.get(key, ()), strict=False))
+            earlier[key] = one["values"]
+    assert sum(values[0] for key, values in earlier.items() if "ended_total" in key) == total
+    text, _ = render({"a": found}, "")
+    # The first job of this queue was counted as `other`.
+    assert b'ringcast_run_queue_duration_seconds_bucket{le="10.0",node="a",queue="job150.run"} 0.0' in text
+    assert b'ringcast_run_queue_duration_seconds_bucket{le="60.0",node="a",queue="job150.run"} 2.0' in text
