@@ -440,7 +440,9 @@ const runOwner = run => run.method === "run" && run.actor === `${run.class}['${r
   ? link(run.actor, code(run.class)) : [link(run.actor), code(`.${run.method}`)];
 
 function runNotes(run) {
-  return [run.error && soft(run.error)];
+  const error = run.error ?? run.blocked_reason ?? run.attempt_error, next = run.status === "waiting" && run.next_attempt_at;
+  const notes = [run.attempt_error && `Attempt ${run.attempt} failed.`, next && `Next attempt: ${moment(next)}, ${fromNow(next)}.`];
+  return [error && soft(withCommands(error)), notes.some(Boolean) && soft(notes.filter(Boolean).join(" "))];
 }
 
 function runTable({ runs, after }) {

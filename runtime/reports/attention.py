@@ -223,7 +223,7 @@ def _put_aside(reports: Mapping[str, NodeReport], *, repeats_jobs: bool) -> Iter
             "`ringcast state unsent` lists them. Fix the cause, then run `ringcast state retry ID`, "
             "or delete one with `ringcast state drop ID`."
         )
-        if runs:
+        if other_runs:
             detail += " A blocked run needs a deployment of compatible code instead, and dropping it loses its work."
     else:
         detail = (

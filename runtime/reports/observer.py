@@ -84,7 +84,7 @@ class ClusterObserver:
 
     async def _add_arguments(self, search: RunSearch, runs: list[Row]) -> None:
         """Give the runs that have an error their ``arguments``. Each takes a request, so the answers are kept."""
-        in_trouble = [run for run in runs if run["error"] or run["status"] == "blocked"]
+        in_trouble = [run for run in runs if run["error"] or run.get("attempt_error") or run["status"] == "blocked"]
         for run in in_trouble:
             if run["unique_id"] not in self._arguments:
                 try:
@@ -122,8 +122,13 @@ class ClusterObserver:
 
 
 def _selector(query: Mapping[str, str]) -> RunSelector:
+    """Return the selector for the page's filters. As the page changes nothing, an error matches retrying jobs too."""
+    error = query.get("error") or None
     statuses = [query["status"]] if query.get("status") else []
-    return RunSelector(statuses, group=query.get("group") or None, error=query.get("error") or None)
+    if error is not None and not statuses:
+        statuses = ["failed", "cancelled", "waiting"]  # This spares the nodes from reading all runs that are done.
+    includes_attempts = error is not None and "waiting" in statuses
+    return RunSelector(statuses, group=query.get("group") or None, error=error, includes_attempts=includes_attempts)
 
 
 def _load(earlier: deque[NodeReport], report: NodeReport) -> Load:

@@ -70,5 +70,5 @@ def test_ended_jobs_of_many_functions_have_few_series_whose_counters_never_fall(
     assert sum(values[0] for key, values in earlier.items() if "ended_total" in key) == total
     text, _ = render({"a": found}, "")
     # The first job of this queue was counted as `other`.
-    assert b'ringcast_run_queue_duration_seconds_bucket{le="10.0",node="a",queue="job150.run"} 0.0' in text
-    assert b'ringcast_run_queue_duration_seconds_bucket{le="60.0",node="a",queue="job150.run"} 2.0' in text
+    assert b'ringcast_run_queue_duration_seconds_bucket{le="10.0",node="a",queue="job145.run"} 0.0' in text
+    assert b'ringcast_run_queue_duration_seconds_bucket{le="60.0",node="a",queue="job145.run"} 2.0' in text

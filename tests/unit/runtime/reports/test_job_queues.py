@@ -89,6 +89,7 @@ async def test_ended_jobs_are_counted_by_minute_until_they_are_old() -> None:
         assert queue(found, "shown.Shop.ship")["median_seconds"] == pytest.approx(5, abs=0.2)
 
         await c.skip(600)
+        await asyncio.sleep(1)  # A report is reused for that long.
         assert [(await report(node)).get("ended_jobs") for node in c.nodes] == [[], []]
 
 
@@ -137,7 +138,10 @@ async def test_each_cause_has_one_finding_for_all_nodes_and_handlers() -> None:
         await asyncio.sleep(10)
         found = await overview(c.node(0))
         assert findings(found) == [
-            ("failed_runs", "13 runs of shown.export.run and 1 other handler failed with builtins:ConnectionError: down"),
+            (
+                "failed_runs",
+                "13 runs of shown.export.run and 1 other handler failed with builtins:ConnectionError: down",
+            ),
             ("failed_runs", "3 runs of shown.export.run failed with builtins:ValueError: wrong"),
         ]
         assert "`ringcast runs retry --error '^builtins:ConnectionError:' --dead-lettered`" in str(found["attention"])
@@ -159,7 +163,9 @@ async def test_retrying_jobs_are_a_finding_that_is_not_grave() -> None:
         await enqueue(c, mail.using(delay=1000))
         await asyncio.sleep(10)
         found = await overview(c.node(0))
-        assert findings(found) == [("retrying", "6 jobs of shown.mail are retrying after builtins:ConnectionError: down")]
+        assert findings(found) == [
+            ("retrying", "6 jobs of shown.mail are retrying after builtins:ConnectionError: down")
+        ]
         assert not found["attention"][0]["grave"]
         assert [(row["name"], row.get("retrying")) for row in found["run_queues"]] == [
             ("shown.mail.run", 6),
