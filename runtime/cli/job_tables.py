@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Sequence
 
+from ..durable.workflows.run_queue.ended_jobs import MINUTES
 from ..reports.failures import FailureGroup
-from ..reports.run_queues import by_urgency, is_idle
+from ..reports.run_queues import QueueActivity, by_urgency
 from ..reports.runs import date_text
-from ..reports.shapes import RunQueueRow, ScheduleRow
+from ..reports.shapes import ScheduleRow
 from ..reports.wording import duration
 from .inquiry import Answer
 from .tables import print_line, print_sentence, show
@@ -27,18 +29,18 @@ def show_jobs(status: Answer) -> None:
     _show_schedules(status["schedules"])
 
 
-def _show_queues(queues: list[RunQueueRow]) -> None:
+def _show_queues(queues: list[QueueActivity]) -> None:
     if not queues:
         return
     queues = sorted(queues, key=by_urgency)
-    in_use = [queue for queue in queues if not is_idle(queue)]
-    shown = queues if len(queues) <= QUEUES_SHOWN else in_use[:QUEUES_SHOWN]
+    is_cut = len(queues) > QUEUES_SHOWN
+    shown = [queue for queue in queues[:QUEUES_SHOWN] if not is_cut or queue["condition"] != "idle"]
     print_line("")
     if shown:
-        _show_queue_table(shown)
-    if len(shown) < len(queues):
-        counts = {"with work or trouble": len(in_use) - len(shown), "idle": len(queues) - len(in_use)}
-        rest = ", ".join(f"{count:,} {kind}" for kind, count in counts.items() if count)
+        _show_queue_table(shown, with_ended=is_cut)
+    if is_cut:
+        counts = Counter(queue["condition"] for queue in queues[len(shown) :])
+        rest = ", ".join(f"{count:,} {condition}" for condition, count in counts.items())
         print_line(f"{'other ' if shown else ''}job queues: {rest}; --json lists all")
     for queue in shown:
         if holders := queue["blocked"] - queue.get("blocked_without_slot", 0):
@@ -46,9 +48,13 @@ def _show_queues(queues: list[RunQueueRow]) -> None:
             print_sentence(f"{what} Deploy compatible code, or use `ringcast runs cancel ID --force`.", "yellow")
 
 
-def _show_queue_table(queues: list[RunQueueRow]) -> None:
-    """Print the queues. The rarer kinds of trouble get a column only while some queue has them."""
-    troubles = [name for name in ("retrying", "blocked", "refused") if any(queue.get(name) for queue in queues)]
+def _show_queue_table(queues: list[QueueActivity], *, with_ended: bool) -> None:
+    """Print the queues. `with_ended` adds the jobs of the last minutes, which may be why a queue was chosen."""
+    optional = {"retrying": "retrying", "blocked": "blocked", "refused": "refused"}
+    if with_ended:
+        optional["ended"] = f"ended in {MINUTES} min"
+    # A column that would have only zeros is left out.
+    headings = {field: heading for field, heading in optional.items() if any(queue.get(field) for queue in queues)}
     rows = [
         (
             queue["name"],
@@ -57,12 +63,12 @@ def _show_queue_table(queues: list[RunQueueRow]) -> None:
             queue["queued"],
             duration(queue["oldest_wait_seconds"]) if queue["queued"] else None,
             queue.get("failed"),
-            *(queue.get(name) for name in troubles),
+            *(queue.get(field) for field in headings),
             "paused" if queue.get("paused") else None,
         )
         for queue in queues
     ]
-    show(("job queue", "limit", "running", "queued", "oldest wait", "failed", *troubles, ""), rows)
+    show(("job queue", "limit", "running", "queued", "oldest wait", "failed", *headings.values(), ""), rows)
 
 
 def _show_errors(heading: str, groups: list[FailureGroup]) -> None:

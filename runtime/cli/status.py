@@ -16,7 +16,7 @@ from ..reports.decider import Decider, decider_of
 from ..reports.failures import failures_in, retrying_in
 from ..reports.finding import Attention, finding
 from ..reports.rates import Load
-from ..reports.run_queues import run_queues_in, schedules_in
+from ..reports.run_queues import present_queues_in, schedules_in
 from ..reports.shapes import MemberRow, NodeReport
 from .inquiry import Answer, Inquiry, NoAnswerError, answered
 from .job_tables import show_jobs
@@ -77,7 +77,7 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer
     shown = attention.ranked(findings)
     received = [one for _, one in reports if not isinstance(one, NoAnswerError)]
     return {
-        "run_queues": run_queues_in(received),
+        "run_queues": present_queues_in(received),
         "failures": failures_in(received),
         "retrying": retrying_in(received),
         "schedules": schedules_in(received),

@@ -108,7 +108,7 @@ const errorTable = (counted, status) => ({
   columns: [
     text("handler and latest error", "actor_class", (name, group) => [
       el("p", {}, el("strong", {}, code(`${name}.${group.method}`)), " ", el("span", { class: "bad" }, group.error), " ",
-        el("a", { href: searchHash(group.unique_id, name) }, "Example"), " ",
+        el("a", { href: searchHash(group.unique_id, name) }, "Example"), " · ",
         el("a", { href: hashFor({ class: name, status, error: `^${group.exception}:` }) }, "List")),
       el("code", { class: "command" }, group.command),
     ]),
@@ -171,7 +171,6 @@ const TABLES = {
   failures: errorTable("runs", "failed"),
   retrying: errorTable("jobs", "waiting"),
   run_queues: {
-    isIdle: queue => queue.is_idle,
     columns: [
       text("handler", "name", (name, queue) => [code(name), queue.paused && [" ", state("paused")]]),
       number("limit", "limit"),
@@ -242,24 +241,28 @@ function sorted(rows, sorting) {
   return [...rows].sort((a, b) => sign * ((value(a) > value(b)) - (value(a) < value(b))));
 }
 
+function conditionsOf(queues) {
+  const counts = new Map();
+  for (const { condition } of queues) counts.set(condition, (counts.get(condition) ?? 0) + 1);
+  return [...counts].map(([condition, n]) => `${count(n)} ${condition}`).join(", ");
+}
+
 function showTable(id) {
-  const { columns, empty, isIdle, keepsOrder, limit = ROWS } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id] ?? [], sorting);
+  const { columns, empty, keepsOrder, limit = ROWS } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id] ?? [], sorting);
   $(id).parentElement.hidden = !rows.length && !empty;
   if (!rows.length) return patch($(id), soft(empty));
   const head = columns.map(({ label, key, kind }) =>
     el("th", { class: kind, scope: "col", "aria-sort": sorting?.key === key ? sorting.order : null },
       keepsOrder ? label : el("button", { "data-table": id, "data-sort": key }, label)));
   // A table that is too long leaves out its idle rows first, unless the reader has sorted it.
-  const busy = isIdle && !sorting && rows.length > limit ? rows.filter(row => !isIdle(row)) : rows;
-  const shown = expanded.has(id) ? rows : busy.slice(0, limit), idle = rows.length - busy.length;
-  const more = busy.length - shown.length;
-  const rest = [more > 0 && `${count(more)} more with work or trouble`, idle && `${count(idle)} idle`].filter(Boolean);
+  const busy = rows.length > limit && !sorting ? rows.filter(row => row.condition !== "idle") : rows;
+  const shown = expanded.has(id) ? rows : busy.slice(0, limit);
   const body = shown.map(row =>
     el("tr", {}, columns.map(({ label, key, kind, show }) =>
       el("td", { class: kind, "data-label": label }, row[key] == null ? kind && "–" : show(row[key], row)))));
   patch($(id),
     el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, body)),
-    isIdle && shown.length < rows.length && soft(`Not shown: ${rest.join(", ")}.`),
+    rows[shown.length]?.condition && soft(`Not shown: ${conditionsOf(rows.slice(shown.length))}.`),
     rows.length > limit && el("button", { "data-table": id }, expanded.has(id) ? "Show fewer" : `Show all ${rows.length}`),
     overview.omitted[id] && soft(`${count(overview.omitted[id])} more are not listed.`));
 }
@@ -404,6 +407,7 @@ function followHash() {
   showsAllSteps = false;
   if (FILTERS.some(name => hash.get(name))) {
     runSearch = Object.fromEntries([...FILTERS, "class"].map(name => [name, hash.get(name) ?? ""]));
+    runSearch.hash = location.hash;
     [runStatus, runPages] = [hash.get("status") ?? "all", []];
   } else if (runSearch && (runSearch.id || !chosenRun)) { // a filtered list stays while its runs are opened
     [runSearch, runPages] = [null, []];
@@ -441,16 +445,16 @@ const runOwner = run => run.method === "run" && run.actor === `${run.class}['${r
 
 function runNotes(run) {
   const error = run.error ?? run.blocked_reason ?? run.attempt_error, next = run.status === "waiting" && run.next_attempt_at;
-  const notes = [run.attempt_error && `Attempt ${run.attempt} failed.`, next && `Next attempt: ${moment(next)}, ${fromNow(next)}.`];
+  const notes = [run.attempt_error && `Attempt ${run.attempt} failed.`, next && `Next attempt: ${moment(next)}.`];
   return [error && soft(withCommands(error)), notes.some(Boolean) && soft(notes.filter(Boolean).join(" "))];
 }
 
 function runTable({ runs, after }) {
   const cell = (label, kind, ...content) => el("td", { class: kind, "data-label": label }, content);
-  const head = [["run"], ["actor"], ["status", "short"], ["began", "number"], ["took", "number"]];
+  const head = [["run"], ["actor or job"], ["status", "short"], ["began", "number"], ["took", "number"]];
   const row = run => el("tr", {},
     cell("run", null, el("a", { href: `#${runQuery(run)}` }, code(run.id)), valueLine("Arguments", run.arguments), runNotes(run)),
-    cell("actor", null, runOwner(run)),
+    cell("actor or job", null, runOwner(run)),
     cell("status", "short", statusPill(run.status)),
     cell("began", "number", moment(run.began)),
     cell("took", "number", run.ended ? duration(run.ended - run.began) : "–"));
@@ -507,7 +511,7 @@ function timeline(run) {
   return el("div", { class: "card" },
     el("p", { class: "title" }, el("strong", {}, code(run.id)), statusPill(run.status),
       run.steps.some(step => step.decision === "denied") && el("span", { class: "pill bad" }, "approval denied"),
-      el("span", {}, runOwner(run)), el("a", { href: "#run" }, "Close")),
+      el("span", {}, runOwner(run)), el("a", { href: runSearch && !runSearch.id ? runSearch.hash : "#run" }, "Close")),
     soft(`Began ${moment(run.began)}. ${count(run.step_count)} ${run.step_count === 1 ? "step" : "steps"}${omitted}.`),
     run.failure && el("p", { class: "bad" }, run.failure),
     valueLine("Arguments", run.arguments),

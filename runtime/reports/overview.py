@@ -42,7 +42,7 @@ LIMITS = {
 BYTES_MAX = 240_000
 """The most bytes in those lists together, as JSON."""
 
-_FAILED_RUN_EVENT = "a run is put aside"
+_EVENTS_OF_RUNS = ("a run is put aside", "a step has failed, and is tried again")
 _WITHOUT_REPORT: dict[type, str] = {RefusedError: "no report", BlockedError: "blocked"}
 
 
@@ -287,8 +287,8 @@ def _actors(loads: Mapping[str, Load], nodes: list[NodeRow]) -> list[list[Any]]:
 def _warnings(reports: list[NodeReport]) -> list[WarningRow]:
     """Merge the nodes' warnings. Each job is an actor, so runs with the same error share a line across actors."""
     rows = [row for report in reports for row in report["warnings"]]
-    of_runs = _merged([row for row in rows if row["event"] == _FAILED_RUN_EVENT], "kind", "why")
-    others = _merged([row for row in rows if row["event"] != _FAILED_RUN_EVENT], "event", "actor", "kind")
+    of_runs = _merged([row for row in rows if row["event"] in _EVENTS_OF_RUNS], "event", "kind", "why")
+    others = _merged([row for row in rows if row["event"] not in _EVENTS_OF_RUNS], "event", "actor", "kind")
     return sorted(of_runs + others, key=lambda row: -row["at"])
 
 

@@ -11,6 +11,9 @@ from itertools import zip_longest
 
 from .shapes import EndedJobsRow, NodeReport, RunQueueRow, ScheduleRow
 
+CONDITIONS = ("in trouble", "working", "idle")
+"""A paused queue counts as in trouble, and one in which jobs have ended recently as working."""
+
 
 class QueueActivity(RunQueueRow):
     """A queue, with the jobs that have ended in it in the whole cluster."""
@@ -21,8 +24,8 @@ class QueueActivity(RunQueueRow):
     failed_by_minute: list[int]
     """As in `EndedJobsRow`. Each is empty if it would have only zeros."""
     median_seconds: float | None
-    is_idle: bool
-    """Whether it has neither work nor trouble."""
+    condition: str
+    """One of `CONDITIONS`."""
 
 
 def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
@@ -66,16 +69,16 @@ def _idle_queue(name: str, limit: int | None) -> RunQueueRow:
     }
 
 
-def is_idle(queue: RunQueueRow) -> bool:
-    """Return whether a queue has no job at all that runs or waits, and is not paused."""
-    return not (_jobs_in_trouble(queue) or queue.get("paused") or queue["running"] or queue["queued"])
+def by_urgency(queue: QueueActivity) -> tuple[int, int, int, int, int, str]:
+    """Return a sort key that puts the queues with most trouble first, and then those with most work."""
+    rank = CONDITIONS.index(queue["condition"])
+    return rank, -_jobs_in_trouble(queue), -queue["queued"], -queue["running"], -queue["ended"], queue["name"]
 
 
-def by_urgency(queue: RunQueueRow) -> tuple[bool, int, int, int]:
-    """Return a sort key that puts the queues with trouble first, and then those with the most work."""
-    in_trouble = _jobs_in_trouble(queue)
-    is_well = not (in_trouble or queue.get("paused"))
-    return is_well, -in_trouble, -queue["queued"], -queue["running"]
+def _condition(queue: RunQueueRow, *, has_ended_jobs: bool) -> str:
+    if _jobs_in_trouble(queue) or queue.get("paused"):
+        return "in trouble"
+    return "working" if queue["running"] or queue["queued"] or has_ended_jobs else "idle"
 
 
 def _jobs_in_trouble(queue: RunQueueRow) -> int:
@@ -91,7 +94,13 @@ def queue_activity_in(reports: list[NodeReport]) -> list[QueueActivity]:
             ended.setdefault(row["name"], []).append(row)
             queues.setdefault(row["name"], _idle_queue(row["name"], row["limit"]))
     rows = [_activity(queue, ended.get(name, [])) for name, queue in queues.items()]
-    return sorted(rows, key=lambda row: (*by_urgency(row), -row["ended"], row["name"]))
+    return sorted(rows, key=by_urgency)
+
+
+def present_queues_in(reports: list[NodeReport]) -> list[QueueActivity]:
+    """Return the queues of `run_queues_in` in its order, with their ended jobs. `ringcast status` lists these."""
+    activity = {queue["name"]: queue for queue in queue_activity_in(reports)}
+    return [activity[queue["name"]] for queue in run_queues_in(reports)]
 
 
 def _activity(queue: RunQueueRow, of_nodes: list[EndedJobsRow]) -> QueueActivity:
@@ -102,7 +111,7 @@ def _activity(queue: RunQueueRow, of_nodes: list[EndedJobsRow]) -> QueueActivity
         "ended_by_minute": ended_by_minute,
         "failed_by_minute": _sums(row.get("failed", []) for row in of_nodes),
         "median_seconds": _median(of_nodes),
-        "is_idle": is_idle(queue) and not of_nodes,
+        "condition": _condition(queue, has_ended_jobs=bool(of_nodes)),
     }
 
 

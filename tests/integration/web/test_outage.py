@@ -34,6 +34,7 @@ def read_dashboard(address: str, folder: Path) -> str:
             page.set_viewport_size({"width": width, "height": 900})
             assert page.evaluate(Path(__file__).with_name("flaws.js").read_text()) == [], width
         page.screenshot(path=folder / "outage.png", full_page=True)
+        check_many_queues(page)
         # A backtick in somebody's text must stay in the command, or the quotes around it would come apart.
         odd = page.evaluate("""withCommands("Run `ringcast x '`a`' b`.").map(part => part.textContent ?? part)""")
         assert odd == ["Run ", "ringcast x '`a`' b", "."]
@@ -49,8 +50,9 @@ def check_first_screen(page: Page) -> None:
     expect(page.locator("#retrying td[data-label=jobs]")).to_have_text([str(MAILS)])
     expect(page.locator("#run_queues td[data-label=retrying]")).to_have_text([str(MAILS), "0"])
     expect(page.locator("#run_queues .ended")).to_have_text([re.compile("^0"), re.compile(f"^{THUMBNAILS}")])
-    expect(page.locator("#run_queues td[data-label=median]")).to_have_text(["–", re.compile(r"\d m?s")])
+    expect(page.locator("#run_queues td[data-label=median]")).to_have_text(["\N{EN DASH}", re.compile(r"\d m?s")])
     expect(page.locator("#schedules")).to_contain_text("30 3 * * * (Europe/Berlin)")
+    expect(page.locator("#warnings tr", has_text="is tried again")).to_have_count(1)
     assert "`" not in page.inner_text("#todo")
 
 
@@ -65,6 +67,25 @@ def check_list(page: Page) -> None:
     for text in (ERROR, "Attempt 1 failed", "globex"):
         expect(row).to_contain_text(text)
     assert row.inner_text().count(row.locator("a").first.inner_text()) == 1, "the id is shown twice"
+    row.locator("a").first.click()
+    page.locator("#run").get_by_role("link", name="Close").click()
+    expect(page.locator("#run")).to_be_empty()
+    expect(page.locator("#run-group")).to_have_value("globex")
+
+
+def check_many_queues(page: Page) -> None:
+    """Give the page the overview of a large application."""
+    page.click("#pause")
+    page.evaluate("""() => {
+        const conditions = [...Array(25).fill("working"), ...Array(175).fill("idle")];
+        const [inTrouble, working] = overview.run_queues;
+        const others = conditions.map((condition, number) => ({ ...working, name: `job${number}.run`, condition }));
+        show({ ...overview, run_queues: [inTrouble, ...others] });
+    }""")
+    expect(page.locator("#run_queues tbody tr")).to_have_count(20)
+    expect(page.locator("#run_queues")).to_contain_text("Not shown: 6 working, 175 idle.")
+    page.get_by_role("button", name="Show all 201").click()
+    expect(page.locator("#run_queues tbody tr")).to_have_count(201)
 
 
 @pytest.mark.smoke

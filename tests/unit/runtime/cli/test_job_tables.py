@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 
 from ringcast.runtime.cli.job_tables import show_jobs
-from ringcast.runtime.reports.run_queues import run_queues_in
+from ringcast.runtime.reports.run_queues import present_queues_in
 
 
 def printed(capsys: pytest.CaptureFixture[str], queues: list[dict[str, Any]], **lists: Any) -> list[str]:
     idle = {"limit": 10, "running": 0, "blocked": 0, "queued": 0, "oldest_wait_seconds": 3.0}
     report: Any = {"at": 0, "run_queues": [idle | queue for queue in queues]}
-    show_jobs({"run_queues": run_queues_in([report]), "failures": [], "retrying": [], "schedules": []} | lists)
+    report["ended_jobs"] = [{"name": "quick.run", "limit": 10, "ended": [3, 4], "median_seconds": 0.1}]
+    show_jobs({"run_queues": present_queues_in([report]), "failures": [], "retrying": [], "schedules": []} | lists)
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines() if line]
 
 
@@ -40,7 +41,12 @@ def test_a_large_application_sees_trouble_then_work_and_a_count_of_the_rest(caps
         "paused.run 10 0 0 0 0 paused",
         "busy30.run 10 0 30 3.0 s 0 0",
     ]
-    assert lines[21:] == ["other job queues: 12 with work or trouble, 168 idle; --json lists all"]
+    assert lines[21:] == ["other job queues: 12 working, 168 idle; --json lists all"]
+    assert printed(capsys, [*idle_queues(199), {"name": "quick.run"}]) == [
+        "job queue limit running queued oldest wait failed ended in 10 min",
+        "quick.run 10 0 0 0 7",
+        "other job queues: 199 idle; --json lists all",
+    ]
     assert printed(capsys, idle_queues(200)) == ["job queues: 200 idle; --json lists all"]
 
 

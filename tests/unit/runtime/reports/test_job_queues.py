@@ -11,6 +11,7 @@ import pytest
 
 from ringcast import Backoff, Cron, DurableActor, Every, Node, handler, job, start
 from ringcast.runtime.durable.workflows.run_queue.ended_jobs import EndedJobs
+from ringcast.runtime.http.series import node_series
 from ringcast.runtime.jobs import starter
 from ringcast.runtime.reports import attention
 from ringcast.runtime.reports.overview import Overview, build_overview
@@ -84,8 +85,9 @@ async def test_ended_jobs_are_counted_by_minute_until_they_are_old() -> None:
         exports = queue(found, "shown.export.run")
         assert exports["ended_by_minute"] == [0] * 7 + [9, 0, 1]
         assert exports["failed_by_minute"] == [0] * 9 + [1]
-        assert (exports["ended"], exports["limit"], exports["is_idle"]) == (10, 2, False)
+        assert (exports["ended"], exports["limit"], exports["condition"]) == (10, 2, "in trouble")
         assert exports["median_seconds"] == pytest.approx(2, abs=0.1)
+        assert queue(found, "shown.Shop.ship")["condition"] == "working"
         assert queue(found, "shown.Shop.ship")["median_seconds"] == pytest.approx(5, abs=0.2)
 
         await c.skip(600)
@@ -172,6 +174,31 @@ async def test_retrying_jobs_are_a_finding_that_is_not_grave() -> None:
             ("shown.export.run", 0),
         ]
         assert (found["retrying_total"], found["failed_total"]) == (6, 0)
+
+
+@simulated
+async def test_blocked_jobs_a_stopped_queue_and_the_troubles_of_all_nodes_are_named_once() -> None:
+    async with cluster(1) as c:
+        healthy = await report(c.node(0))
+        [member] = c.node(0).node._instance.reports.member_rows()
+    owned = {"limit": 2, "running": 2, "queued": 9, "oldest_wait_seconds": 60.0}
+    troubled: Any = {
+        **healthy,
+        "store": {**healthy["store"], "failing": "the disk is full"},
+        "dead_letters": [{"at": healthy["at"], "actor": "Till[1]", "method": "ring", "reason": "stopped", "times": 1}],
+        "outbox": {**healthy.get("outbox", {}), "put_aside": 4, "runs_put_aside": 4},
+        "waiting_jobs": [{"name": "mail.run", "limit": 2, "retrying": 1, "blocked": 4}],
+        "run_queues": [{"name": "mail.run", "blocked": 1, **owned}, {"name": "Shop.ship", "blocked": 2, **owned}],
+    }
+    answers: list[Any] = [({**member, "id": node}, Load(troubled, troubled)) for node in "abc"]
+    assert findings(build_overview(answers, healthy["at"])) == [
+        ("store", "The store fails on 3 nodes: the disk is full"),
+        ("stopped", "The job queue Shop.ship has stopped, because blocked runs hold all of its slots"),
+        ("blocked_jobs", "12 jobs of mail are blocked"),
+        ("dead_letters", "3 nodes had dead letters in the last minute"),
+    ]
+    blocked = [one for one in node_series(troubled) if one["name"] == "ringcast_run_queue_blocked"]
+    assert [(one["labels"]["queue"], *one["values"]) for one in blocked] == [("mail.run", 5), ("Shop.ship", 2)]
 
 
 @simulated
