@@ -9,8 +9,8 @@ surface   every public name, parameter, command, option, fixture, route and metr
 data      what a release has stored in SQLite, PostgreSQL and Redis opens, whole; a node starts on its data_dir; and
           from c998b3c on its backup is restored; from 8f42bf3a on its waiting agents go on, which needs their
           libraries; from 97e0fcf6 on what was enqueued in PostgreSQL is delivered, also from the backup; from d7a2022f
-          on its jobs run once, in order and within their limits, and its checkpoints are read; from 8e773a15 on so do its
-          functions with `@job`, its queues stay paused, and its provisional checkpoints are read (data-RELEASE/)
+          on its jobs run once, in order and within their limits, and its checkpoints are read; from 8e773a15 on so do
+          its functions with `@job`, its queues stay paused, and its provisional checkpoints are read (data-RELEASE/)
 store     stores that an application wrote against the documented interface still serve a node
 upgrade   a cluster of the release's nodes is replaced, one by one, by nodes of this checkout, under calls: none fails,
           durable state goes on, and from e849f8e on so do shared objects, streams, tasks and clients; from c998b3c on

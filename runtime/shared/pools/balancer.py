@@ -3,11 +3,16 @@
 With `LeastBusy`, an ask waits here until an actor is free, rather than in a mailbox behind a slow call. Only while
 replies keep coming quickly does an actor get several at a time. That line is under the rule of `flow.overload`.
 
-An actor that is starting gets no calls. One that has just refused a call, or whose node is leaving, is *avoided*: it
+An actor that is starting gets no asks. One that has just refused a call, or whose node is leaving, is *avoided*: it
 gets calls only while no other actor has started.
 
 While some actors are loading, every ask or stream that takes its actor's turn waits in that line, whatever the route.
 Otherwise a burst would collect in the mailboxes of those that have started first, and the others would stay idle.
+Two kinds of message cannot wait for a free actor, and are spread in other ways:
+
+* Concurrent calls, such as `read_only` ones, that have waited for the first start. Each started actor takes only its
+  share of that burst at a time; see `begin_share`.
+* Tells. No reply shows how busy they keep an actor, so the loading actors get theirs in turn; see `choose_for_tell`.
 """
 
 from __future__ import annotations
@@ -15,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import math
 import random
 import zlib
 from collections import Counter, deque
@@ -67,6 +73,10 @@ class Balancer:
         self._changed = asyncio.Event()
         self.waiting: deque[_Place] = deque()
         self._waiting_for_start = 0
+        self._burst = 0
+        """How many calls waited for the first start, when the last of them arrived."""
+        self._burst_line = asyncio.Lock()
+        """Orders the calls in `begin_share`, so that a reply wakes only the first of them."""
         self._line: Line | None = None
         self.fetching = asyncio.Lock()
         self._least = 1
@@ -75,6 +85,7 @@ class Balancer:
         self._side_streams: Counter[ActorRef] = Counter()
         """Those of the unanswered calls that are streams beside which their actor answers asks."""
         self._turn = random.Random().randrange(1 << 16)
+        self._tell_turn = self._turn
         self._streak = 0
 
     def follow(self, roster: list[Any]) -> None:
@@ -116,9 +127,12 @@ class Balancer:
         started = [actor for actor in self.actors if actor not in self.starting]
         preferred = [actor for actor in started if actor not in self._skipped and not self._is_on_leaving_node(actor)]
         self._candidates = preferred or started
+        self._announce_change()
+        self._dispatch()
+
+    def _announce_change(self) -> None:
         self._changed.set()  # wakes only those that wait now
         self._changed.clear()
-        self._dispatch()
 
     @property
     def can_answer(self) -> bool:
@@ -164,6 +178,7 @@ class Balancer:
     async def wait_for_start(self, deadline: float, *, or_failure: bool) -> None:
         """Wait until an actor has started. With `or_failure`, return also when all have failed to."""
         self._waiting_for_start += 1
+        self._burst = self._waiting_for_start
         try:
             while not self._candidates and not (or_failure and self.have_all_failed):
                 await self._changed.wait()
@@ -174,16 +189,54 @@ class Balancer:
                 while self.has_loading_actor:
                     await self._changed.wait()
 
+    async def begin_share(self, deadline: float) -> ActorRef:
+        """Count a concurrent call that has waited for the first start, once an actor has less than its share of those.
+
+        A loading actor may never start, and the others may have room for any number of calls. So a call waits for at
+        most half of the time that it has left.
+        """
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout((deadline - monotonic()) / 2), self._burst_line:
+                while self._is_rest_for_loading_actors:
+                    await self._changed.wait()
+        # A rotation would give further calls to the actors that have their share already.
+        return self.begin(self._next_actor(rotates=False))
+
+    @property
+    def _is_rest_for_loading_actors(self) -> bool:
+        """Whether each started actor has its share of the burst. A burst of at most one call for each actor is none."""
+        if not self.has_loading_actor or self._burst <= len(self.actors) or not self.actors:
+            return False
+        share = math.ceil(self._burst / len(self.actors))
+        return all(self._unanswered[actor] >= share for actor in self._candidates)
+
     # ---- counting calls --------------------------------------------------------------------------
 
     def choose(self, idempotency_key: str | None = None) -> ActorRef:
         """Return the actor for a message. A retry with an idempotency key goes to the actor that remembers it."""
         if idempotency_key is not None:
             return self.actors[zlib.crc32(ascii(idempotency_key).encode()) % self._least]
+        return self._next_actor(rotates=self._rotates)
+
+    def choose_for_tell(self) -> ActorRef:
+        """Return the actor for a tell, which can wait in the mailbox of one that is loading."""
+        if not self.has_loading_actor:
+            return self.choose()
+        candidates = set(self._candidates)
+        actors = [actor for actor in self.actors if actor in candidates or self._is_expected(actor)] or self.actors
+        # Asks rotate through fewer actors, so with one counter, alternating asks and tells could always skip some.
+        self._tell_turn += 1
+        return actors[self._tell_turn % len(actors)]
+
+    def _is_expected(self, actor: ActorRef) -> bool:
+        """Return whether an actor is loading, has not failed to, and is on a node that stays."""
+        return actor in self.starting and self.starting[actor] is None and not self._is_on_leaving_node(actor)
+
+    def _next_actor(self, *, rotates: bool) -> ActorRef:
         actors = self._candidates or self.actors
         start = self._turn % len(actors)
         chosen = actors[start]
-        if chosen in self._unanswered and not self._rotates:
+        if chosen in self._unanswered and not rotates:
             chosen = min(actors[start:] + actors[:start], key=self._unanswered.__getitem__)
         self._turn += 1
         return chosen
@@ -252,6 +305,8 @@ class Balancer:
         if not self._unanswered[actor]:
             del self._unanswered[actor]
         self._streak = min(self._streak + 1, STREAK * DEPTH_MAX - 1) if seconds < QUICK else self._streak // 2
+        if self._burst_line.locked():
+            self._announce_change()
         self._dispatch()
         if not self._unanswered:
             self._streak = 0  # the next burst may be of slow calls

@@ -216,7 +216,7 @@ class PoolCaller:
 
     async def tell(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """See `Caller.tell`. A tell is not counted, because it has no reply."""
-        actor = _with_options((await self.balancer()).choose(), ref)
+        actor = _with_options((await self.balancer()).choose_for_tell(), ref)
         await tell(getattr(actor, message.name), *args, **kwargs)
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
@@ -239,7 +239,9 @@ async def _wait_and_begin(balancer: Balancer, attempts: PoolAttempts) -> ActorRe
     if not attempts.needs_free_actor(balancer):
         await balancer.wait_for_start(attempts.deadline, or_failure=message.streams)
         if not attempts.needs_free_actor(balancer):  # That has changed if only some of the actors have started.
-            return balancer.begin(balancer.choose())
+            if message.options.background:  # It is meant to take long, and all of a burst are meant to run at once.
+                return balancer.begin(balancer.choose())
+            return await balancer.begin_share(attempts.deadline)
     is_returned = attempts.refused_by is not None
     return balancer.try_begin() or await balancer.wait(message.name, attempts.deadline, is_returned=is_returned)
 

@@ -1,0 +1,108 @@
+"""Actors that start at different times share a burst, and one that never starts does not hold it up."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from ringcast import Actor, LeastBusy, Node, RoundRobin, handler, props, tell, using
+from ringcast.testing import cluster, simulated
+from tests.unit.runtime.shared.one_node import now
+
+ROUTES = [LeastBusy(), RoundRobin()]
+NEVER = 1e6
+FAILS = -1.0
+converted: Counter[str] = Counter()
+
+
+class StaggeredModel(Actor):
+    def __init__(self, load_seconds: list[float]) -> None:
+        self._name = str(self.context.key)
+        self._load_seconds = load_seconds[int(self._name)]
+        self._device = asyncio.Lock()
+
+    async def on_start(self) -> None:
+        if self._load_seconds == FAILS:
+            raise FileNotFoundError("weights.bin")
+        await asyncio.sleep(self._load_seconds)
+
+    async def ping(self) -> None:
+        """Show the caller which actors are loading."""
+
+    @handler(read_only=True)
+    async def predict(self) -> str:
+        async with self._device:
+            await asyncio.sleep(1)
+        return self._name
+
+    @handler(reentrant=True)
+    async def train(self) -> str:
+        return await self.predict()
+
+    @handler(read_only=True)
+    async def fetch(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def convert(self) -> None:
+        await asyncio.sleep(1)
+        converted[self._name] += 1
+
+
+@pytest.mark.parametrize("route", ROUTES, ids=repr)
+@pytest.mark.parametrize(("method", "loads"), [("predict", [1, 2, 3, 4]), ("train", [5, 25, 15, 20])])
+@simulated
+async def test_a_burst_of_concurrent_asks_ends_as_soon_as_with_equal_shares(
+    route: LeastBusy | RoundRobin, method: str, loads: list[float]
+) -> None:
+    async def use(node: Node) -> None:
+        pool = using(await node.pool(props(StaggeredModel, loads), size=4, route=route), timeout=60)
+        began = now()
+        await asyncio.gather(*(getattr(pool, method)() for _ in range(80)))
+        assert now() - began < max(loads) + 80 / 4 + 1
+
+    async with cluster(2) as c:
+        await c.node(0).run(use)
+
+
+@pytest.mark.parametrize(
+    ("loads", "calls", "seconds", "limit"),
+    [
+        ([1, 1, 1, NEVER], 40, 1, 3.5),  # the last quarter takes the room that the first replies leave
+        ([1, NEVER, NEVER, NEVER], 40, 12, 29),  # four rounds would take too long, so the rest goes at half-time
+        ([1, NEVER, NEVER, NEVER], 4, 5, 6.5),  # no burst
+        ([1, FAILS, FAILS, FAILS], 40, 5, 6.5),
+    ],
+)
+@simulated
+async def test_actors_that_do_not_start_fail_no_call_of_a_burst(
+    loads: list[float], calls: int, seconds: float, limit: float
+) -> None:
+    async def use(node: Node) -> None:
+        pool = await node.pool(props(StaggeredModel, loads), size=4)
+        began = now()
+        await asyncio.gather(*(pool.fetch(seconds) for _ in range(calls)))
+        assert now() - began < limit
+
+    async with cluster(1) as c:
+        await c.node(0).run(use)
+
+
+@pytest.mark.parametrize("route", ROUTES, ids=repr)
+@pytest.mark.parametrize(("loads", "shares"), [([1, 2, 3, 4], [6, 6, 6, 6]), ([1, 2, 3, FAILS], [8, 8, 8, 0])])
+@simulated
+async def test_tells_reach_the_loading_actors_but_not_one_that_fails_to_start(
+    route: LeastBusy | RoundRobin, loads: list[float], shares: list[int]
+) -> None:
+    async def use(node: Node) -> None:
+        converted.clear()
+        pool = await node.pool(props(StaggeredModel, loads), size=4, route=route)
+        await pool.ping()
+        for _ in range(24):
+            await tell(pool.convert)
+        await asyncio.sleep(15)
+        assert [converted[name] for name in "0123"] == shares
+
+    async with cluster(1) as c:
+        await c.node(0).run(use)
