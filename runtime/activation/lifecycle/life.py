@@ -39,6 +39,9 @@ STOPPED_REASONS: Final = frozenset({"stopped", "ended"})
 _GRACEFUL_REASONS: Final = frozenset({"idle", "moved", "leaving"})
 """Stop reasons that let running streams and background calls finish first."""
 
+_FAILURE_LENGTH_MAX: Final = 300
+"""The most characters of a failure that the error of each waiting call repeats."""
+
 
 class NextAction(enum.Enum):
     """What a cell's task does next."""
@@ -68,6 +71,7 @@ class LifeState:
         is_deactivating: Whether its children, its `on_stop` and its tasks are being ended.
         is_over: Whether the supervisor has decided against a restart.
         failures: The number of consecutive failures, without a long healthy time between them.
+        last_failure: The class and text of the last fault, until the actor has started again.
         not_before: The monotonic time before which the actor does not start.
     """
 
@@ -78,6 +82,7 @@ class LifeState:
         "is_over",
         "is_serving",
         "is_spawned",
+        "last_failure",
         "not_before",
         "reason",
     )
@@ -90,6 +95,7 @@ class LifeState:
         self.is_deactivating = False
         self.is_over = False
         self.failures = 0
+        self.last_failure: str | None = None
         self.not_before = 0.0
 
     @property
@@ -161,6 +167,10 @@ class LifeState:
 
     # ---- progress, from the cell's task ----------------------------------------------------------
 
+    def started(self) -> None:
+        """Record that the actor has started, so that waiting calls are no longer held up by its last failure."""
+        self.last_failure = None
+
     def drained(self, *, is_held: bool, has_blocks: bool, has_work: bool) -> NextAction:
         """Decide what follows when the cell's task has run the turns that it could.
 
@@ -182,6 +192,8 @@ class LifeState:
 
         It stays if the supervisor has given up, so that the cell is removed afterwards.
         """
+        if self.fault is not None:
+            self.last_failure = _describe(self.fault)  # only the text: the exception would keep the failed actor alive
         if self.reason == "failed" and not self.is_over:
             self._become(None, self.fault)
 
@@ -232,3 +244,11 @@ class LifeState:
         self.reason = reason
         self.fault = fault
         self.is_serving = reason is None and fault is None
+
+
+def _describe(error: BaseException) -> str:
+    """Return an exception's class and the beginning of its text."""
+    try:
+        return f"{type(error).__name__}: {error}"[:_FAILURE_LENGTH_MAX]
+    except Exception:  # its `__str__` is the application's code
+        return type(error).__name__

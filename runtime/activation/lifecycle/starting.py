@@ -105,6 +105,7 @@ async def start_actor(cell: Cell) -> bool:
 
     if pool_start is not None:
         pool_start.end()
+    life.started()
     cell.check_conditions()
     host.started(cell)
     return True

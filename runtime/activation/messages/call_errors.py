@@ -5,6 +5,7 @@ An error's *place* says how far the call had got, and its *certainty* whether th
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
@@ -58,6 +59,8 @@ def report_cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
 def describe_wait(cell: Cell, state: str) -> str:
     """Return the place of a message that is `state`, such as "queued", with what it has been waiting for."""
     node = cell.host.node_id
+    if _waits_for_restart(cell):
+        return f"{state} on node {node}, where the actor {_describe_restart(cell)}"
     if cell.current is not None:
         seconds = monotonic() - cell.since
         return f"{state} behind {cell.current.message.name}, which has run for {seconds:.1f} s on node {node}"
@@ -72,12 +75,34 @@ def describe_wait(cell: Cell, state: str) -> str:
     return f"{state} {until} on node {node}"
 
 
+def _waits_for_restart(cell: Cell) -> bool:
+    """Return whether the actor has failed, and has neither started again nor been given up."""
+    return cell.life.last_failure is not None and not cell.life.is_ending_permanently
+
+
+def _describe_restart(cell: Cell) -> str:
+    life = cell.life
+    seconds = life.not_before - monotonic()
+    if life.is_deactivating:
+        when = "is still stopping"
+    elif seconds == math.inf:
+        when = "waits for its supervisor"
+    elif seconds > 0:
+        when = f"restarts in {seconds:.1f} s"
+    else:
+        when = "is restarting"
+    return f"{when}, after it failed with {life.last_failure}"
+
+
 def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) -> CallError:
     """Return the error for a call whose time ran out at `place`. If the node's lease is overdue, it blames that."""
     lease_watch = cell.host.lease_watch
     if lease_watch.is_overdue:
         return lease_watch.timed_out(cell.name, message.name, certainty)
-    advice = "raise the timeout with using(ref, timeout=…), or see what the actor does with `ringcast why`"
+    if certainty is NOT_SENT and _waits_for_restart(cell):
+        advice = "the actor has failed, and the log of its node has the traceback"
+    else:
+        advice = "raise the timeout with using(ref, timeout=…), or see what the actor does with `ringcast why`"
     what = f"{cell.name}.{message.name} did not answer within its time limit; {advice}"
     error = cell.error(CallTimeout, message, what, certainty, place)
     assert isinstance(error, CallTimeout)
