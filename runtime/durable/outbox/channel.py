@@ -52,7 +52,7 @@ class OutboxChannel(OrderedDict[int, OutboxMessage]):
     unbatched = 0
     """How many more messages are sent one at a time, so that the one which crashes a node is found."""
     paused_since: float | None = None
-    """The monotonic time at which backpressure first paused it, unless a message has taken effect since."""
+    """When backpressure first paused it, in monotonic time. Set when it resumes, until a message takes effect."""
     wakeup: asyncio.Future[None] | None = None
     """Ends the pause between two tries early."""
 

@@ -55,13 +55,15 @@ class _DestinationQueue:
     """The paused channels to one destination.
 
     Attributes:
+        destination: The key of this queue.
         heap: Their places.
         vacated: The numbers of the places in the heap whose channels have moved to another queue.
         group_size: How many are resumed next.
         paused_until: The monotonic time before which none is.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, destination: _Destination) -> None:
+        self.destination = destination
         self.heap: list[PausedChannel] = []
         self.vacated: set[int] = set()
         self.group_size = GROUP_MAX
@@ -117,7 +119,7 @@ class PausedChannels:
     def _insert(self, place: PausedChannel) -> _DestinationQueue:
         queue = self._queues.get(place.destination)
         if queue is None:
-            queue = self._queues[place.destination] = _DestinationQueue()
+            queue = self._queues[place.destination] = _DestinationQueue(place.destination)
             self._host.loop.call_soon(self._resume_group, place.destination, context=Context())
         heapq.heappush(queue.heap, place)
         return queue
@@ -132,7 +134,10 @@ class PausedChannels:
         actor_class = classes.by_name.get(class_name) or classes.by_name.get(self._classes.wire_name(class_name))
         node = None if actor_class is None or is_spawned(key) else classes.owner_or_none(actor_class, key)
         handlers = channel.next_handlers() or [""]  # An operator may have dropped all its messages.
-        return min((_Destination(class_name, node, handler) for handler in handlers), key=self._length)
+        destination = min((_Destination(class_name, node, handler) for handler in handlers), key=self._length)
+        # The places of a queue share one object, for the garbage collector's sake.
+        queue = self._queues.get(destination)
+        return destination if queue is None else queue.destination
 
     def _resume_group(self, destination: _Destination) -> None:
         queue = self._queues[destination]
