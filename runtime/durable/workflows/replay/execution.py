@@ -25,7 +25,7 @@ from ...turn.awaited_calls import AwaitedCalls
 from ...turn.stored_errors import causes, stored_error
 from ..history.approvals import note_name
 from ..history.records import APPROVAL_NOTE, CANCEL, INTERNAL, StepRecord, StepStatus
-from .active_step import ENDING, INTERRUPTED, OPEN, SAVED, ActiveStep
+from .active_step import ENDING, HELD, INTERRUPTED, OPEN, SAVED, ActiveStep
 from .child_cancellations import ChildCancellations
 from .deviations import Deviations
 from .idleness import IdleTracker
@@ -410,6 +410,13 @@ class Execution:
         A replay reaches them before that outcome. Without a record it would take them for additions by a deployment.
         """
         if self.scheduler.look_ahead is not None:
+            return
+        if self.scheduler.may_insert:
+            # The steps that have not started and the timers may well be such additions. With a record at the end of
+            # the history, they would not be inserted by the next replay if this one is interrupted.
+            for step in [step for step in self.unrecorded if step.phase is not HELD]:
+                self.run.save_soon(partial(self._stage_if_unrecorded, step))
+                del self.unrecorded[step]
             return
         if self.unrecorded:
             for step in self.unrecorded:

@@ -157,6 +157,11 @@ class ReplayScheduler:
         is_replaying = self.order.position < self._history.last_outcome or bool(self._unreached_open_steps)
         return is_replaying and self._deviations.is_strict
 
+    @property
+    def may_insert(self) -> bool:
+        """Whether a new step could still be inserted, because outcomes of earlier executions lie ahead."""
+        return self.order.position < self._history.last_outcome and not self._deviations.is_strict
+
     def is_inserted(self, step: ActiveStep) -> bool:
         """Return whether a step is under way in the run's past, ahead of outcomes that are recorded already."""
         return step in self._steps.inserted

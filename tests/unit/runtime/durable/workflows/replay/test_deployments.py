@@ -87,3 +87,34 @@ async def test_a_run_stops_if_the_class_of_a_recorded_exception_is_gone(monkeypa
             True,
             0,
         )
+
+
+@story
+async def changed_in_both_tasks(job: Job) -> None:
+    async def offer(name: str, seconds: float) -> str:
+        if release.get(name) == "step":
+            await job._do(f"audit {name}", 3)
+        if release.get(name) == "sleep":
+            await asyncio.sleep(20)
+        return await job._do(name, seconds)
+
+    offers = map(asyncio.ensure_future, [offer("first", 1), offer("second", 2), offer("third", 3)])
+    winners = [await one for one in asyncio.as_completed(offers)]
+    await job._do("book")
+    await job.context.sleep(30, name="nap")
+    seen.append(winners)
+
+
+@pytest.mark.parametrize("addition", ["step", "sleep"])
+@simulated()
+async def test_a_replay_that_is_interrupted_between_two_insertions_keeps_the_order(addition: str) -> None:
+    async with cluster(1, hosts=[MODULE]) as c:
+        await tell(c.ref(Job, "one").run, changed_in_both_tasks)
+        await asyncio.sleep(20)
+        release.update(first="step", second=addition)
+        await c.until(lambda: calls["audit first"], 30, "the first insertion")
+        await asyncio.sleep(4)  # The first has been saved, and the second is under way.
+        await c.kill(0)
+        await c.start(0)
+        await c.until(lambda: seen, 200, "the end")
+        assert seen == [["first", "second", "third"]]
