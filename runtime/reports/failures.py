@@ -89,7 +89,9 @@ def _merged_groups(rows: list[FailureRow], status_options: list[str]) -> list[Fa
 
 def retry_command(exception: str, options: list[str], handler: tuple[str, str] | None = None) -> str:
     """Return the POSIX shell command that retries the runs with a class of exception, of one handler or of all."""
-    values = {} if handler is None else dict(zip(("--class", "--handler"), handler, strict=True))
+    values: dict[str, str] = {}
+    if handler is not None:
+        values["--class"], values["--handler"] = handler
     values["--error"] = f"{AT_START}{exception}:"
     words = ["ringcast", "runs", "retry"]
     for option, value in values.items():

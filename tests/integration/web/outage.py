@@ -1,9 +1,7 @@
 """Jobs whose mail provider is down until the file ``provider-is-up`` exists, beside others that work."""
 
 import asyncio
-import os
 from pathlib import Path
-from typing import Any
 
 from ringcast import Backoff, Concurrency, Cron, Every, job
 
@@ -34,14 +32,3 @@ async def invoices() -> None: ...
 
 @job(name="shop.sync", schedule=Every(900))
 async def sync() -> None: ...
-
-
-def define_job(number: int) -> Any:
-    async def function() -> None: ...
-
-    function.__name__ = function.__qualname__ = f"task_{number}"
-    return job(name=f"shop.task_{number}", expose=True)(function)
-
-
-FURTHER_JOBS = [define_job(number) for number in range(int(os.environ.get("OUTAGE_FURTHER_JOBS", "0")))]
-globals().update({one.__name__: one for one in FURTHER_JOBS})

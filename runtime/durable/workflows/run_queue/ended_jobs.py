@@ -49,7 +49,7 @@ class QueueTally:
     """
 
     def __init__(self) -> None:
-        self.by_status = dict.fromkeys(END_STATUSES, 0)
+        self.by_status: dict[str, int] = dict.fromkeys(END_STATUSES, 0)
         self.bucket_counts = [0] * (len(DURATION_BUCKETS) + 1)
         self.seconds = 0.0
         self._by_minute: dict[int, Counter[str]] = {}

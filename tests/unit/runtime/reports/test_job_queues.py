@@ -203,7 +203,10 @@ async def test_blocked_jobs_a_stopped_queue_and_the_troubles_of_all_nodes_are_na
 
 @simulated
 async def test_a_refused_job_is_a_finding_of_its_queue(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(starter, "is_delay", lambda _: False)  # The receiver now rejects the message's arguments.
+    def is_delay(seconds: object) -> bool:
+        return False
+
+    monkeypatch.setattr(starter, "is_delay", is_delay)  # The receiver now rejects the message's arguments.
     async with cluster(2) as c:
         for key in range(4):
             await c.ref(Shop, key).order()
