@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import StoreError
@@ -44,7 +44,12 @@ class RowVersions:
 
     async def of(self, row: str) -> int | None:
         """Return a recent version of a row, or None if the row is new here or the store does not answer."""
-        self._asked[row] = asked_at = monotonic()
+        return (await self.of_all([row])).get(row)
+
+    async def of_all(self, rows: Iterable[str]) -> Mapping[str, int]:
+        """Return recent versions by row, with those of `rows` for which `of` would have one."""
+        asked_at = monotonic()
+        self._asked.update(dict.fromkeys(rows, asked_at))
         async with self._reading:
             if asked_at >= self._read_at + INTERVAL:
                 self._asked = {row: at for row, at in self._asked.items() if at > asked_at - FORGET}
@@ -52,7 +57,7 @@ class RowVersions:
                 self._read_at = monotonic()
                 with contextlib.suppress(StoreError):  # the caller's own read reports it
                     self._found = await self._read(list(self._asked))
-            return self._found.get(row)
+            return self._found
 
 
 def versions_of(store: object) -> RowVersions | None:

@@ -14,8 +14,10 @@ import contextlib
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain, count
 from pathlib import Path
 
 from ringcast._timing.clock import monotonic
@@ -33,10 +35,11 @@ _LOCK_TIMEOUT = 1.0
 class InUseError(Exception):
     """Nodes of another cluster use the store."""
 
-    def __init__(self, other: StoreUser) -> None:
-        """Record the description of one conflicting node."""
-        super().__init__(other)
+    def __init__(self, other: StoreUser, refused: StoreUser) -> None:
+        """Record the descriptions of one conflicting node, and of the node that it keeps out."""
+        super().__init__(other, refused)
         self.other = other
+        self.refused = refused
 
 
 class _SlotFile:
@@ -182,27 +185,47 @@ class Slot:
 
 
 def take_slot(file: Path, user: StoreUser, is_alive: Callable[[], bool]) -> Slot:
-    """Register a node as a user of a file.
+    """Register a node as a user of one class's rows in a file; see `take_slots`."""
+    [slot] = take_slots(file, [user], is_alive)
+    return slot
+
+
+def take_slots(file: Path, users: Sequence[StoreUser], is_alive: Callable[[], bool]) -> list[Slot]:
+    """Register a node as a user of a file: for all of some classes, or for none. The slots are read only once.
 
     Args:
         file: The store file. Only its directory must exist.
-        user: The node's description.
+        users: The node's description for each class.
         is_alive: Returns whether the node still runs, for other nodes of the same process.
 
     Raises:
-        InUseError: If other nodes use rows of the same class, and this node may use them beside none.
+        InUseError: If other nodes use rows of one of the classes, and this node may use them beside none.
         OSError: If locking is not possible.
     """
     file = Path(os.path.realpath(file))  # the working directory may change before the slot is released
     with _locked(file) as table:
         slots = table.slots()
-        there = [other for _, other in slots if other is not None and other.actor in ("", user.actor)]
-        stranger = None if not there or any(map(user.may_join, there)) else there[0]
-        if stranger is None or all(map(user.may_share, there)):
-            number = next((number for number, other in slots if other is None), len(slots) + 1)
-            table.occupy(number, user, is_alive)
-            return Slot(file, number, stranger)
-    raise InUseError(there[0])
+        by_class: defaultdict[str, list[StoreUser]] = defaultdict(list)
+        for _, other in slots:
+            if other is not None:
+                by_class[other.actor].append(other)
+
+        strangers: list[StoreUser | None] = []
+        for user in users:
+            there = by_class[user.actor] + by_class[""]  # An empty name stands for all classes.
+            stranger = None if not there or any(map(user.may_join, there)) else there[0]
+            if stranger is not None and not all(map(user.may_share, there)):
+                refusal = InUseError(stranger, user)
+                break  # Raised outside the block, so that the file is cleaned up as usual.
+            strangers.append(stranger)
+        else:
+            free = chain((number for number, other in slots if other is None), count(len(slots) + 1))
+            taken: list[Slot] = []
+            for user, stranger, number in zip(users, strangers, free, strict=False):
+                table.occupy(number, user, is_alive)
+                taken.append(Slot(file, number, stranger))
+            return taken
+    raise refusal
 
 
 def is_used(file: Path) -> bool:

@@ -17,7 +17,7 @@ import contextlib
 import os
 import tempfile
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -59,7 +59,9 @@ class ServerUse:
         self._is_alive = is_alive
         self._slot: Slot | None = None
         self._seen: bytes | None = None
-        self._row = row_id(ROW, user().actor)
+        self.row = row_id(ROW, user().actor)
+        self.answered_version: int | None = None
+        """The row's version when it last had no open probe."""
 
     async def take(self) -> None:
         """Register this node, probing for other users if necessary.
@@ -94,22 +96,16 @@ class ServerUse:
                     other = other if again.payload is None else StoreUser.unpacked(again.payload)
                     if not mine.may_join(other):
                         if not mine.may_share(other):
-                            raise InUseError(other)
+                            raise InUseError(other, mine)
                         self.stranger = other
                 elif again.payload == found.payload and await self._write(again, only.packed(), keep=0):
                     return
 
-    async def keep(self) -> None:
-        """Answer probes until cancelled."""
-        versions = versions_of(self._store)
-        answered = None
-        while True:
-            # All classes wake together, when the versions are due to be read again.
-            await asyncio.sleep(INTERVAL if versions is None else max(versions.fresh_for, _PAUSE))
-            version = None if versions is None else await versions.of(self._row)
-            with contextlib.suppress(StoreError):  # during an outage a probing node cannot reach the store either
-                if (version is None or version != answered) and await self._answer():
-                    answered = version
+    async def look(self, version: int | None) -> None:
+        """Answer a new probe, if there is one. `version` is that of the row, if it is known."""
+        with contextlib.suppress(StoreError):  # during an outage a probing node cannot reach the store either
+            if await self._answer():
+                self.answered_version = version
 
     async def leave(self) -> None:
         """Delete the description if this node is the sole user. Otherwise it still represents the others."""
@@ -128,10 +124,10 @@ class ServerUse:
 
     async def _answer(self) -> bool:
         """Answer the probe if there is a new one; return False if it is still open."""
-        question = await self._store.reply(self._row, _QUESTION, 0.0)
+        question = await self._store.reply(self.row, _QUESTION, 0.0)
         if question is None or question == self._seen:
             return True
-        if await self._store.reply(self._row, _ANSWER, 0.0) != question:
+        if await self._store.reply(self.row, _ANSWER, 0.0) != question:
             found = await self._claim()
             mine = self._user()
             other = None if found.payload is None else StoreUser.unpacked(found.payload)
@@ -144,17 +140,17 @@ class ServerUse:
 
     async def _ask(self, found: Claimed) -> bool:
         """Write a probe; return whether any new answer appears, even one to another node's probe."""
-        before = await self._store.reply(self._row, _ANSWER, 0.0)
+        before = await self._store.reply(self.row, _ANSWER, 0.0)
         if not await self._write(found, found.payload, (_QUESTION, uuid.uuid4().bytes)):
             return False  # lost a race; the caller reads the row again
         for _ in range(int(ANSWER_TIMEOUT / _PAUSE)):
             await asyncio.sleep(_PAUSE)
-            if await self._store.reply(self._row, _ANSWER, 0.0) != before:
+            if await self._store.reply(self.row, _ANSWER, 0.0) != before:
                 return True
         return False
 
     async def _claim(self) -> Claimed:
-        found = await self._store.claim(Claim(self._row, uuid.uuid4().hex, 0, self._user().node))
+        found = await self._store.claim(Claim(self.row, uuid.uuid4().hex, 0, self._user().node))
         assert found is not None, "each claim is of a generation of its own"
         return found
 
@@ -172,7 +168,7 @@ class ServerUse:
         finds.
         """
         replies = () if reply is None else (Reply(*reply, _FOREVER),)
-        write = Write(self._row, found.ver, uuid.uuid4().bytes, 1, payload, None, replies, keep)
+        write = Write(self.row, found.ver, uuid.uuid4().bytes, 1, payload, None, replies, keep)
         written = await self._store.write(write)
         return written.outcome is Outcome.COMMITTED
 
@@ -189,6 +185,16 @@ class ServerUse:
         if self._slot is not None:
             self._slot.leave()
             self._slot = None
+
+
+async def answer_probes(store: Store, uses: Sequence[ServerUse]) -> None:
+    """Answer the probes for a node's classes until cancelled. One timer serves all, because there may be hundreds."""
+    versions = versions_of(store)
+    while True:
+        await asyncio.sleep(INTERVAL if versions is None else max(versions.fresh_for, _PAUSE))
+        found = {} if versions is None else await versions.of_all([use.row for use in uses])
+        changed = [use for use in uses if use.row not in found or found[use.row] != use.answered_version]
+        await asyncio.gather(*(use.look(found.get(use.row)) for use in changed))
 
 
 def _is_gone(other: StoreUser) -> bool:

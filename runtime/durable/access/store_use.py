@@ -1,4 +1,4 @@
-"""Registers a node as a user of a durable class's rows, unless another cluster uses them.
+"""Registers a node as a user of durable classes' rows, unless another cluster uses them.
 
 This happens before the first row is accessed. Users of a file are tracked by `file_locks`, users of a server by
 `server_use`. In-memory stores and custom stores are not tracked.
@@ -7,7 +7,7 @@ This happens before the first row is accessed. Users of a file are tracked by `f
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -15,8 +15,8 @@ from ringcast.errors import NOT_SENT, StoreError
 from ringcast.logger import get_logger
 
 from ...stores import Store
-from .file_locks import InUseError, Slot, take_slot
-from .server_use import ServerUse
+from .file_locks import InUseError, Slot, take_slots
+from .server_use import ServerUse, answer_probes
 from .store_user import StoreUser
 
 __all__ = ["Use", "begin_use", "is_refusal"]
@@ -41,27 +41,58 @@ class Use(Protocol):
 
 
 class FileUse:
-    """The `Use` of a store file, held through a file lock."""
+    """The `Use` of a store file, held through a file lock for each class."""
 
-    def __init__(self, slot: Slot, user: Callable[[], StoreUser]) -> None:
-        self._slot = slot
-        self._user = user
+    def __init__(self, slots: Sequence[Slot], users: Sequence[Callable[[], StoreUser]]) -> None:
+        self._slots = slots
+        self._users = users
 
     async def keep(self) -> None:
+        # The descriptions differ only in their class, so the first one shows whether they have changed.
+        renewed = None
         while True:
             await asyncio.sleep(RENEW)
-            self._slot.renew(self._user())
+            if (current := self._users[0]()) != renewed:
+                for slot, user in zip(self._slots, self._users, strict=True):
+                    slot.renew(user())
+                renewed = current
 
     async def leave(self) -> None:
-        self._slot.leave()
+        for slot in self._slots:
+            slot.leave()
 
 
-async def begin_use(store: Store, user: Callable[[], StoreUser]) -> Use | None:
-    """Register a node as a user of one class's rows; return None if the store's users cannot be tracked.
+class ServerUses:
+    """The `Use` of a store on a server, held through a row for each class."""
+
+    def __init__(self, store: Store, uses: Sequence[ServerUse]) -> None:
+        self._store = store
+        self._uses = uses
+
+    async def take(self) -> None:
+        """Register for all classes, or for none; see `ServerUse.take`."""
+        try:
+            # Concurrently, because each registration may wait for a liveness probe to time out.
+            for error in await asyncio.gather(*(use.take() for use in self._uses), return_exceptions=True):
+                if error is not None:
+                    raise error
+        except BaseException:
+            await self.leave()
+            raise
+
+    async def keep(self) -> None:
+        await answer_probes(self._store, self._uses)
+
+    async def leave(self) -> None:
+        await asyncio.gather(*(use.leave() for use in self._uses))
+
+
+async def begin_use(store: Store, users: Sequence[Callable[[], StoreUser]]) -> Use | None:
+    """Register a node as a user of some classes' rows; return None if the store's users cannot be tracked.
 
     Args:
         store: The open store.
-        user: Returns the node's current description.
+        users: For each class, a function that returns the node's current description. There is at least one.
 
     Raises:
         StoreError: If another cluster uses the rows. The message names one of its nodes and the remedies.
@@ -73,16 +104,19 @@ async def begin_use(store: Store, user: Callable[[], StoreUser]) -> Use | None:
 
     try:
         if store.name.startswith(_FILE):
-            slot = take_slot(Path(store.name.removeprefix(_FILE)), user(), is_alive)
-            _warn_of(slot.stranger, store)
-            return FileUse(slot, user)
+            slots = take_slots(Path(store.name.removeprefix(_FILE)), [user() for user in users], is_alive)
+            for slot in slots:
+                _warn_of(slot.stranger, store)
+            return FileUse(slots, users)
         if store.name.startswith(_SERVERS):
-            use = ServerUse(store, user, is_alive)
-            await use.take()
-            _warn_of(use.stranger, store)
-            return use
+            uses = [ServerUse(store, user, is_alive) for user in users]
+            together = ServerUses(store, uses)
+            await together.take()
+            for use in uses:
+                _warn_of(use.stranger, store)
+            return together
     except InUseError as error:
-        raise StoreError(f"{store.name} {user().refusal(error.other)}", certainty=NOT_SENT) from error
+        raise StoreError(f"{store.name} {error.refused.refusal(error.other)}", certainty=NOT_SENT) from error
     except OSError as error:
         get_logger("ringcast").warning("cannot check for other users of the store", store=store.name, reason=str(error))
     return None

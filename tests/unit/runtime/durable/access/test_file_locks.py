@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ringcast.runtime.durable.access.file_locks import InUseError, is_used, take_slot
+from ringcast.runtime.durable.access.file_locks import InUseError, is_used, take_slot, take_slots
 from ringcast.runtime.durable.access.store_user import AROUND, BY_NAME, NOBODY, StoreUser
 
 # Python 3.12+ warns if any thread runs, such as a test runner's own. The children here need no other thread's locks.
@@ -145,3 +145,28 @@ def test_only_potential_members_may_share_a_store(mine: StoreUser, other: StoreU
     assert StoreUser.unpacked(mine.packed()) == mine
     assert mine.may_join(other) is fits
     assert fits or "RINGCAST_STORE" in mine.refusal(other)
+
+
+def for_classes(user: StoreUser, numbers: range) -> list[StoreUser]:
+    return [user.for_rows_of(f"Class{number}", is_store_named=False) for number in numbers]
+
+
+def test_a_node_with_many_classes_looks_at_each_slot_once(tmp_path: Path) -> None:
+    file = tmp_path / "state.db"
+    looks: list[None] = []
+    slots = take_slots(file, for_classes(MEMBER, range(50)), lambda: looks.append(None) or True)
+    slots += take_slots(file, for_classes(LATER, range(50)), alive)
+    assert len(looks) <= 50 + 2
+    for slot in slots:
+        slot.leave()
+    assert not is_used(file)
+
+
+def test_a_node_that_is_refused_one_class_takes_no_slot(tmp_path: Path) -> None:
+    file = tmp_path / "state.db"
+    [slot] = take_slots(file, for_classes(MEMBER, range(3, 4)), alive)
+    with pytest.raises(InUseError) as refusal:
+        take_slots(file, for_classes(ALONE, range(5)), alive)
+    assert refusal.value.refused.actor == "Class3"
+    slot.leave()
+    assert not is_used(file)

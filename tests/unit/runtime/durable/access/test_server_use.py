@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
+from ringcast import StoreError
 from ringcast.runtime.durable.access.file_locks import InUseError
-from ringcast.runtime.durable.access.server_use import ANSWER_TIMEOUT, ROW, ServerUse
+from ringcast.runtime.durable.access.server_use import ANSWER_TIMEOUT, ROW, ServerUse, answer_probes
+from ringcast.runtime.durable.access.store_use import begin_use
 from ringcast.runtime.durable.access.store_user import AROUND, BY_NAME, NOBODY, StoreUser
 from ringcast.runtime.durable.rows.row_names import row_id
 from ringcast.runtime.stores import MemoryStore
@@ -41,7 +44,7 @@ async def using(store: MemoryStore, user: StoreUser) -> AsyncIterator[ServerUse]
     """Use the store and never deregister, like a node that is killed."""
     made = use_of(store, user)
     await made.take()
-    keeping = asyncio.create_task(made.keep())
+    keeping = asyncio.create_task(answer_probes(store, [made]))
     yield made
     keeping.cancel()
 
@@ -75,7 +78,7 @@ async def test_several_that_start_together_in_the_place_of_a_dead_cluster_all_st
         await asyncio.sleep(number * 0.7)
         made = use_of(store, replace(OTHER, node=f"new-{number}"))
         await made.take()
-        await made.keep()
+        await answer_probes(store, [made])
 
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(start(number)) for number in range(4)]
@@ -134,7 +137,7 @@ async def test_a_killed_lone_node_restarts_at_once_on_its_machine() -> None:
     alone = replace(SHOP, looks=NOBODY)
     first = ServerUse(store, lambda: alone, lambda: not killed)
     await first.take()
-    keeping = asyncio.create_task(first.keep())
+    keeping = asyncio.create_task(answer_probes(store, [first]))
     with pytest.raises(InUseError):  # the answer says as much as the user did
         await use_of(store, replace(alone, node="test")).take()
     keeping.cancel()
@@ -142,3 +145,20 @@ async def test_a_killed_lone_node_restarts_at_once_on_its_machine() -> None:
     again = use_of(store, replace(alone, node="again"))
     assert await seconds(again) < 0.01
     await again.leave()
+
+
+@simulated
+async def test_one_task_answers_for_all_classes_and_a_refused_node_keeps_none() -> None:
+    store = Server()
+    store.name = "postgresql://simulated"
+
+    def for_classes(user: StoreUser, numbers: range) -> list[Callable[[], StoreUser]]:
+        return [partial(user.for_rows_of, f"Class{number}", is_store_named=False) for number in numbers]
+
+    use = await begin_use(store, for_classes(SHOP, range(30)))
+    assert use is not None
+    keeping = asyncio.create_task(use.keep())
+    with pytest.raises(StoreError, match="which has rows of Class29"):
+        await begin_use(store, for_classes(replace(OTHER, looks=NOBODY), range(29, 31)))
+    assert (await store.read_rows([row_id(ROW, "Class30")], ""))[0].payload is None
+    keeping.cancel()
