@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import sqlite3
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ from ringcast.runtime.durable.rows.row_items import ONLY_FAILED
 from ringcast.runtime.durable.workflows.handles import expiry
 from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
 from ringcast.runtime.stores.redis.store import RedisStore
-from ringcast.stores import with_removal
+from ringcast.stores import Claim, with_removal
 from tests.unit.runtime.durable.retention import test_idle_day as idle_day
 from tests.unit.runtime.places import WAIT_LIMIT, new_cluster
 from tests.unit.runtime.stores.conftest import address, empty
@@ -140,3 +141,28 @@ async def test_an_idle_node_sends_no_statement_for_each_row(
     print(f"statements of an idle node on {kind}: {count}")
     # The count includes periodic checks, of which a slow machine has more. One statement for each row would exceed it.
     assert 0 < count < IDLE_ROWS_OF_EACH_KIND
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+async def test_scans_of_many_classes_read_the_table_of_postgresql_once(
+    statements: list[object], request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    where = address("postgresql", request, tmp_path)
+    await empty(where)
+    monkeypatch.setattr("ringcast.runtime.stores.postgresql.store.HEADS", 10)
+    rows = {f'["Class{number}",': {f'["Class{number}",{key}]' for key in range(5)} for number in range(40)}
+
+    async def names_with(prefix: str) -> set[str]:
+        return {head[0] async for page in scan.heads(store, prefix) for head in page}
+
+    store = PostgreSQLStore(where)
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(store.close)
+        await store.open()
+        await asyncio.gather(*(store.claim(Claim(row, "test", 1, "me")) for names in rows.values() for row in names))
+        statements.clear()
+        assert await names_with('["Class7",') == rows['["Class7",']
+        for_one = len(statements)
+        assert await asyncio.gather(*map(names_with, rows)) == list(rows.values())
+        assert len(statements) == 2 * for_one
