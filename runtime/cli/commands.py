@@ -17,6 +17,8 @@ import click
 
 import ringcast
 
+from ..reports.names import NAMES_SHOWN
+from ..reports.wording import listed
 from .actors import actors
 from .check import check
 from .checkpoints import checkpoints
@@ -79,7 +81,7 @@ cli.add_command(checkpoints)
 def members(options: QueryOptions) -> None:
     """List the members of the cluster.
 
-    Shows the membership as one node sees it, most senior member first.
+    Shows the membership as one node sees it, most senior member first. Only --json lists more than 20 classes.
     """
     seen = run(options.inquiry().first())
     if options.as_json:
@@ -95,7 +97,7 @@ def members(options: QueryOptions) -> None:
                 datetime.fromtimestamp(member["started_ms"] / 1000).strftime("%Y-%m-%d %H:%M:%S"),
                 "leaving" if member["leaving"] else "up",
                 ", ".join(f"{name}={value}" for name, value in sorted(member["labels"].items())),
-                ", ".join(member["hosts"]),
+                listed(member["hosts"], NAMES_SHOWN),
             )
             for member in seen["members"]
         ),

@@ -22,6 +22,7 @@ from ...security.streams import dialled
 from ...security.trust import Trust, explained
 from ..clients.announcements import discover_local
 from ..node.control import framed, opened
+from ..node.host_lists import SHARES_HOSTS, with_own_hosts
 from ..reports.errors import NoAnswerError as NoAnswerError
 from ..reports.errors import RefusedError
 from ..reports.shapes import MemberRow
@@ -58,11 +59,13 @@ async def exchange(
             peer = trust.peer(writer.get_extra_info("ssl_object"), CONTROL, expected)
             if refuses_limited and peer.allow is not None:
                 raise HandshakeRefused("it is a limited node")
+        if request.get("what") == "status":
+            request = {**request, SHARES_HOSTS: True}
         writer.write(framed(dict(request)))
         (size,) = HEAD.unpack(await reader.readexactly(HEAD.size))
         if size > MAX_ANSWER:
             raise ValueError(f"{size} bytes")
-        return opened(await reader.readexactly(size))
+        return with_own_hosts(opened(await reader.readexactly(size)))
     finally:
         writer.close()
         with contextlib.suppress(OSError):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import sys
 import tempfile
 from collections import Counter
@@ -15,6 +16,8 @@ from collections.abc import Iterator
 from typing import IO, Any, Literal
 
 import click
+
+from ringcast._timing.clock import monotonic
 
 from ...security.audit import operator
 from ..durable.workflows.history.selector import RunSelector
@@ -36,6 +39,9 @@ ERRORS_SHOWN = 10
 
 MOVE_PAUSES = (0.0, 0.0, 0.5, 1.0, 2.0, 4.0, 8.0)
 """The seconds before each try to reach the owner of an actor that is moving."""
+
+ROSTER_SECONDS = 0.5
+"""How long a list of the members serves further pages."""
 
 _DONE = {"retry": "resumed", "cancel": "cancelled", "drop": "dropped"}
 
@@ -91,6 +97,8 @@ class RunChange:
         self._needs_attempts = selector.includes_attempts or (action == "retry" and "waiting" in selector.statuses)
         """Whether it changes waiting jobs in a way that release 0.7 cannot."""
         self._progress = ProgressLine()
+        self._roster: list[MemberRow] = []
+        self._roster_expires = -math.inf
         self._outcomes = Counter[str]()
         self._errors: list[str] = []
         self._children_left_out = 0
@@ -192,9 +200,9 @@ class RunChange:
     async def _change_page(self, runs: list[Row]) -> None:
         """Change runs of one class, and follow those whose actors have moved since they were selected."""
         class_name = runs[0]["class"]
-        for pause in MOVE_PAUSES:
+        for tries, pause in enumerate(MOVE_PAUSES):
             await asyncio.sleep(pause)
-            members = {member["id"]: member for member in await self._inquiry.roster()}
+            members = await self._members(may_reuse=tries == 0)
             if self._needs_attempts and not self._search.surveyed.issuperset(one["node"] for one in runs):
                 await self._search.hosts(class_name)  # This finds out the release of a node that has joined.
             if any(one["node"] not in members for one in runs):  # Any host can name the new owner.
@@ -209,6 +217,13 @@ class RunChange:
             if not runs:
                 return
         raise NoAnswerError(f"no node takes over {runs[0]['actor']}; check `ringcast status`, then retry")
+
+    async def _members(self, *, may_reuse: bool) -> dict[str, MemberRow]:
+        """Return the members by id. Their list names every class, so it is not fetched for each class again."""
+        if not may_reuse or monotonic() > self._roster_expires:
+            self._roster = await self._inquiry.roster()
+            self._roster_expires = monotonic() + ROSTER_SECONDS
+        return {member["id"]: member for member in self._roster}
 
     async def _send(self, member: MemberRow, runs: list[Row]) -> list[Row]:
         """Have one node change some runs. Return those that belong on another, with that as their ``node``."""

@@ -21,6 +21,7 @@ Options:
 Operators:
 
 * `control` serves the connections of commands. `node_requests`, `actor_requests` and `restart` carry them out.
+  `host_lists` shortens the answer to ``status``.
 * `http_port` serves probes, metrics and the dashboard.
 
 The process:

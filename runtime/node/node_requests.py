@@ -46,6 +46,7 @@ from ...security.audit import audit, audit_refusal, audited
 from ..reports.reports import REQUESTS, ReportedNode, Reports
 from ..transport.frames import PROTOCOL
 from .actor_requests import AUDITED, ActorRequests, key_in
+from .host_lists import SHARES_HOSTS, with_shared_hosts
 from .long_requests import LongRequests
 from .repair_requests import REPAIRS, repair
 
@@ -141,6 +142,8 @@ class NodeRequests:
                 self._membership.dissolve("an operator dissolved the cluster's generation")
                 return {}
 
+            case "status" if request.get(SHARES_HOSTS):
+                return with_shared_hosts(self._status())
             case "status":
                 return self._status()
             case "store access":

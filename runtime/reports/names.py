@@ -6,6 +6,7 @@ import ast
 import contextlib
 import re
 from collections.abc import Collection
+from difflib import SequenceMatcher
 from typing import Any
 from uuid import UUID
 
@@ -13,8 +14,14 @@ from ringcast.errors import RingcastError
 
 from ...actors.ref import SPAWNED
 from ...discovery.partitions.ring import check_key
+from .wording import listed
 
 NAME_MAX = 4096
+
+NAMES_SHOWN = 20
+"""The most names that an error lists."""
+
+_COMPARED_CHARACTERS = 100
 
 _NAME = re.compile(r"([^\s\[(]+)(?:\[(.+)\]|\((.+)\)|\s+(.+))", re.DOTALL)
 
@@ -38,10 +45,22 @@ def full_name(wanted: str, names: Collection[str]) -> str:
         case [name]:
             return name
         case []:
-            known = ", ".join(sorted(names)) or "none"
-            raise RingcastError(f"no member hosts a class {wanted!r}; hosted are: {known}")
+            raise RingcastError(f"no member hosts a class {wanted!r}; hosted are: {suggestions(wanted, names)}")
         case _:
-            raise RingcastError(f"{wanted!r} may be any of {', '.join(fitting)}; give the whole name")
+            raise RingcastError(f"{wanted!r} may be any of {listed(fitting, NAMES_SHOWN)}; give the whole name")
+
+
+def suggestions(wanted: str, names: Collection[str]) -> str:
+    """List the known names for an error about an unknown one. Of many, list those that are most like it."""
+    if len(names) <= NAMES_SHOWN:
+        return ", ".join(sorted(names)) or "none"
+    typed = wanted[:_COMPARED_CHARACTERS]
+
+    def likeness(name: str) -> float:
+        # People usually leave out the beginning of a name.
+        return SequenceMatcher(None, typed, name[-len(typed) - 1 :]).ratio()
+
+    return listed(sorted(sorted(names), key=likeness, reverse=True), NAMES_SHOWN // 2)
 
 
 def parse_actor(text: str) -> tuple[str, list[Any]]:

@@ -1,8 +1,8 @@
 """`RunSearch`: lists and finds the runs of a whole cluster, for `ringcast runs` and the dashboard.
 
 Each class's runs are read by one of its hosts; see `durable.workflows.operator_requests`. An application may have
-hundreds of classes, because each job function is one. A node accepts only a few requests at once, so it gets one at a
-time, and each names a batch of classes. Release 0.7 and older need a request for each class.
+hundreds of classes, because each job function is one. A node accepts only a few requests at once, so each request names
+a batch of classes. Release 0.7 and older need a request for each class, and get only a few at a time.
 """
 
 from __future__ import annotations
@@ -17,13 +17,16 @@ from ..durable.workflows.history.attempts import JOB_STEP
 from ..durable.workflows.history.selector import RunSelector
 from .cluster import ReportSource
 from .errors import NoAnswerError, RefusedError
-from .names import full_name, is_named
+from .names import full_name, is_named, suggestions
 from .shapes import MemberRow
 
 Row = dict[str, Any]
 
 CLASSES_PER_REQUEST = 50
 """This bounds the size of a request, and the time that its answer takes."""
+
+SINGLE_REQUESTS_AT_ONCE = 3
+"""How many classes a node that takes no batches lists concurrently."""
 
 _JOB_SUFFIX = f".{JOB_STEP}"
 
@@ -72,7 +75,7 @@ class RunSearch:
             nodes = ", ".join(sorted(self.outdated))
             raise RefusedError(f"ringcast 0.6 and older cannot keep a queue paused. Upgrade these nodes first: {nodes}")
         if queue is None:
-            raise RefusedError(f"there is no job queue {name!r:.200}; there are: {', '.join(sorted(queues)) or 'none'}")
+            raise RefusedError(f"there is no job queue {name!r:.200}; there are: {suggestions(name, queues)}")
         for member, _ in replies:
             if member["id"] == queue["node"]:
                 return queue, member
@@ -123,8 +126,12 @@ class RunSearch:
                 names = names[len(batch) :]
             return rows
 
-        of_members = await asyncio.gather(*(newest_at(member, names) for member, names in _by_member(hosts)))
-        return _newest([row for rows in of_members for row in rows], limit)
+        shares: list[tuple[MemberRow, list[str]]] = []
+        for member, names in _by_member(hosts):
+            at_once = 1 if member["id"] in self._taking_batches else SINGLE_REQUESTS_AT_ONCE
+            shares += [(member, names[first::at_once]) for first in range(at_once)]
+        of_shares = await asyncio.gather(*(newest_at(member, names) for member, names in shares))
+        return _newest([row for rows in of_shares for row in rows], limit)
 
     def selected(self, hosts: Mapping[str, MemberRow], selector: RunSelector) -> AsyncIterator[list[Row]]:
         """Yield the matches in each page of each class's index, newest first within a class. A page may have none."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from ..logs.printable import on_one_line
 
 TEXT_MAX = 300
@@ -15,6 +17,12 @@ def clipped(text: str) -> str:
 def counted(number: int, one: str, many: str | None = None) -> str:
     """Return ``1 actor`` or ``1,200 actors``."""
     return f"{number:,} {one if number == 1 else many or one + 's'}"
+
+
+def listed(names: Sequence[str], most: int) -> str:
+    """Return ``a, b, c``, or ``a, b and 200 more`` if there are more than `most`."""
+    text = ", ".join(names[:most])
+    return text if len(names) <= most else f"{text} and {len(names) - most:,} more"
 
 
 def messages_wait(number: int) -> str:

@@ -11,11 +11,14 @@ from typing import Any
 
 import pytest
 
-from ringcast import DurableActor, Node, NodeConfig, handler, start, using
+from ringcast import DurableActor, Node, NodeConfig, RingcastError, handler, start, using
 from ringcast.runtime.cli.inquiry import Inquiry
 from ringcast.runtime.durable.access.node_store import NodeStore
 from ringcast.runtime.durable.workflows import class_batches
+from ringcast.runtime.node.control import framed, opened
+from ringcast.runtime.node.host_lists import with_own_hosts, with_shared_hosts
 from ringcast.runtime.reports import run_search
+from ringcast.runtime.reports.names import full_name
 from ringcast.runtime.reports.observer import ClusterObserver
 from ringcast.runtime.reports.reports import Reports
 from ringcast.security.trust import Trust
@@ -108,3 +111,19 @@ async def test_a_listing_reads_each_index_once_and_only_the_runs_that_it_shows(
     count("find_items")
     await runs(node, "list", "--limit", 9)
     assert (reads.count("items"), reads.count("find_items")) == (CLASSES, 10)
+
+
+def test_an_error_suggests_a_few_of_many_classes() -> None:
+    names = {f"shop.billing.send_invoice_{number:03}" for number in range(200)}
+    with pytest.raises(RingcastError, match=r"hosted are: shop.billing.send_invoice_117, [^ ].* and 190 more$"):
+        full_name("send_invoce_117", names)
+
+
+def test_a_status_lists_the_classes_of_equal_members_once() -> None:
+    classes = [f"shop.billing.send_invoice_{number:03}" for number in range(200)]
+    status = {"members": [{"id": str(number), "hosts": classes if number % 10 else []} for number in range(100)]}
+    sent = framed(with_shared_hosts(status))
+    assert len(sent) < 2 * len(framed({"hosts": classes}))
+    assert with_own_hosts(opened(sent[4:])) == with_own_hosts(status) == status
+    with pytest.raises(ValueError, match="malformed"):
+        with_own_hosts(with_shared_hosts(status) | {"members": [{"hosts": 2}]})
