@@ -153,7 +153,9 @@ def redis_server(*, install: bool = True, settings: Mapping[str, str] | None = N
 
 
 @contextmanager
-def postgresql_server(*, install: bool = True, max_connections: int | None = None) -> Iterator[Server]:
+def postgresql_server(
+    *, install: bool = True, max_connections: int | None = None, settings: Mapping[str, str] | None = None
+) -> Iterator[Server]:
     """Run PostgreSQL. Under root another user is used, because PostgreSQL refuses to run as root.
 
     Raises:
@@ -174,6 +176,7 @@ def postgresql_server(*, install: bool = True, max_connections: int | None = Non
         archive = _empty_data_folder(Path(postgres).parent, user)
         subprocess.run(["tar", "-xpf", "-"], input=archive, cwd=folder, user=user, check=True)
         options = {"port": port, "listen_addresses": "127.0.0.1", "unix_socket_directories": str(folder)}
+        options |= settings or {}
         if max_connections is not None:
             options["max_connections"] = max_connections
         command = [
