@@ -65,16 +65,21 @@ def deployed(size: ApplicationSize, kind_of_store: str, folder: Path) -> Iterato
 
 def fill(deployment: Deployment, release: Path) -> None:
     """Let nodes of the release create the application's data."""
-    # A node of its own stores the rows, so that their actors are not active afterwards.
     writer = deployment.add(release)
     writer.order("store_rows")
-    deployment.remove(writer)
+    if deployment.size is WHOLE:  # Otherwise the actors of all rows would stay active.
+        deployment.remove(writer)
 
-    for _ in range(deployment.size.nodes):
+    while len(deployment.members) < deployment.size.nodes:
         deployment.add(release)
     for member in deployment.members:
         member.order("open_shared")
     deployment.members[0].order("store_work")
+
+
+def change_budget(size: ApplicationSize) -> float:
+    """Return the statements that a node's start or departure may cost. It must not read the rows for each class."""
+    return 1000 + 20 * (size.jobs + size.classes) + size.rows / 500
 
 
 def upgrade(operator: Operator) -> None:
@@ -84,14 +89,14 @@ def upgrade(operator: Operator) -> None:
     for member in deployment.members:
         member.order("remember_departures")
     for old in list(deployment.members):
-        with operator.budget("a new node joins", statements=math.inf):
+        with operator.budget("a new node joins", statements=change_budget(size)):
             new = deployment.add(CHECKOUT)
             new.order("open_shared")
         new.order("begin_traffic")
         failed = operator.json(f"runs list --status failed --limit {size.jobs}", statements=math.inf, requests=math.inf)
         assert len(failed["runs"]) == size.jobs
         deployment.members.remove(old)
-        with operator.budget("an old node leaves", statements=math.inf):
+        with operator.budget("an old node leaves", statements=change_budget(size)):
             old.wait()
             deployment.settle(has_traffic=True)
         new.order("end_traffic")
@@ -104,8 +109,7 @@ def upgrade(operator: Operator) -> None:
 def rest(operator: Operator) -> None:
     deployment = operator.deployment
     size = deployment.size
-    # Each node checks its schedules twice a minute.
-    with operator.budget("idle nodes", statements=2 * size.schedules):
+    with operator.budget("idle nodes", statements=0):
         time.sleep(IDLE_SECONDS[size])
     with operator.budget("the hourly clean-up of one node", statements=STATEMENTS + 2 * size.jobs + size.rows / 500):
         deployment.members[0].order("clean_up")
@@ -120,7 +124,7 @@ def start_cold(operator: Operator) -> None:
     deployment = operator.deployment
     for member in list(deployment.members):
         deployment.remove(member)
-    with operator.budget("a cold start, until all indexes answer", statements=math.inf):
+    with operator.budget("a cold start, until all indexes answer", statements=change_budget(deployment.size)):
         deployment.add(CHECKOUT).order("count_rows")
 
 
@@ -154,7 +158,8 @@ def play(deployment: Deployment) -> list[str]:
     print("-- nodes of this checkout")
     rest(operator)
     failed += [case.check.__name__ for case in CASES if not passes(operator, case)]
-    start_cold(operator)
+    if deployment.size is WHOLE:  # The rows of the small form fit one page.
+        start_cold(operator)
     return [f"{name} has failed" for name in failed] + operator.overruns
 
 

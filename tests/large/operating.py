@@ -20,7 +20,7 @@ from click.testing import CliRunner
 from ringcast.runtime.cli.commands import cli
 from tests.large.deployment import IDLE_STATEMENTS, PATIENCE, Deployment, eventually
 
-STATEMENTS = 40
+STATEMENTS = 30
 """The default budget of statements, apart from those of idle nodes."""
 
 REQUESTS_PER_NODE = 4
@@ -59,7 +59,10 @@ class Operator:
             flush=True,
         )
         nodes = len(self.deployment.members)
-        self.limit(title, "statements", costs["statements"], statements + IDLE_STATEMENTS * nodes * seconds)
+        # The long queue and each schedule are checked a few times a minute, which may fall into any block.
+        periodic = (1 + seconds // 20) * (50 + 3 * self.size.schedules)
+        idle = IDLE_STATEMENTS * nodes * seconds + periodic
+        self.limit(title, "statements", costs["statements"], statements + idle)
         self.limit(title, "requests", costs["requests"], requests + REQUESTS_PER_NODE * nodes)
 
     def limit(self, title: str, what: str, found: float, most: float) -> None:
