@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 HOSTS = 17
 NAME = "even.Holder"
-SECRET = bytes(range(32))
+SECRET = os.urandom(32)
 
 PROGRAM = f"""
 import asyncio, fcntl, os, sys

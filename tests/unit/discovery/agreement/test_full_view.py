@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from functools import cache
 
@@ -36,7 +37,7 @@ def refusals(said: list[tuple[str, object]]) -> list[str]:
 def test_a_newcomer_without_room_is_told_what_to_do() -> None:
     bench = member(LARGE_B, C)
     [why] = refusals(bench.said(D, Apply(X, 0, sized(D, HALF - GROWTH_BYTES // 2), CHARTER)))
-    assert "does not fit into a view beside the 2032 kB of 3 other members" in why
+    assert re.search(r"does not fit into a view beside the 2,03\d,\d+ bytes of 3 other members", why)
     assert "run fewer nodes, or let each host fewer classes and jobs with Node(hosts=[…])" in why
     assert len(why) <= TEXT_MAX
     assert refusals(bench.said(D, Apply(X, 0, sized(D, HALF - 2 * GROWTH_BYTES), CHARTER))) == []

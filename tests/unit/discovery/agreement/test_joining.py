@@ -27,6 +27,24 @@ def said(effects: list[Effect]) -> list[tuple[str, AgreementMessage]]:
     return [(effect.address, effect.message) for effect in effects if isinstance(effect, Send)]  # type: ignore[misc]
 
 
+def test_only_the_application_lists_a_nodes_classes() -> None:
+    me = Member("m", "m:1", {}, 5, frozenset({"Cart"}))
+    joiner = applicant(me=me)
+    assert {message for _, message in said(joiner.tick(NOW))} == {Seeking(ME, "m", True)}
+    joiner.on_meet(meet("x"), A, NOW)
+    assert {message for _, message in said(joiner.tick(NOW))} == {Apply("x", 0, me, Charter())}
+
+
+def test_new_peers_are_greeted_at_once_unless_a_crowd_is_known_already() -> None:
+    joiner = applicant()
+    joiner.tick(NOW)
+    joiner.set_peers([f"{number}:1" for number in range(9)], NOW)
+    assert len(joiner.tick(NOW)) == 9
+    joiner.set_peers([f"{number}:1" for number in range(10)], NOW)
+    assert joiner.tick(NOW) == []
+    assert len(joiner.tick(joiner.next_deadline())) == 10
+
+
 def meet(generation: str, *, is_serving: bool = True) -> Meet:
     return Meet(generation, 3, 2, is_serving, True, ("a:1", "b:1", "m:1"))
 

@@ -1,0 +1,132 @@
+"""Whole nodes whose records are large: they join while a view fits into a frame, and are refused or logged beyond."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from ringcast import ConfigError
+from ringcast.discovery.agreement import next_view
+from ringcast.discovery.driver import Driver
+from ringcast.discovery.member import AMENDS
+from ringcast.discovery.messages.agreement import Decided
+from ringcast.discovery.messages.effects import Send
+from ringcast.discovery.messages.fields import LABELS_MAX
+from ringcast.discovery.messages.sizes import FRAME_BYTES_MAX, GROWTH_BYTES, VIEW_BYTES_MAX, view_bytes
+from ringcast.discovery.partitions.versions import HOSTING
+from ringcast.discovery.transport.link import FIRST_FRAME_BYTES_MAX
+from ringcast.testing import Cluster, ClusterNode, cluster, simulated
+
+NO_ROOM = r"its record of \d+ bytes does not fit into a view .*: run fewer nodes, or let each host fewer classes"
+
+
+def names(size: int) -> frozenset[str]:
+    """Return class names that take about `size` bytes on the wire."""
+    return frozenset(f"{number:0248}" for number in range(size // 250))
+
+
+async def grow(c: Cluster, node: ClusterNode, size: int) -> None:
+    """Let a node announce that many bytes of classes, and wait until all have seen that."""
+    hosts = names(size)
+    node.node._instance.membership.update(hosts=hosts)
+
+    def is_seen() -> bool:
+        return all(any(one.id == node.id and one.hosts == hosts for one in other.members) for other in c.running)
+
+    await c.until(is_seen, 10, "the larger record")
+
+
+def driver_of(node: ClusterNode) -> Driver:
+    driver = node.node._instance.membership._driver
+    assert driver is not None
+    return driver
+
+
+def large_message(node: ClusterNode, size: int) -> Decided:
+    """Return a message of about that size, which belongs to no generation of the cluster."""
+    view = node.node._instance.membership.view
+    member = replace(view.members[0], hosts=names(size // 2))
+    return Decided("other", (replace(view, members=(member, member)),))
+
+
+def logged(c: Cluster, text: str) -> list[dict[str, object]]:
+    return [entry.values for entry in c.sim.log if entry.level == "warning" and text in entry.event]
+
+
+@pytest.mark.slow
+@simulated
+async def test_nodes_join_until_a_view_fills_a_frame() -> None:
+    async with cluster(2, hosts=[]) as c:
+        for node in c.running:
+            await grow(c, node, FRAME_BYTES_MAX // 3)
+        await c.leave(await c.add())  # the last views no longer fit into one message
+        for node in c.running:
+            await grow(c, node, (VIEW_BYTES_MAX - GROWTH_BYTES // 2) // 2)
+        with pytest.raises(ConfigError, match=NO_ROOM):
+            await c.add()
+        await c.kill(c.nodes[-1])
+        await c.leave(1)
+        await c.add()
+        await c.settled()
+        assert not logged(c, "too large")
+
+
+@simulated
+async def test_a_node_without_room_is_refused_and_the_others_serve_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(2) as c:
+        view = c.node(0).node._instance.membership.view
+        monkeypatch.setattr(next_view, "VIEW_BYTES_MAX", view_bytes(view) + GROWTH_BYTES + 100)
+        with pytest.raises(ConfigError, match=NO_ROOM):
+            await c.add()
+        await c.kill(c.nodes[-1])
+        await c.settled()
+        assert c.node(0).node._instance.membership.view == view
+
+
+@simulated
+async def test_a_frame_that_is_too_large_is_logged_once_by_its_sender_or_receiver() -> None:
+    async with cluster(2) as c:
+        driver, address = driver_of(c.node(0)), c.node(1).node.address
+        message = large_message(c.node(0), FRAME_BYTES_MAX + 1000)
+        for _ in range(2):
+            c.node(0).node._instance.membership.run_if_alive(lambda: driver._perform([Send(address, message)]))
+        await asyncio.sleep(0.1)
+        [sent] = logged(c, "a membership message is too large to be sent")
+        assert (sent["address"], sent["message"], sent["limit"]) == (address, "Decided", FRAME_BYTES_MAX)
+
+        # An earlier release sends it all the same.
+        data = driver._packed(message, ())
+        c.node(0).node._instance.membership.run_if_alive(lambda: driver._links.send(address, data))
+        await asyncio.sleep(1)
+        [received] = logged(c, "that this node has received is too large")
+        assert (received["address"], received["size"]) == (c.node(0).node.address, len(data))
+        await c.settled()
+
+
+@simulated(tls=False)
+async def test_without_tls_a_large_message_may_be_the_first_on_a_connection() -> None:
+    async with cluster(2) as c:
+        driver, address = driver_of(c.node(0)), c.node(1).node.address
+        message = large_message(c.node(0), 2 * FIRST_FRAME_BYTES_MAX)
+
+        def send_on_a_new_connection() -> None:
+            del driver._links._by_address[address]
+            driver._perform([Send(address, message)])
+
+        c.node(0).node._instance.membership.run_if_alive(send_on_a_new_connection)
+        await asyncio.sleep(1)
+        assert c.node(1).stats()["membership_links_broken"] == 0
+
+
+@simulated
+async def test_amendments_displace_no_other_feature_of_a_node_with_many_labels() -> None:
+    async with cluster(1) as c:
+        [usual] = c.node(0).members
+        assert {AMENDS, HOSTING} <= usual.features.keys()
+        labels = {f"label{number}": "" for number in range(LABELS_MAX - len(usual.features) + 1)}
+        crowded = await c.add(labels=labels)
+        await c.add()
+        await c.settled()
+        assert crowded.members[1].features.keys() == usual.features.keys() - {AMENDS}
