@@ -77,8 +77,8 @@ class _Voter:
         self._perform(self.core.tick(_NOW))
         for member in view.members:  # as if DNS listed them all
             self.core.found(member.address, _NOW)
-        lost = MemberClaim("lost", "10.9.9.9:7400", 1, status=Status.DEAD)
-        self.receive(self.frame(other, Gossip(), [*map(_claim, view.members), lost]))
+        lost = MemberClaim("lost", "10.9.9.9:7400", 1)
+        self.receive(self.frame(other, Gossip(), [*map(_claim, view.members), lost, replace(lost, status=Status.DEAD)]))
         self.receive(self.frame(other, Meet(_GENERATION, view.number, len(view.members), True, True, ())))
         self.receive(self.frame(other, Decided(_GENERATION, (view,))))
 

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.messages.agreement import AgreementMessage, Ballot, Charter, Denial, Vote
+from ringcast.discovery.messages.agreement import AgreementMessage, Amendment, Ballot, Charter, Denial, Vote
 from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.messages.codec import MembershipCodec
 from ringcast.discovery.messages.fields import array_of, pack_member, unpack_member
@@ -35,6 +35,9 @@ members = st.builds(
 views = st.builds(View, ids, numbers, st.lists(members, max_size=2).map(tuple))
 ballots = st.builds(Ballot, numbers, ids, numbers)
 identities = st.tuples(ids, numbers)
+amendments = st.builds(
+    Amendment, numbers, st.lists(identities, max_size=2).map(tuple), st.tuples(members), st.just(b"d" * 32)
+)
 parts: dict[str, st.SearchStrategy[Any]] = {
     "Member": members,
     "bytes": st.binary(min_size=32, max_size=32),
@@ -45,6 +48,7 @@ parts: dict[str, st.SearchStrategy[Any]] = {
     "Charter": st.builds(Charter, ids, numbers),
     "Identity": identities,
     "tuple[View, ...]": st.lists(views, max_size=1).map(tuple),
+    "tuple[Amendment, ...]": st.lists(amendments, max_size=2).map(tuple),
     "Denial": st.sampled_from(Denial),
     "Ballot": ballots,
     "tuple[Identity, ...]": st.lists(identities, max_size=3).map(tuple),
