@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import socket
+from unittest import mock
 
 import pytest
 
@@ -45,7 +46,7 @@ def idle_node(size: int, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
 
     found: list[int] = []
     monkeypatch.setattr(liveness, "tcp_info_of", tcp_info_of)
-    monkeypatch.setattr(liveness, "tolerate_busy_peer", lambda connection, seconds: None)
+    monkeypatch.setattr(liveness, "tolerate_busy_peer", mock.Mock())
     monkeypatch.setattr(type(sim.world.trace), "called", staticmethod(called))
     sim.run(story)
     wake_ups, probe_count = found
