@@ -379,7 +379,7 @@ class DeploymentChecker:
             return
         assert call.message.function is not None, "its class is imported"
         row.add_all(argument_problems(call.message.function, call.args, call.kwargs or {}, f"a run of {method}"))
-        row.add_all(check_on_failure(row.actor_class, call.args, call.kwargs or {}))
+        row.add_all(check_on_failure(row.actor_class, tuple(call.args), call.kwargs or {}))
         row.add_all(self._why_on_failure_is_unhosted(row.actor_class))
         # A queued run has a history only if an operator has retried it.
         if run.metadata.is_queued and all(record.is_internal for record in run.records.values()):

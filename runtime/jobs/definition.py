@@ -11,7 +11,19 @@ import warnings
 import weakref
 from collections.abc import Callable, Coroutine
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeAlias, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeAlias,
+    TypeVar,
+    cast,
+    overload,
+)
 
 from ringcast.errors import NOT_SENT, ConfigError, WrongArguments
 from ringcast.interpreter.frames import importing_module
@@ -212,7 +224,8 @@ class CatchAllJob(Protocol):
 
     actor_class: type[DurableActor[Any]]
 
-    def __call__(self, error: str, /, *args: object, **kwargs: object) -> object:
+    # Only `**kwargs` accepts this keyword. With `**kwargs` here, mypy would object that one of them could be "error".
+    def __call__(self, error: str, /, *args: object, any_other_keyword: object) -> object:
         """Call the function."""
         ...
 
@@ -301,7 +314,7 @@ def job(
     """
     if not isinstance(schedule, Cron | Every | None):
         raise TypeError(f'@job(schedule={schedule!r:.100}): it takes Cron("0 3 * * *") or Every(seconds)')
-    if not isinstance(on_failure, JobFunction | None):
+    if not isinstance(on_failure, JobTarget | None):
         raise TypeError(f"@job(on_failure={on_failure!r:.100}): it takes a function whose outermost decorator is @job")
     if keep is not None and not is_timeout(in_seconds(keep)):
         raise TypeError(f"@job(keep={keep!r:.100}): it takes a positive timedelta or number of seconds, or None")
@@ -326,8 +339,8 @@ def job(
         if schedule is not None and (mismatch := why_not_bound(defined._workflow, 0)):
             raise TypeError(f"the job {job_name} has a schedule, so it is called without arguments: {mismatch}")
         if on_failure is not None:
-            _check_on_failure(defined, on_failure)
-            defined._on_failure = on_failure
+            defined._on_failure = cast("AnyJob", on_failure)
+            _check_on_failure(defined, defined._on_failure)
         check_parameters(limit, defined._workflow, f"the job {job_name}")
         mark_as_workflow(defined._workflow)
         defined.actor_class = generate_class(defined, module, Ring() if placement is None else placement, expose=expose)

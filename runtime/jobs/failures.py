@@ -17,7 +17,7 @@ from .failure_log import log_failed_job
 from .one_attempt import sentry_tags
 
 if TYPE_CHECKING:
-    from ..durable.turn.cell import TransactionalCell
+    from ..durable.durable_cell import DurableCell
     from ..durable.workflows.lifecycle.run import WorkflowRun
     from .definition import AnyJob
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 class JobFailures:
     """The `JobEnds` of one job's actor."""
 
-    def __init__(self, job: AnyJob, cell: TransactionalCell) -> None:
+    def __init__(self, job: AnyJob, cell: DurableCell) -> None:
         self._job = job
         self._cell = cell
 
@@ -70,7 +70,7 @@ class JobFailures:
         log_failed_job(cell.host.log, fields, run.header.failure, cell.store.codec, tags, details)
 
 
-def log_fields(cell: TransactionalCell, run: WorkflowRun, error: str | None) -> dict[str, Any]:
+def log_fields(cell: DurableCell, run: WorkflowRun, error: str | None) -> dict[str, Any]:
     """Return the fields of the log line about a job that has failed."""
     # `ringcast runs` cannot find a class that was sent by value, such as a notebook's.
     command = "ringcast state" if cell.actor_class.actor.by_value else "ringcast runs"

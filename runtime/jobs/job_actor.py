@@ -16,7 +16,7 @@ from ...actors.placement import Placement
 from ...actors.signatures import signature
 
 if TYPE_CHECKING:
-    from ..durable.turn.cell import TransactionalCell
+    from ..durable.durable_cell import DurableCell
     from .definition import AnyJob
     from .failures import JobFailures
 
@@ -61,7 +61,7 @@ class JobActor(DurableActor[str | None]):
         return await self.context._steps("step()").step(STEP_NAME, call, job._policy, JobAttempts)
 
     @classmethod
-    def _failures(cls, cell: TransactionalCell) -> JobFailures:
+    def _failures(cls, cell: DurableCell) -> JobFailures:
         from .failures import JobFailures
 
         return JobFailures(cls.__ringcast_job__, cell)

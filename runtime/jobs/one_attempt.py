@@ -17,7 +17,7 @@ from ..logs import sentry
 from .current import CurrentJob, FollowUp, as_current_job
 
 
-class Attempt(NamedTuple):
+class AttemptFacts(NamedTuple):
     """Attempt `number` of at most `tries`, for the job `id` of the function `name`."""
 
     name: str
@@ -46,7 +46,7 @@ class AttemptScope:
     """
 
     def __init__(
-        self, attempt: Attempt, emit: Callable[[object], object], on_error: Callable[[FailureDetails], object]
+        self, attempt: AttemptFacts, emit: Callable[[object], object], on_error: Callable[[FailureDetails], object]
     ) -> None:
         """`emit` gets the attempt's progress. If the block raises, `on_error` is called before it ends."""
         self._attempt = attempt
@@ -79,7 +79,7 @@ class AttemptScope:
 def attempt_in_worker(
     function: Callable[..., Any],
     emit: Callable[[object], object],
-    attempt: Attempt,
+    attempt: AttemptFacts,
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
 ) -> tuple[Any, list[FollowUp]]:

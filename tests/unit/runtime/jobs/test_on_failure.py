@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -72,7 +72,7 @@ async def with_other_name(error: str, number: int) -> None:
 async def fitting(order: int) -> None: ...
 
 
-@job(name="failing.order2", on_failure=with_other_name)  # type: ignore[arg-type]
+@job(name="failing.order2", on_failure=cast("Any", with_other_name))
 async def misnamed(order: int) -> None:
     raise ValueError
 
@@ -89,7 +89,7 @@ async def with_unhosted(order: int) -> None: ...
 async def undelivered(order: int) -> None: ...
 
 
-@job(name="failing.sent2", on_failure=with_other_name)  # type: ignore[arg-type]
+@job(name="failing.sent2", on_failure=cast("Any", with_other_name))
 async def undelivered_and_misnamed(order: int) -> None: ...
 
 
@@ -205,7 +205,7 @@ async def test_erasing_a_job_enqueues_nothing_and_leaves_an_earlier_on_failure()
 @simulated
 async def test_a_job_fails_even_if_its_on_failure_cannot_be_enqueued() -> None:
     async with cluster(1, hosts=[__name__], config=NodeConfig(max_state_bytes=4096)) as c:
-        runs: list[Any] = [await c.enqueue(delayed, "x" * 3900), await c.enqueue(misnamed, order=1)]
+        runs: list[Any] = [await c.enqueue(delayed, "x" * 3900), await c.enqueue(cast("Any", misnamed), order=1)]
         await asyncio.sleep(60)
         assert [await run.status() for run in runs] == ["failed", "failed"]
         assert not reports

@@ -72,7 +72,8 @@ def test_the_event_has_the_frames_and_the_scope_of_the_original(events: list[Any
 
 def test_the_nodes_processors_see_the_details(events: list[Any]) -> None:
     details = fail_in_own_scope()
-    sentry_sdk.get_isolation_scope().add_event_processor(lambda event, _: None if "job" in event["tags"] else event)
+    scope = sentry_sdk.get_isolation_scope()
+    scope.add_event_processor(lambda event, _: None if "job" in event.get("tags", {}) else event)
     log_copy(details)
     assert not events
 
@@ -98,7 +99,7 @@ def test_without_a_client_there_are_no_details() -> None:
 
 def test_another_process_can_send_what_the_filters_let_pass(events: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
     def is_wanted(record: logging.LogRecord) -> bool:
-        return vars(record)["ringcast"]["actor"] == "wanted"
+        return str(vars(record)["ringcast"]["actor"]) == "wanted"
 
     monkeypatch.setattr(logging.getLogger("ringcast"), "filters", [is_wanted])
     assert not would_relay("ringcast", "it has failed", {"actor": "other"})
