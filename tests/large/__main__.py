@@ -78,7 +78,7 @@ def fill(deployment: Deployment, release: Path) -> None:
 
 
 def change_budget(size: ApplicationSize) -> float:
-    """Return the statements that a node's start or departure may cost. It must not read the rows for each class."""
+    """Return the statements that a node's start or departure may cost."""
     return 1000 + 20 * (size.jobs + size.classes) + size.rows / 500
 
 

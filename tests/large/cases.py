@@ -11,6 +11,7 @@ import math
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 from tests.large.deployment import eventually
@@ -49,7 +50,7 @@ def case(*covers: str, reads_only: bool = False) -> Callable[[Check], Check]:
     return register
 
 
-def search_budget(operator: Operator, runs_read: int = 0) -> dict[str, float]:
+def search_budget(operator: Operator, runs_read: int = 0) -> dict[str, Any]:
     """Return the budget for a look at each class's index of runs, and at some of the runs."""
     size = operator.size
     # A busy node answers for fewer classes at a time.
@@ -112,7 +113,7 @@ def advice(operator: Operator) -> None:
 def stored_states(operator: Operator) -> None:
     size = operator.size
     assert operator.json(f"state show {ACCOUNT} a-1")["stored"]
-    pages = {"statements": STATEMENTS + size.rows_per_class / 20, "requests": size.rows_per_class / 50}
+    pages: dict[str, Any] = {"statements": STATEMENTS + size.rows_per_class / 20, "requests": size.rows_per_class / 50}
     found = operator.text(f"state find {ACCOUNT} by_customer c-1", lines=math.inf, **pages)
     assert len(found.splitlines()) == size.rows_per_class // CUSTOMERS
     # PostgreSQL finds the rows of a class by a scan of all row names.
@@ -175,7 +176,7 @@ def browse(operator: Operator, server: str) -> None:
 def dashboard_command(operator: Operator) -> None:
     words = ("dashboard", "--node", operator.address, "--timeout", "60", "--http", "127.0.0.1:0", "--json")
     with operator.deployment.background(*words) as dashboard:
-        browse(operator, urlsplit(dashboard.read()["url"]).netloc)
+        browse(operator, urlsplit(str(dashboard.read()["url"])).netloc)
     operator.used.add("dashboard")
 
 
@@ -197,7 +198,7 @@ def gateway(operator: Operator) -> None:
     listen = f"127.0.0.1:{free_port()}"
     words = ("gateway", APPLICATION, "--node", operator.address, "--listen", listen, "--http", "127.0.0.1:0", "--json")
     with operator.deployment.background(*words) as gateway:
-        server = urlsplit(gateway.read()["url"]).netloc
+        server = urlsplit(str(gateway.read()["url"])).netloc
         paths = json.loads(operator.fetch(server, "/openapi.json", statements=math.inf))["paths"]
         deposits = sorted(path for path in paths if path.endswith("/deposit"))
         assert len(deposits) == operator.size.classes
@@ -286,7 +287,7 @@ def cancel_a_backlog(operator: Operator) -> None:
 def repair_the_failed_jobs(operator: Operator) -> None:
     jobs = operator.size.jobs
     # Each retried job runs and fails again. A command asks for the outcome of its work twice a second.
-    budget = {"statements": 60 * jobs, "requests": 3 * jobs}
+    budget: dict[str, Any] = {"statements": 60 * jobs, "requests": 3 * jobs}
 
     def wait_for_failures() -> None:
         def count() -> int:

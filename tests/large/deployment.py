@@ -13,7 +13,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import asyncpg
 
@@ -153,7 +153,7 @@ class Deployment:
     def sql(self, statement: str) -> Any:
         """Run a statement on PostgreSQL, and return its first value."""
         if self._connection is None:
-            self._connection = self._runner.run(asyncpg.connect(self.store))
+            self._connection = self._runner.run(cast("Any", asyncpg).connect(self.store))
         return self._runner.run(self._connection.fetchval(statement))
 
     def costs(self) -> Counter[str]:

@@ -17,6 +17,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 import ringcast
@@ -179,7 +180,7 @@ class Orders:
         for number in itertools.count():
             cls = ACCOUNTS[number % SIZE.classes]
             account = using(self._node.ref(cls, "a-0"), idempotency_key=f"{self._node.id}-{time.time()}")
-            balance = await _until_sent(lambda account=account: account.deposit("c-0"))
+            balance = await _until_sent(partial(account.deposit, "c-0"))
             assert balances.get(cls, balance - 1) == balance - 1, f"{cls}: {balance} after {balances[cls]}"
             balances[cls] = balance
             await self._node.topic(f"news-{number % SIZE.shared}", int).publish(number)

@@ -111,12 +111,12 @@ class Operator:
 
 def _response_to(request: urllib.request.Request) -> tuple[int, str]:
     try:
-        response = _OPENER.open(request, timeout=PATIENCE)
+        with _OPENER.open(request, timeout=PATIENCE) as response:
+            is_stream = response.headers.get_content_type() == "text/event-stream"
+            return response.status, (response.readline() if is_stream else response.read()).decode()
     except urllib.error.HTTPError as error:
-        response = error
-    with response:
-        is_stream = response.headers.get_content_type() == "text/event-stream"
-        return response.status, (response.readline() if is_stream else response.read()).decode()
+        with error:
+            return error.code, error.read().decode()
 
 
 def _command_in(words: list[str]) -> tuple[str, click.Command]:

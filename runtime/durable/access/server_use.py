@@ -192,7 +192,7 @@ async def answer_probes(store: Store, uses: Sequence[ServerUse]) -> None:
     versions = versions_of(store)
     while True:
         await asyncio.sleep(INTERVAL if versions is None else max(versions.fresh_for, _PAUSE))
-        found = {} if versions is None else await versions.of_all([use.row for use in uses])
+        found = dict[str, int]() if versions is None else await versions.of_all([use.row for use in uses])
         changed = [use for use in uses if use.row not in found or found[use.row] != use.answered_version]
         await asyncio.gather(*(use.look(found.get(use.row)) for use in changed))
 

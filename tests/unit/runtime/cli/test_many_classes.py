@@ -105,7 +105,12 @@ async def test_a_listing_reads_each_index_once_and_only_the_runs_that_it_shows(
 
     def count(name: str) -> None:
         read = getattr(NodeStore, name)
-        monkeypatch.setattr(NodeStore, name, lambda *arguments: reads.append(name) or read(*arguments))
+
+        def counted_read(*arguments: Any) -> Any:
+            reads.append(name)
+            return read(*arguments)
+
+        monkeypatch.setattr(NodeStore, name, counted_read)
 
     count("items")
     count("find_items")

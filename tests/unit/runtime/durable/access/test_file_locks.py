@@ -6,6 +6,7 @@ import os
 import signal
 from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -153,10 +154,10 @@ def for_classes(user: StoreUser, numbers: range) -> list[StoreUser]:
 
 def test_a_node_with_many_classes_looks_at_each_slot_once(tmp_path: Path) -> None:
     file = tmp_path / "state.db"
-    looks: list[None] = []
-    slots = take_slots(file, for_classes(MEMBER, range(50)), lambda: looks.append(None) or True)
+    is_alive = mock.Mock(return_value=True)
+    slots = take_slots(file, for_classes(MEMBER, range(50)), is_alive)
     slots += take_slots(file, for_classes(LATER, range(50)), alive)
-    assert len(looks) <= 50 + 2
+    assert is_alive.call_count <= 50 + 2
     for slot in slots:
         slot.leave()
     assert not is_used(file)
