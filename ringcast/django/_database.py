@@ -34,6 +34,8 @@ def database_address() -> str:
     for name, value in connection.get_connection_params().items():
         if isinstance(value, str | int | os.PathLike) and name not in _FOR_PSYCOPG:
             parameters[name] = str(value)
+    if ":" in parameters.get("host", ""):  # Django takes IPv6 addresses without brackets.
+        parameters["host"] = ",".join(f"[{host}]" if ":" in host else host for host in parameters["host"].split(","))
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         parameters["role"] = role
     return "postgresql://?" + urlencode(parameters, quote_via=quote)

@@ -145,6 +145,23 @@ def test_a_node_of_the_application_may_use_models_in_its_initializer(project: Pr
         project.wait_for_notes("initializer", "job")
 
 
+def test_the_store_takes_djangos_role_and_leaves_its_pool(project: Project) -> None:
+    role = f"{project.database}_owner"
+    project.query(f"CREATE ROLE {role}; ALTER DATABASE {project.database} OWNER TO {role}")
+    options = {"assume_role": role, "pool": True, "server_side_binding": True}
+    project.append("shop/settings.py", f"DATABASES['default'] |= {{'CONN_MAX_AGE': 0, 'OPTIONS': {options}}}\n")
+    project.migrate()
+    assert project.query("SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'ringcast'") == [role]
+    project.script("send(jobs.write, 'plain'); send(tasks.write_async, 'async')")
+    with project.running("manage.py", "ringcast", "up"):
+        project.wait_for_notes("plain", "async")
+
+
+def test_djangos_host_may_be_an_ipv6_address(project: Project) -> None:
+    project.append("shop/settings.py", "DATABASES['default']['HOST'] = '::1'\n")
+    assert "//[::1]:" in project.script("import ringcast; print(ringcast.Node()._options.store.name)")
+
+
 # ---- the other commands ------------------------------------------------------------------------------
 
 CALL_COMMAND = """
