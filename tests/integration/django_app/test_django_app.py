@@ -145,13 +145,18 @@ def test_a_node_of_the_application_may_use_models_in_its_initializer(project: Pr
         project.wait_for_notes("initializer", "job")
 
 
-def test_the_store_takes_djangos_role_and_leaves_its_pool(project: Project) -> None:
+def test_the_store_takes_djangos_role(project: Project) -> None:
     role = f"{project.database}_owner"
     project.query(f"CREATE ROLE {role}; ALTER DATABASE {project.database} OWNER TO {role}")
-    options = {"assume_role": role, "pool": True, "server_side_binding": True}
-    project.append("shop/settings.py", f"DATABASES['default'] |= {{'CONN_MAX_AGE': 0, 'OPTIONS': {options}}}\n")
+    project.append("shop/settings.py", f"DATABASES['default']['OPTIONS']['assume_role'] = '{role}'\n")
     project.migrate()
     assert project.query("SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'ringcast'") == [role]
+
+
+def test_jobs_work_with_djangos_pool(project: Project) -> None:
+    options = {"pool": True, "server_side_binding": True}
+    project.append("shop/settings.py", f"DATABASES['default'] |= {{'CONN_MAX_AGE': 0, 'OPTIONS': {options}}}\n")
+    project.migrate()
     project.script("send(jobs.write, 'plain'); send(tasks.write_async, 'async')")
     with project.running("manage.py", "ringcast", "up"):
         project.wait_for_notes("plain", "async")
