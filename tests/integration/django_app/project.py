@@ -8,7 +8,7 @@ import time
 import uuid
 from collections.abc import Callable, Generator
 from pathlib import Path
-from typing import Any, LiteralString, cast
+from typing import Any
 
 import psycopg
 
@@ -134,7 +134,7 @@ class Project:
     def query(self, statement: str, database: str | None = None) -> list[Any]:
         """Return the first column of a statement's rows."""
         with psycopg.connect(self.address(database), autocommit=True) as connection:
-            cursor = connection.execute(cast("LiteralString", statement))
+            cursor = connection.execute(statement.encode())
             return [row[0] for row in cursor] if cursor.description else []
 
     def store_schemas(self, database: str | None = None) -> list[str]:

@@ -17,9 +17,9 @@ from ringcast.testing import cluster, simulated
 from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, use
 
 
-async def warnings_at_the_start(**options: Any) -> str:
+async def warnings_at_the_start(hosts: tuple[str, ...] = (), **options: Any) -> str:
     with capture_logs() as entries:
-        async with Node(discovery=[], listen="127.0.0.1:0", **{"hosts": []} | options):
+        async with Node(discovery=[], hosts=hosts, listen="127.0.0.1:0", **options):
             return "\n".join(entry["event"] for entry in entries if entry["log_level"] == "warning")
 
 
@@ -37,7 +37,7 @@ async def test_an_unknown_variable_is_named_without_its_value(monkeypatch: pytes
 
 
 async def test_a_hosted_module_that_is_not_imported_is_named() -> None:
-    warnings = await warnings_at_the_start(hosts=["ringcast.errors", "__main__", "reports.tasks"])
+    warnings = await warnings_at_the_start(hosts=("ringcast.errors", "__main__", "reports.tasks"))
     [warning] = (line for line in warnings.splitlines() if "is not imported" in line)
     assert warning.startswith("'reports.tasks' is in hosts")
 
