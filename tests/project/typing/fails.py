@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Literal
+from typing import Literal
 
 from ringcast import (
     Actor,
@@ -185,7 +185,7 @@ def export_failed(error: str, tenant: str) -> None: ...
 
 
 @job
-def alert(error: str, *args: Any, **kwargs: Any) -> None: ...
+def alert(error: str, *args: object, **kwargs: object) -> None: ...
 
 
 @job
