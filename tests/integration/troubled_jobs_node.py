@@ -9,14 +9,13 @@ from __future__ import annotations
 import asyncio
 import sys
 from pathlib import Path
-from typing import Any
 
 import ringcast
 from ringcast import Backoff, Node, NodeConfig, Seeds, job
 
 CLUSTER, STORE, FOLDER, PARAMETERS, *SEEDS = sys.argv[1:]
 
-as_mail: Any = job(name="beside.mail", concurrency=2, tries=5, backoff=Backoff(3600, limit=3600))
+as_mail = job(name="beside.mail", concurrency=2, tries=5, backoff=Backoff(3600, limit=3600))
 
 
 def log(line: str) -> None:
@@ -48,7 +47,6 @@ else:
 
 
 async def main() -> None:
-    assert Path(ringcast.__file__).resolve().is_relative_to(Path.cwd()), "the node must run the code of its release"
     config = NodeConfig(task_slots=0, drain_timeout=1)
     discovery = [Seeds(SEEDS)] if SEEDS else []
     async with Node(cluster=CLUSTER, discovery=discovery, store=STORE, listen="127.0.0.1:0", config=config) as node:
@@ -59,4 +57,5 @@ async def main() -> None:
 
 
 if __name__ == "__main__":
+    assert Path(ringcast.__file__).resolve().is_relative_to(Path.cwd()), "the node must run the code of its release"
     asyncio.run(main())

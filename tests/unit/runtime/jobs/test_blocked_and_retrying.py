@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -64,6 +65,10 @@ async def block(c: Cluster, count: int) -> list[str]:
     return ids
 
 
+def do_nothing(*_: object) -> None:
+    """Replace a function that release 0.7 lacks."""
+
+
 async def statuses(c: Cluster) -> list[str]:
     return sorted([run.status async for run in c.runs(mail)])
 
@@ -75,6 +80,8 @@ def second_entries(c: Cluster) -> int:
 # ---- blocked jobs ----
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @simulated
 async def test_blocked_jobs_free_their_slots_and_queue_again_with_code_that_fits() -> None:
     async with cluster(2) as c:
@@ -108,7 +115,7 @@ async def test_a_job_that_release_0_7_has_left_blocked_gives_up_its_slot(monkeyp
         for user in range(3):
             await c.enqueue(mail, user, seconds=100)
         with monkeypatch.context() as as_released:
-            as_released.setattr(RunSlots, "stage_blocked_job", lambda slots, run: None)
+            as_released.setattr(RunSlots, "stage_blocked_job", do_nothing)
             await deploy(c, required=["site"])
             await asyncio.sleep(45)
             assert counts(c) == (LIMIT, 1)
@@ -162,7 +169,8 @@ async def groups(c: Cluster) -> list[tuple[Any, ...]]:
 
 @simulated
 async def test_retrying_jobs_are_counted_once_through_joins_kills_and_deployments() -> None:
-    errors.update({user: ConnectionError("down") for user in range(9)} | {9: KeyError("to")})
+    for user in range(10):
+        errors[user] = ConnectionError("down") if user < 9 else KeyError("to")
     expected = [("builtins:ConnectionError: down", 9), ("builtins:KeyError: 'to'", 1)]
     async with cluster(3) as c:
         await c.leave(2)
@@ -171,7 +179,8 @@ async def test_retrying_jobs_are_counted_once_through_joins_kills_and_deployment
             await c.enqueue(mail, user)
         await asyncio.sleep(20)
         assert await groups(c) == expected
-        for change in (lambda: c.start(2), lambda: c.kill(0), lambda: c.start(0), lambda: deploy(c, required=[])):
+        changes = (partial(c.start, 2), partial(c.kill, 0), partial(c.start, 0), partial(deploy, c, required=[]))
+        for change in changes:
             await change()
             await c.settled()
             await asyncio.sleep(2)
@@ -206,7 +215,7 @@ async def test_entries_that_release_0_7_leaves_behind_are_not_counted(monkeypatc
         runs = {user: await c.enqueue(mail, user) for user in errors}
         await asyncio.sleep(20)
         with monkeypatch.context() as as_released:
-            as_released.setattr("ringcast.runtime.durable.workflows.lifecycle.run_table.retrying_entry", lambda _: None)
+            as_released.setattr("ringcast.runtime.durable.workflows.lifecycle.run_table.retrying_entry", do_nothing)
             await runs["cancelled"].cancel()
             await asyncio.sleep(5)
         assert second_entries(c) == 2
