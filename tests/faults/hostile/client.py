@@ -265,6 +265,7 @@ KINDS: dict[str, Callable[[], bytes]] = {
     "pieces taken that were not sent": lambda: batch([wire.ACK, 1 << 40]),
     "a piece of nothing": lambda: wire.PIECE_HEAD.pack(wire.PIECE_BIT | 104, 77) + bytes(100),
     "a large message of no size": lambda: batch([wire.BULK, next(_numbers), [0]]),
+    "a large message with arrays, as only members send": lambda: batch([wire.BULK, next(_numbers), [9, 1 << 21], [1]]),
     "a batch that is too large": lambda: wire.HEAD.pack(wire.MAX_BATCH) + bytes(1000),
     "no frame": lambda: wire.HEAD.pack(5000) + os.urandom(5000),
 }

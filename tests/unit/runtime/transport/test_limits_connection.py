@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
 import struct
 import tracemalloc
 from collections.abc import AsyncIterator
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import msgpack
+import numpy as np
 import pytest
 
 from ringcast import Actor, Node, NodeConfig
@@ -23,7 +25,7 @@ from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport import liveness
 from ringcast.runtime.transport.connection import LONG_LISTS
 from ringcast.runtime.transport.frames import MAX_HELLO
-from ringcast.runtime.transport.large_messages import LargeIncoming
+from ringcast.runtime.transport.large_messages import JOINED, LargeIncoming
 from ringcast.security.channels import LINKS
 from tests.unit.runtime.dials import dial_as, rest_of, trust_like
 from tests.unit.runtime.places import LOCAL, Place, a_place, eventually, gates
@@ -158,6 +160,12 @@ WRONG = {
     "a large message of text": batch(packed([wire.BULK, 1, ["a"]])),
     "a large message of many parts": batch(packed([wire.BULK, 1, [1] * 10_001])),
     "a large message too large": batch(packed([wire.BULK, 1, [1 << 40]])),
+    "arrays that are no list": batch(packed([wire.BULK, 1, [10, 10], 1])),
+    "arrays that are lists": batch(packed([wire.BULK, 1, [10, 10], [[1]]])),
+    "an array that is the frame": batch(packed([wire.BULK, 1, [50 << 20, 10], [0]])),
+    "an array that is no part": batch(packed([wire.BULK, 1, [10, 10], [2]])),
+    "more arrays than parts": batch(packed([wire.BULK, 1, [10, 10], [1] * 1000])),
+    "an array too large": batch(packed([wire.BULK, 1, [10, 1 << 40], [1]])),
     "one number twice": batch(packed([wire.BULK, 1, [10]], [wire.BULK, 1, [10]])),
     "a piece too long": batch(packed([wire.BULK, 1, [10]])) + piece(1, b"x" * 11),
     "many large messages": batch(packed(*([wire.BULK, n, [10]] for n in range(wire.BULKS + 1)))),
@@ -292,6 +300,17 @@ def test_a_claimed_length_allocates_nothing() -> None:
     tracemalloc.stop()
     assert peak < 65536
     assert bulk.missing == (2 << 40) - 1000
+
+
+@pytest.mark.parametrize("chunk_bytes", [999, 1 << 21])
+def test_a_part_that_is_announced_as_an_array_holds_exactly_what_was_sent(chunk_bytes: int) -> None:
+    parts = [b"head", os.urandom(JOINED + 1), b"small", os.urandom(JOINED + 7), os.urandom(JOINED + 3)]
+    bulk = LargeIncoming([len(part) for part in parts], arrays={1, 2, 3})
+    data = memoryview(b"".join(parts))
+    for start in range(0, len(data), chunk_bytes):
+        bulk.take(data[start : start + chunk_bytes])
+    assert [bytes(part) for part in bulk.parts()] == parts
+    assert [type(part) for part in bulk.parts()] == [bytes, np.ndarray, bytes, np.ndarray, bytes]
 
 
 async def test_a_large_message_counts_while_it_comes_and_no_more_when_its_peer_is_gone(here: Place) -> None:
