@@ -82,6 +82,23 @@ async def finish(cell: Cell) -> None:
         cell.start()
 
 
+def stop_now(cell: Cell) -> bool:
+    """Stop a spawned actor permanently without a task, if it is idle and nothing must be awaited. Return whether so.
+
+    It does what `retire` and `finish` would, for an actor that makes most of their steps empty.
+    """
+    has_more_to_end = cell.children is not None or cell.conditions is not None or cell.actor_class.is_durable
+    is_at_rest = cell.actor is not None and cell.life.is_serving and cell.is_idle and not cell.requests
+    if has_more_to_end or not is_at_rest or not cell.can_end_at_once:
+        return False
+    cell.life.end("stopped")
+    cell.actor = None
+    forget_replies(cell.remembered)
+    cell.host.remove(cell, "stopped")
+    cell.host.supervision.released(cell, "stopped")
+    return True
+
+
 def is_final(cell: Cell, reason: str) -> bool:
     """Return whether an actor whose cell is removed for this reason has no later activation on any node.
 

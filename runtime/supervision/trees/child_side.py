@@ -13,6 +13,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, Unreachable
 
 from ....actors.ref import SPAWNED, ActorRef, is_spawned
+from ...activation.lifecycle.ending import stop_now
 from ...activation.lifecycle.life import FENCED
 from ...transport import rpc
 from ..child_events import ChildEvent
@@ -291,10 +292,13 @@ class ChildSide:
         supervision = self._supervision
         state = require_spawn_state(cell)
         incarnation = supervision.registry.me
-        cell.retire(reason)
         state.is_stopped_by_parent |= is_by_supervisor
-        self._cancel_turns_if_overdue(cell)
-        await self._wait_until_removed(cell)
+        # For an actor without a row in the registry, the task and the timer would be a large part of its whole cost.
+        has_ended = state.row is None and reason == "stopped" and stop_now(cell)
+        if not has_ended:
+            cell.retire(reason)
+            self._cancel_turns_if_overdue(cell)
+            await self._wait_until_removed(cell)
         is_reported = await supervision.departures.wait_until_reported(cell.actor_class.name, cell.key)
         if not state.outlives_its_node:
             return True

@@ -149,17 +149,17 @@ def skip_stopped_child(parent: Cell, child: ActorRef) -> None:
 
     Only declared names are recorded. Those of children that were added at run time would pile up in the parent's row.
     """
-    name = child_name(parent.me, child)
     state = spawn_state_of(parent)
     if state is None:
         return
-    declaration = state.declaration_of(name)
-    if declaration is None:
+    if state.declared is None:
         # After a move the supervisor may not have declared anything yet. The inherited record then tells.
         children = children_of(parent)
-        is_declared = state.declared is None and children is not None and children.is_declared(child)
-    else:
-        # A child of another class counts too if it was added in place of the declared one.
-        is_declared = declaration.type_name == child._type_name or state.skipped.is_completed(name, declaration)
-    if is_declared:
+        if children is not None and children.is_declared(child):
+            state.skipped = state.skipped.with_removed(child_name(parent.me, child))
+        return
+    name = child_name(parent.me, child)
+    declaration = state.declaration_of(name)
+    # A child of another class counts too if it was added in place of the declared one.
+    if declaration and (declaration.type_name == child._type_name or state.skipped.is_completed(name, declaration)):
         state.skipped = state.skipped.with_removed(name)
