@@ -2,8 +2,9 @@
 
 import asyncio
 import time
+from typing import ClassVar
 
-from ringcast import Actor, Ref, handler
+from ringcast import Actor, Ref, handler, tell
 
 from .order import Order, price
 
@@ -40,6 +41,18 @@ class Clerk(Actor):
         if self._till is None:
             self._till = self.context.ref(Till, "behind")
         return await self._till.charge(cents)
+
+
+class Bouncer(Actor):
+    """Tells another, which tells it back, until no tell is left."""
+
+    arrivals: ClassVar[list[asyncio.Future[None]]] = []
+
+    async def bounce(self, other: "Ref[Bouncer]", left: int) -> None:
+        if left:
+            await tell(other.bounce, self.context.me, left - 1)
+        else:
+            self.arrivals.pop().set_result(None)
 
 
 class ArraySink(Actor):

@@ -22,7 +22,7 @@ from benchmarks.harness.machine import machine
 from ringcast import __version__
 
 from .peers import PEERS
-from .rows import COMMITS, LEGEND, ROWS, Cost, Costs, Work
+from .rows import LEGEND, RELEASE, ROWS, Cost, Costs, Work
 from .stage import Stage
 
 HEADS = ["row", "ringcast", "beside", "ratio", "goal", "met"]
@@ -85,7 +85,7 @@ def main(arguments: list[str]) -> int:
     table = _aligned([HEADS, *lines])
     print(table, LEGEND, "\n".join([f"Medians of {options.rounds} rounds. {machine()}.", *notes]), sep="\n\n")
     if options.page:
-        if any(work not in costs for work in works if work.system not in COMMITS):
+        if any(work not in costs for work in works if work.system != RELEASE):
             print(f"{options.page} is unchanged, because some of its rows were not measured", file=sys.stderr)
             return 1
         text = f"{markdown(HEADS, lines)}\n\n```text\n{LEGEND}\n```\n\n{page.paragraph(_software())}"

@@ -11,8 +11,8 @@ from typing import NamedTuple, TypeAlias
 
 from benchmarks.harness.comparison import duration, rate
 
-EARLIER, LAST = COMMITS = "e849f8e", "c998b3c"
-"""The releases that the plain call must keep up with."""
+RELEASE = "8e773a15"
+"""The commit of release 0.7, with which plain calls and tells must keep up."""
 STREAMS = 5_000
 KEYS = 10_000
 
@@ -106,6 +106,11 @@ def _peers(setting: str, load: str) -> tuple[Work, ...]:
     return Work(setting, load, "casty"), Work(setting, load, "xoscar")
 
 
+def _beside_release(setting: str, load: str, *, at_most: float) -> Row:
+    released = Work(setting, load, RELEASE)
+    return Row(f"{setting}-{load}", Work(setting, load), "0.7", (released,), is_time=True, at_most=at_most)
+
+
 def _rows() -> list[Row]:
     options = ("keyword", "using", "timeout", "read_only")
     rows: list[Row] = []
@@ -120,14 +125,15 @@ def _rows() -> list[Row]:
     for setting in ("local", "remote"):
         plain = (Work(setting, "plain"),)
         rows += [
-            timed(f"{setting}-plain", *plain, EARLIER, (Work(setting, "plain", EARLIER),), at_most=1.2),
-            timed(f"{setting}-plain-last", *plain, LAST, (Work(setting, "plain", LAST),), at_most=1.1),
-            Row(f"{setting}-tell-last", Work(setting, "tell"), LAST, (Work(setting, "tell", LAST),)),
+            _beside_release(setting, "plain", at_most=1.05),
+            _beside_release(setting, "tell", at_most=1.05),
             *(timed(f"{setting}-{load}", Work(setting, load), "plain", plain) for load in options),
             timed(f"{setting}-second", Work(setting, "second"), "plain", plain),
             timed(f"{setting}-model", Work(setting, "model"), "allowed", plain, Work(setting, "pydantic")),
         ]
         if setting == "local":
+            rows.append(_beside_release("local", "tell-chain", at_most=0.4))
+            rows.append(_beside_release("local", "spawn-local", at_most=0.8))
             rows.append(timed("local-suspends", Work("local", "suspends"), "a task", (Work("local", "task"),)))
             rows.append(timed("local-unsampled", Work("local", "plain", "unsampled"), "plain", plain, at_most=2))
     for name, load in (("hooked", "plain"), ("hooked-single", "single")):
@@ -150,7 +156,8 @@ web: a FastAPI route commits to PostgreSQL for 64 callers, on one hot key or on 
   far: the database is 1 ms away.
 local: one call at a time, in one process. remote: 256 in flight, to another process, over TLS.
   plain: a handler with an `if` and a call. keyword: charge(cents=7). using: using(ref, timeout=30) on each call.
-  last: beside the last release. tell: a hundred tells and an ask. unsampled: with tracing, in an unsampled trace.
+  tell: a hundred tells and an ask. tell-chain: a hundred tells between two idle actors.
+  spawn-local: spawn, call and stop an unnamed Local() child. unsampled: with tracing, in an unsampled trace.
   timeout, read_only: options of @handler. second: through a second actor. suspends: the handler sleeps for 0 s.
   model: ten pydantic fields there and back; allowed is plain plus 1.5 x pydantic's dump and validate, both ways.
   hooked: with one carried variable and one empty middleware. single: one call at a time.

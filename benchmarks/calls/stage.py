@@ -22,9 +22,9 @@ from benchmarks.harness.machine import seconds_used_by
 from benchmarks.servers import NoServer, Server, postgresql_server
 
 from .peers import PAGE_PEERS, PEERS, ROOT
-from .rows import COMMITS, KEYS, MEMORY, STREAMS, Cost, Work
+from .rows import KEYS, MEMORY, RELEASE, STREAMS, Cost, Work
 
-SECONDS = {"local": 0.05, "new": 0.03, "remote": 0.1, "web": 0.4, "saved": 0.5}
+SECONDS = {"local": 0.05, "new": 0.03, "remote": 0.1, "memory": 1.0, "web": 0.4, "saved": 0.5}
 """The length of one load's round, in each setting. With ``-far`` after its name, the database is 1 ms away."""
 WAIT_LIMIT = 300.0
 CONNECTIONS = 300
@@ -121,9 +121,13 @@ class Stage(AsyncExitStack):
         peer, cluster = (PEERS | PAGE_PEERS).get(system), uuid.uuid4().hex
         if peer and not peer.python.exists():
             raise Absent("it is not installed; run `python -m benchmarks peers`")
-        checkout = self._earlier(system) if system in COMMITS else ROOT
+        if system == "erlang" and not shutil.which("erlc"):
+            raise Absent("it is not installed; on Debian, its package is erlang-base")
+        checkout = self._earlier(system) if system == RELEASE else ROOT
 
         async def start(role: str) -> Process:
+            if system == "erlang":
+                return await self._start("calls.with_erlang", role)
             if peer:
                 return await self._start(f"calls.with_{system}", role, python=str(peer.python))
             return await self._start("calls.with_ringcast", cluster, role, system, checkout=checkout)

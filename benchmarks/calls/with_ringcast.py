@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
 import sys
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
@@ -11,12 +12,12 @@ from pathlib import Path
 from typing import Any
 
 import ringcast
-from ringcast import Node, NodeConfig, Seeds, run, tell, using
+from ringcast import TEMPORARY, Local, Node, NodeConfig, Seeds, props, run, tell, using
 
-from .actors import Clerk, Till
+from .actors import Bouncer, Clerk, Till
 from .conversation import SENT, TALKERS
 from .order import ORDER, Order, price
-from .worker import IN_FLIGHT, Call, Load, serve
+from .worker import CENTS, GROUP, IN_FLIGHT, Call, IdleMemory, Load, serve
 
 REQUEST_ID = ContextVar[str]("request_id")
 
@@ -60,9 +61,22 @@ def loads_of(node: Node, in_flight: int) -> dict[str, Load]:
         return lambda _: till.echo(value)
 
     async def tells(cents: int) -> int:
-        for _ in range(100):
+        for _ in range(GROUP):
             await tell(till.charge, cents)
         return await till.charge(cents)
+
+    async def chain(cents: int) -> int:
+        arrival: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        Bouncer.arrivals.append(arrival)
+        await tell(node.ref(Bouncer, "one").bounce, node.ref(Bouncer, "other"), GROUP - 1)
+        await arrival
+        return cents
+
+    async def spawn(cents: int, on: Local | None = None) -> int:
+        child = await node.spawn(props(Till), restart=TEMPORARY, on=on)
+        answer = await child.charge(cents)
+        await node.stop(child)
+        return answer
 
     async def reconnect(cents: int) -> int:
         for link in node._parts.peers.links.values():  # nothing public cuts a connection
@@ -74,6 +88,9 @@ def loads_of(node: Node, in_flight: int) -> dict[str, Load]:
         "plain": Load(each(lambda cents: till.charge(cents))),
         "single": Load([lambda cents: till.charge(cents)]),
         "tell": Load([tells]),
+        "tell-chain": Load([chain]),
+        "spawn": Load([spawn], first=50),
+        "spawn-local": Load([lambda cents: spawn(cents, Local())], first=50),
         "keyword": Load(each(lambda cents: till.charge(cents=cents))),
         "using": Load(each(lambda cents: using(till, timeout=30).charge(cents))),
         "timeout": Load(each(lambda cents: till.charge_in_time(cents))),
@@ -105,7 +122,13 @@ async def main(cluster: str, role: str, variant: str = "") -> None:
         if is_caller:
             await node.ref(Till, "front").charge(0)  # connects
         REQUEST_ID.set("4f1c2a9e7b3d4c58a6e0d1f2b3c4d5e6")
-        await serve(loads_of(node, IN_FLIGHT if is_caller else 1), node.address)
+        loads = loads_of(node, IN_FLIGHT if is_caller else 1)
+
+        async def start_actors(count: int) -> None:
+            for _ in range(count):
+                await loads["first"].callers[0](CENTS)
+
+        await serve({**loads, "memory": IdleMemory(start_actors, os.getpid())}, node.address)
 
 
 if __name__ == "__main__":

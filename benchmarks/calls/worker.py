@@ -13,10 +13,13 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import NoReturn, Protocol, TypeAlias
 
 IN_FLIGHT = 256
 CENTS = 7
+GROUP = 100
+"""The messages for which one call of a load of tells stands."""
 
 Call: TypeAlias = Callable[[int], Awaitable[object]]
 
@@ -69,6 +72,33 @@ class Load:
         count = max(int(self.rate * seconds), 4 * len(self.callers))
         await self.run(count)
         return count, count / self.rate
+
+
+@dataclass
+class IdleMemory:
+    """Measures what each of many idle actors adds to a process's resident memory. It needs Linux.
+
+    A round reports a byte as a microsecond, so that the stage's cost of one call is the bytes of one actor.
+
+    Attributes:
+        start_actors: Starts that many more actors, and calls each once.
+    """
+
+    start_actors: Callable[[int], Awaitable[None]]
+    pid: int
+
+    async def warm_up(self) -> None:
+        await self.start_actors(1000)
+
+    async def round(self, seconds: float) -> tuple[int, float]:
+        count = int(100_000 * seconds)
+        before = self._resident_bytes()
+        await self.start_actors(count)
+        return count, max(self._resident_bytes() - before, 1) / 1e6
+
+    def _resident_bytes(self) -> int:
+        pages = Path(f"/proc/{self.pid}/statm").read_text().split()[1]
+        return int(pages) * os.sysconf("SC_PAGE_SIZE")
 
 
 def free_address() -> str:

@@ -52,7 +52,8 @@ class Table(NamedTuple):
 
 
 TABLES = {
-    "actors": Table("staged:actors", (*PEERS.values(), *PAGE_PEERS.values()), ("pydantic",)),
+    "actors": Table("staged:actors", (*PEERS.values(), *PAGE_PEERS.values()), ("Erlang/OTP", "pydantic")),
+    "messages": Table("staged:messages", software=("Erlang/OTP",)),
     "failover": Table("failover:table"),
     "cluster": Table("real_clusters:table", software=()),
     "protocol": Table("simulated_clusters:table", software=()),
@@ -84,6 +85,9 @@ def _commit() -> str:
 
 
 def _version(software: str) -> str:
+    if software == "Erlang/OTP":
+        program = 'io:format("~s", [erlang:system_info(otp_release)]), halt().'
+        return subprocess.check_output(["erl", "-noshell", "-eval", program], text=True)
     if software != "PostgreSQL":
         return version(software)
     with postgresql_server() as server:

@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.calls.rows import Work, elapsed
+from benchmarks.calls.worker import GROUP
 from benchmarks.durable.rows import ROWS
 from benchmarks.durable.stage import DurableStage
 from benchmarks.harness.comparison import Comparison, comparison_table, duration, markdown, rate, relative_speed
@@ -16,7 +17,7 @@ ROUNDS = 5
 CALL_ROUNDS = 15
 """Rounds without a database are shorter, so there are more of them."""
 
-ACTOR_PEERS = {"casty": "casty", "xoscar": "xoscar", "Pykka": "pykka", "Dask": "dask"}
+ACTOR_PEERS = {"casty": "casty", "xoscar": "xoscar", "Pykka": "pykka", "Dask": "dask", "Erlang/OTP": "erlang"}
 CALLS = {
     "Local call": (Work("local", "plain"), duration),
     "First local call to a new actor": (Work("new", "first"), duration),
@@ -26,6 +27,16 @@ CALLS = {
     "Remote calls through a second actor": (Work("remote", "second"), rate),
     "Remote calls with a pydantic model": (Work("remote", "model"), rate),
 }
+
+# For each title, ringcast's work, the name of Erlang's load, and the number of messages for which one call stands.
+MESSAGES = {
+    "Local tell to a busy actor": (Work("local", "tell"), "tell", GROUP),
+    "Tell between two idle actors": (Work("local", "tell-chain"), "tell-chain", GROUP),
+    "Remote tell": (Work("remote", "tell"), "tell", GROUP),
+    "Spawn, call and stop, on a lone node": (Work("local", "spawn"), "spawn", 1),
+    "The same for an unnamed `Local()` child": (Work("local", "spawn-local"), "spawn", 1),
+}
+IDLE_MEMORY = Work("memory", "memory")
 
 SQL_ROUTES = {"`SELECT … FOR UPDATE`": "for-update", "One `UPDATE`": "update"}
 ROUTES = {
@@ -95,6 +106,22 @@ async def actors(is_quick: bool) -> str:
         cells = [f"{show(theirs)} ({relative_speed(ours, theirs)})" if theirs else "local only" for theirs in others]
         lines.append([title, show(ours), *cells])
     return markdown(["Workload", "ringcast", *ACTOR_PEERS], lines)
+
+
+async def messages(is_quick: bool) -> str:
+    pairs = {title: (work, Work(work.setting, load, "erlang")) for title, (work, load, _) in MESSAGES.items()}
+    works = list(dict.fromkeys(work for pair in pairs.values() for work in pair))
+    times = await median_times(works, CALL_ROUNDS, is_quick)
+    lines: list[list[str]] = []
+    for title, (_, _, count) in MESSAGES.items():
+        ours, theirs = (times[work] / count for work in pairs[title])
+        lines.append([title, duration(ours), f"{duration(theirs)} ({relative_speed(ours, theirs)})"])
+
+    sizes = await median_times([IDLE_MEMORY, IDLE_MEMORY._replace(system="erlang")], 1, is_quick)
+    ours, theirs = sizes.values()
+    cells = [f"{ours:,.0f} bytes", f"{theirs:,.0f} bytes ({relative_speed(ours, theirs)})"]
+    lines.append(["Memory of an idle keyed actor", *cells])
+    return markdown(["Workload", "ringcast", "Erlang/OTP"], lines)
 
 
 async def web(is_quick: bool) -> str:
