@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from ..durable.workflows.steps.workflow_api import WorkflowApi
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
 R = TypeVar("R")
 Returned_co = TypeVar("Returned_co", covariant=True)
 Result_co = TypeVar("Result_co", covariant=True)
@@ -207,8 +208,17 @@ class JobDecorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> JobFunction[P, R, R]: ...
 
 
-class JobDecoratorFor(Protocol[P]):
-    """What ``job(on_failure=…)`` returns. The function must have the parameters that follow the other job's first."""
+class JobDecoratorFor(Generic[P]):
+    """What ``job(on_failure=…)`` returns, for type checkers.
+
+    The function must have the parameters `P`, which follow the other job's first. ``[CatchAllJob]`` stands for any
+    parameters. That is no class of its own, because mypy gives up if ``Any`` lets overloads with different ones match.
+    """
+
+    @overload
+    def __call__(
+        self: JobDecoratorFor[[CatchAllJob]], function: Callable[Q, Coroutine[Any, Any, R]], /
+    ) -> JobFunction[Q, Coroutine[object, None, R], R]: ...
 
     @overload
     def __call__(
@@ -216,7 +226,14 @@ class JobDecoratorFor(Protocol[P]):
     ) -> JobFunction[P, Coroutine[object, None, R], R]: ...
 
     @overload
+    def __call__(self: JobDecoratorFor[[CatchAllJob]], function: Callable[Q, R], /) -> JobFunction[Q, R, R]: ...
+
+    @overload
     def __call__(self, function: Callable[P, R], /) -> JobFunction[P, R, R]: ...
+
+    def __call__(self, function: Any, /) -> Any:
+        """Make a function a job."""
+        raise NotImplementedError
 
 
 class CatchAllJob(Protocol):
@@ -251,8 +268,25 @@ def job(
     retry_if: RetryIf | None = None,
     timeout: float | timedelta | None = None,
     schedule: Cron | Every | None = None,
-    on_failure: CatchAllJob | None = None,
+    on_failure: None = None,
 ) -> JobDecorator: ...
+
+
+@overload
+def job(
+    *,
+    name: str | None = None,
+    placement: Placement | None = None,
+    expose: bool = False,
+    keep: float | timedelta | None = None,
+    concurrency: int | Concurrency = 10,
+    tries: int = 1,
+    backoff: Backoff | None = None,
+    retry_if: RetryIf | None = None,
+    timeout: float | timedelta | None = None,
+    schedule: Cron | Every | None = None,
+    on_failure: CatchAllJob,
+) -> JobDecoratorFor[[CatchAllJob]]: ...
 
 
 @overload

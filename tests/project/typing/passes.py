@@ -7,7 +7,7 @@ import enum
 import uuid
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from functools import partial
-from typing import Generic, Literal, TypeVar, assert_type
+from typing import Any, Generic, Literal, TypeVar, assert_type
 
 from psycopg import AsyncConnection
 from psycopg.rows import DictRow
@@ -321,7 +321,17 @@ def alerting(user: int) -> bool:
     return user > 0
 
 
+@job
+def alert_untyped(error: str, *args: Any, **kwargs: Any) -> None: ...
+
+
+@job(on_failure=alert_untyped)
+def alerting_untyped(user: int) -> bool:
+    return user > 0
+
+
 async def jobs_with_on_failure(node: Node) -> None:
+    await node.enqueue(alerting_untyped, 1)
     assert_type(await node.enqueue(guarded, "acme", pages=2), RunHandle[str])
     assert_type(await node.enqueue(guarded_on_loop, tenant="acme"), RunHandle[int])
     assert_type(await node.enqueue(alerting, user=1), RunHandle[bool])
