@@ -105,6 +105,51 @@ async def test_a_tell_that_fails_inline_fails_its_actor_and_spares_the_next(here
     assert 3 in log.events
 
 
+class Unstartable(Actor):
+    def __init__(self) -> None:
+        raise ValueError("no device")
+
+    async def note(self) -> None:
+        pass
+
+
+async def test_a_tell_to_an_actor_that_cannot_start_becomes_a_dead_letter(here: Place) -> None:
+    await tell(here.node.ref(Unstartable, "one").note)
+    await eventually(lambda: bool(list(here.node.dead_letters)))
+    (letter,) = here.node.dead_letters
+    assert letter.method == "note"
+    assert "could not be started: ValueError: no device" in letter.reason
+
+
+class Door(Actor):
+    def __init__(self) -> None:
+        self._is_open = False
+
+    async def set_open(self, is_open: bool) -> None:
+        self._is_open = is_open
+
+    async def close_other(self, other: Door) -> None:
+        await tell(other.set_open, False)
+
+    @handler(background=True)
+    async def is_open_when_woken(self) -> bool:
+        log.events.append("waiting")
+        await self.context.until(lambda: self._is_open)
+        return self._is_open
+
+
+async def test_a_woken_waiter_runs_before_a_told_turn_changes_the_state(here: Place) -> None:
+    door, closer = here.node.ref(Door, "door"), here.node.ref(Door, "closer")
+    await closer.set_open(False)
+    waiting = asyncio.ensure_future(door.is_open_when_woken())
+    await eventually(lambda: log.events == ["waiting"])
+
+    # With a timeout, the first message runs in a task. The told turns follow it in the same iteration of the loop.
+    await tell(using(door, timeout=100).set_open, True)
+    await tell(closer.close_other, door)
+    assert await waiting
+
+
 class Relay(Actor, mailbox=8):
     """Handles a tree of messages. Each has its sender, its number among those to this actor, and further messages."""
 
