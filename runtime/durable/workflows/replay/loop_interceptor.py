@@ -36,6 +36,8 @@ class CallbackScheduler(Protocol):
 class LoopInterceptor(SchedulingShadows):
     """Diverts what workflow code schedules on one event loop. Get it from `of`, since a loop must have only one."""
 
+    _closes_after_callback = False
+
     @classmethod
     def of(cls, loop: Any) -> LoopInterceptor:
         """Return the interceptor of a loop. It is created at the first call, and kept on the loop."""
@@ -44,7 +46,15 @@ class LoopInterceptor(SchedulingShadows):
             interceptor = loop._ringcast_interceptor = cls(loop)
         return interceptor
 
+    def open_for_one_callback(self) -> None:
+        """Intercept the loop until the next `call_soon`. The caller must know that one follows at once."""
+        self.open()
+        self._closes_after_callback = True
+
     def _call_soon(self, callback: Callback, *args: Any, context: Context | None = None) -> Any:
+        if self._closes_after_callback:
+            self._closes_after_callback = False
+            self.close()
         scheduler = self._scheduler_for(context)
         if scheduler is None:
             return self._real_call_soon(callback, *args, context=context)

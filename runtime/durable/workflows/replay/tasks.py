@@ -193,6 +193,11 @@ class WorkflowTask(Generator[Any, Any, Any]):
             # Compare the tracebacks now. Later, another task may have raised the same exception.
             if self._tracebacks_before and self.is_cancellation_pending:
                 self._tracebacks_before = []
+
+        # After a ``sleep(0)``, asyncio schedules the task again as soon as this returns. On the real loop, a replay
+        # would give the other tasks all their outcomes before this one continues. A task that is alone races with none.
+        if self._awaited is None and not (self.is_in_step or interceptor.is_open) and len(self._tasks.alive) > 1:
+            interceptor.open_for_one_callback()
         return self._awaited
 
     def bind(self, task: asyncio.Task[Any] | None) -> None:

@@ -72,6 +72,25 @@ async def replay(story: Story, **change: Any) -> None:
     assert set(calls.values()) == {1}
 
 
+# ---- a task that only yields ---------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("follows_a_step", [False, True])
+@simulated()
+async def test_a_replay_gives_no_outcome_to_other_tasks_during_a_sleep_of_zero(follows_a_step: bool) -> None:
+    async def glance(job: Job) -> bool:
+        if follows_a_step:
+            await job._do("first")
+        task = asyncio.ensure_future(job._do("slow", 3))
+        await asyncio.sleep(0)
+        was_done = task.done()
+        await task
+        return was_done
+
+    await replay(glance)
+    assert decisions == [False, False]
+
+
 # ---- sets ----------------------------------------------------------------------------------------------------
 
 
