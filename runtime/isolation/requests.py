@@ -47,6 +47,15 @@ UNSENDABLE = "unsendable"
 PROGRESS = "progress"
 
 
+@contextlib.contextmanager
+def _do_nothing() -> Generator[None]:
+    yield
+
+
+_GENERATOR_MANAGER = type(_do_nothing())
+"""The class of the managers that `contextlib.contextmanager` makes, which has no public name."""
+
+
 def load(packer: Packer, payload: Payload) -> Any:
     """Return the value of a payload. Unlike in a task's arguments, large arrays are writable."""
     if handles := handles_in(payload):
@@ -162,8 +171,10 @@ class RequestHandler:
         """Close the generators that are still open, and then exit the object, with its actor's failure if any."""
         for generator in self._streams.values():
             self._exits.callback(generator.close)
+        # Under `@contextmanager`, an exception would skip the code after a bare ``yield``, and leave a device on.
+        is_generator = isinstance(self._object, _GENERATOR_MANAGER)
         self._object = None
-        if packed_failure is None:
+        if packed_failure is None or is_generator:
             self._exits.close()
             return
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sqlite3
+from collections.abc import Generator
 from pathlib import Path
 
 import pytest
@@ -61,3 +62,27 @@ async def test_only_an_actor_that_has_not_failed_commits(tmp_path: Path, end: st
 
     with contextlib.closing(sqlite3.connect(path)) as connection:
         assert connection.execute("select count(*) from stock").fetchone() == (rows,)
+
+
+@contextlib.contextmanager
+def heating(switch: Path) -> Generator[None]:
+    switch.write_text("on")
+    yield
+    switch.write_text("off")
+
+
+class Heater(Actor):
+    async def on_start(self) -> None:
+        await self.context.isolate(heating, Path(self.context.key))
+
+    async def fail(self) -> None:
+        raise KeyError("middle")
+
+
+@simulated
+async def test_a_generator_without_finally_cleans_up_after_a_failure(tmp_path: Path) -> None:
+    switch = tmp_path / "switch"
+    async with cluster(1) as c:
+        await tell(c.ref(Heater, str(switch)).fail)
+        await asyncio.sleep(1)
+    assert switch.read_text() == "off"
