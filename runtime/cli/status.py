@@ -50,7 +50,7 @@ def status(options: QueryOptions) -> None:
             await asyncio.sleep(VIEW_PROPAGATION)
             replies = await inquiry.everywhere("status")
         found = _status(replies)
-        return found | await _attention(inquiry, replies, found["agreed"])
+        return found | await _attention(inquiry, replies, found["agreed"], as_json=options.as_json)
 
     found = run(ask())
     if options.as_json:
@@ -63,7 +63,7 @@ def status(options: QueryOptions) -> None:
         sys.exit(1)
 
 
-async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer:
+async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool, *, as_json: bool) -> Answer:
     """Apply the overview's rules. Silence and agreement are judged by `replies`: a report may be a second old."""
     members = [(cast("MemberRow", member), answer) for member, answer in replies]
     reports = await ask_all(inquiry, [one for one, answer in members if isinstance(answer, dict)], NodeReport, "report")
@@ -71,7 +71,7 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool) -> Answer
     answers += [(member, answer) for member, answer in members if isinstance(answer, NoAnswerError)]
     answers += [(member, Load(one, one)) for member, one in reports if not isinstance(one, NoAnswerError)]
     ready = {member["id"] for member, answer in answered(replies) if answer["ready"]}
-    findings = attention.of_cluster(answers, agreed) + _mixed_protocols(replies)
+    findings = attention.of_cluster(answers, agreed, repeats_nodes=as_json) + _mixed_protocols(replies)
     findings += _unfinished_indexes(replies)
     findings = [one for one in findings if one["rule"] != "not_ready" or one["node"] not in ready]
     shown = attention.ranked(findings)

@@ -13,9 +13,10 @@ from .rates import Load, notable
 from .rows import is_near_limit
 from .shapes import ActorRow, DeadLetterRow, MemberRow, NodeReport, OutboxReport
 from .throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
-from .wording import clipped, counted, duration, messages_wait, percent
+from .wording import clipped, counted, duration, listed, messages_wait, percent
 
 SHOWN = 5
+NODES_NAMED = 5
 LONG_QUEUE = 50
 LONG_WAIT = 2.0
 LONG_STALL = 1.0
@@ -52,11 +53,13 @@ def of_cluster(
     vanished: Iterable[MemberRow] = (),
     *,
     repeats_jobs: bool = True,
+    repeats_nodes: bool = False,
 ) -> list[Attention]:
     """Apply all rules. A cause that several nodes share gives one finding.
 
-    With `repeats_jobs`, the finding ``put_aside`` also counts what the findings about jobs name already. Scripts look
-    for it in `ringcast status`.
+    Scripts that read `ringcast status` rely on two repetitions. With `repeats_jobs`, the finding ``put_aside`` also
+    counts what the findings about jobs name already. With `repeats_nodes`, each node has its own finding for a shared
+    cause.
     """
     reports = {member["id"]: answer.report for member, answer in answers if isinstance(answer, Load)}
     findings = [] if agreed else [disagreement()]
@@ -68,7 +71,9 @@ def of_cluster(
             findings.append(blocked(answer))
         elif not isinstance(answer, RefusedError):
             findings.append(silent(member, str(answer)))
-    findings += _of_all_nodes(reports, repeats_jobs=repeats_jobs)
+    groups = [{node: report} for node, report in reports.items()] if repeats_nodes else [reports]
+    for group in groups:
+        findings += _of_all_nodes(group, repeats_jobs=repeats_jobs)
     return [*findings, *map(gone, vanished), *(found for entry in notable(answers) for found in of_actor(*entry))]
 
 
@@ -172,6 +177,8 @@ def _of_all_nodes(reports: Mapping[str, NodeReport], *, repeats_jobs: bool) -> I
         node, error = next(iter(store_errors.items()))
         where = f"node {node}" if len(store_errors) == 1 else f"{len(store_errors)} nodes"
         detail = "Durable actors there cannot load or save their state. Check the store and the connection to it."
+        if len(store_errors) > 1:
+            detail += f" The nodes are {listed(list(store_errors), NODES_NAMED)}, and the error is that of the first."
         yield finding("store", f"The store fails on {where}: {clipped(error)}", detail, node, grave=True)
     yield from _dead_letters(reports)
     yield from _put_aside(reports, repeats_jobs=repeats_jobs)

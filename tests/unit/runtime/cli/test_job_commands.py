@@ -8,11 +8,12 @@ import shlex
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ringcast import Backoff, Cron, DurableActor, Node, NodeConfig, handler, job, start
+from ringcast import Backoff, Cron, DurableActor, Node, NodeConfig, Seeds, handler, job, start
 from ringcast.runtime.durable.workflows.history.selector import RunSelector
 from ringcast.runtime.reports import shared_result
 from ringcast.runtime.reports.reports import Reports
@@ -41,6 +42,11 @@ async def report() -> str:
 
 @job(name="commands.twin")
 async def twin() -> None: ...
+
+
+@job(name="commands.fail")
+async def fail() -> None:
+    raise ValueError("wrong")
 
 
 class Twins(DurableActor[None], name="commands"):
@@ -204,3 +210,23 @@ async def test_a_job_and_its_queue_stand_for_each_other_but_an_exact_name_wins(n
     await node.enqueue(mail, "ann")
     assert len((await answer(node, "runs list commands.mail.run"))["runs"]) == 1
     assert (await command(node, "runs cancel --class commands.run --yes")).exit_code == 1, "it is no job"
+
+
+async def test_status_prints_a_shared_cause_once_and_keeps_it_for_each_node_in_json(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(shared_result, "KEPT", 0.0)
+    options: dict[str, Any] = {
+        "cluster": new_cluster(),
+        "hosts": [__name__],
+        "store": f"sqlite:///{tmp_path / 'store.db'}",
+        "config": NodeConfig(task_slots=0),
+    }
+    async with Node(discovery=[], **options) as first, Node(discovery=[Seeds([first.address])], **options) as second:
+        async with asyncio.timeout(TIMEOUT):
+            while not all(node.stats()["messages_put_aside"] for node in (first, second)):
+                await first.enqueue(fail)
+                await asyncio.sleep(0.02)
+        found = (await answer(first, "status"))["attention"]
+        assert {one["node"] for one in found if one["rule"] == "put_aside"} == {first.id, second.id}
+        assert "2 nodes have put aside" in (await command(first, "status")).stdout

@@ -191,7 +191,9 @@ async def test_blocked_jobs_a_stopped_queue_and_the_troubles_of_all_nodes_are_na
         "run_queues": [{"name": "mail.run", "blocked": 1, **owned}, {"name": "Shop.ship", "blocked": 2, **owned}],
     }
     answers: list[Any] = [({**member, "id": node}, Load(troubled, troubled)) for node in "abc"]
-    assert findings(build_overview(answers, healthy["at"])) == [
+    found = build_overview(answers, healthy["at"])
+    assert "The nodes are a, b, c," in found["attention"][0]["detail"]
+    assert findings(found) == [
         ("store", "The store fails on 3 nodes: the disk is full"),
         ("stopped", "The job queue Shop.ship has stopped, because blocked runs hold all of its slots"),
         ("blocked_jobs", "12 jobs of mail are blocked"),
