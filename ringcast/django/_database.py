@@ -15,6 +15,9 @@ SCHEMA = "ringcast"
 _FOR_PSYCOPG = frozenset({"autocommit", "client_encoding", "prepare_threshold"})
 """Plain values among Django's connection parameters that concern only its own driver."""
 
+_PACKAGED_SOCKETS = "/var/run/postgresql"
+"""Where Linux distributions keep the server's socket. Other builds keep it in ``/tmp``."""
+
 
 def is_testing() -> bool:
     """Return whether Django's test runner or pytest-django has set up the test environment."""
@@ -34,8 +37,16 @@ def database_address() -> str:
     for name, value in connection.get_connection_params().items():
         if isinstance(value, str | int | os.PathLike) and name not in _FOR_PSYCOPG:
             parameters[name] = str(value)
+    if "port" in parameters and _has_default_host(parameters):  # A store takes a port alone to mean TCP.
+        parameters["host"] = _PACKAGED_SOCKETS if os.path.isdir(_PACKAGED_SOCKETS) else "/tmp"
     if ":" in parameters.get("host", ""):  # Django takes IPv6 addresses without brackets.
         parameters["host"] = ",".join(f"[{host}]" if ":" in host else host for host in parameters["host"].split(","))
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         parameters["role"] = role
     return "postgresql://?" + urlencode(parameters, quote_via=quote)
+
+
+def _has_default_host(parameters: dict[str, str]) -> bool:
+    """Return whether nothing names a host, so that Django connects through a Unix socket."""
+    is_named = any(parameters.get(name) or os.environ.get(f"PG{name.upper()}") for name in ("host", "service"))
+    return not is_named and os.name != "nt"

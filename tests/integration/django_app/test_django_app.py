@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import unquote
 
 import pytest
 
@@ -125,6 +126,32 @@ def test_a_direct_call_stays_in_its_callers_transaction(project: Project) -> Non
     project.wait_for_notes("caller", "plain", "async")
 
 
+STATUS_WITH_A_REFUSED_JOB = """
+import asyncio, io
+from django.core.management import call_command
+from ringcast import Node
+
+async def main():
+    async with Node() as node:
+        output = io.StringIO()
+        while "could not join" not in output.getvalue():
+            await asyncio.sleep(1)
+            output = io.StringIO()
+            await asyncio.to_thread(call_command, "ringcast", "status", "--json", "--node", node.address, stdout=output)
+        return output.getvalue()
+
+print(asyncio.run(main()))
+"""
+
+
+def test_a_job_that_an_older_worker_refuses_is_counted_in_its_queue(project: Project) -> None:
+    project.migrate()
+    newer = "from ringcast import job\n@job(name='write')\ndef write(text: str, more: int = 0) -> None: ...\n"
+    project.script(newer + "send(write, 'new', more=1)")
+    status = json.loads(project.script(STATUS_WITH_A_REFUSED_JOB))
+    assert [(queue["name"], queue["refused"]) for queue in status["run_queues"]] == [("write.run", 1)]
+
+
 OWN_NODE = """
 from ringcast import Node
 from shop.models import Note
@@ -165,6 +192,15 @@ def test_jobs_work_with_djangos_pool(project: Project) -> None:
 def test_djangos_host_may_be_an_ipv6_address(project: Project) -> None:
     project.append("shop/settings.py", "DATABASES['default']['HOST'] = '::1'\n")
     assert "//[::1]:" in project.script("import ringcast; print(ringcast.Node()._options.store.name)")
+
+
+def test_an_empty_host_means_the_socket_also_with_a_port(project: Project) -> None:
+    project.append("shop/settings.py", "DATABASES['default']['HOST'] = ''\n")
+    project.variables |= {"PGHOST": "", "PGSERVICE": ""}
+    show_store = "import ringcast; print(ringcast.Node()._options.store.name)"
+    assert unquote(project.script(show_store)).startswith(("postgresql:///var/run/postgresql:", "postgresql:///tmp:"))
+    project.variables["PGHOST"] = "127.0.0.1"
+    assert f"//127.0.0.1:{project.variables['SHOP_PORT']}/" in project.script(show_store)
 
 
 # ---- the other commands ------------------------------------------------------------------------------
