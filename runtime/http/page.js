@@ -68,6 +68,8 @@ function fromNow(at) {
 // A backtick between the shell's quotes belongs to somebody's text, and must stay in the command that is copied.
 const COMMAND = /`(ringcast (?:[^`'"]|'[^']*'|"[^"]*")*)`/;
 const withCommands = sentence => sentence.split(COMMAND).map((part, index) => index % 2 ? code(part) : part);
+// An application's error may repeat anybody's text, which must not look like a command that the page advises.
+const QUOTES_AN_ERROR = ["failed_runs", "retrying"];
 
 /** Draws the jobs that have ended in each minute, with the failed ones at the foot of its bar. */
 function minuteBars({ ended_by_minute: ended, failed_by_minute: failed }) {
@@ -293,7 +295,7 @@ function showAttention() {
   $("attention").hidden = !attention.length;
   patch($("todo"),
     attention.map(one => el("li", { class: one.grave ? "bad" : "warn" },
-      el("strong", {}, withCommands(one.what)),
+      el("strong", {}, QUOTES_AN_ERROR.includes(one.rule) ? one.what : withCommands(one.what)),
       soft([withCommands(one.detail), " ", one.actor && link(one.actor, "Show")]),
       blocked && el("pre", {}, blocked.stack))),
     omitted.attention && el("li", { class: "soft" }, `And ${count(omitted.attention)} more.`));
@@ -444,9 +446,10 @@ const runOwner = run => run.method === "run" && run.actor === `${run.class}['${r
   ? link(run.actor, code(run.class)) : [link(run.actor), code(`.${run.method}`)];
 
 function runNotes(run) {
-  const error = run.error ?? run.blocked_reason ?? run.attempt_error, next = run.status === "waiting" && run.next_attempt_at;
+  const error = run.error ?? (run.blocked_reason ? withCommands(run.blocked_reason) : run.attempt_error);
+  const next = run.status === "waiting" && run.next_attempt_at;
   const notes = [run.attempt_error && `Attempt ${run.attempt} failed.`, next && `Next attempt: ${moment(next)}.`];
-  return [error && soft(withCommands(error)), notes.some(Boolean) && soft(notes.filter(Boolean).join(" "))];
+  return [error && soft(error), notes.some(Boolean) && soft(notes.filter(Boolean).join(" "))];
 }
 
 function runTable({ runs, after }) {

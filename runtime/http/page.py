@@ -9,6 +9,7 @@ from pathlib import Path
 from starlette.responses import HTMLResponse
 
 # These patterns need to understand only the page's own files. They match literals in order to leave them unchanged.
+# A test checks that the script has no literal of another form.
 _NEEDLESS = {
     "css": re.compile(r"""(?P<literal>"[^"]*") | /\*.*?\*/ | (?<=[{};:,])\s+ | \s+(?=[{}])""", re.VERBOSE),
     "js": re.compile(
@@ -16,7 +17,7 @@ _NEEDLESS = {
         (?P<literal>
             "[^"\n]*"
             | `[^`]*`                                 # a template, which must not have another one inside it
-            | (?<=[=(?:])[ ]?/(?![/*])[^/\n]+/        # a regular expression
+            | (?<=[=(?:>])[ ]?/(?![/*])[^/\n]+/       # a regular expression
         )
         | [ ]?//.* | /\*.*?\*/
         | (?<=[,;:={}()\[\]?&|<>*])[ ] | [ ](?=[:={}()?&|<>*])

@@ -38,8 +38,10 @@ def read_dashboard(address: str, folder: Path) -> str:
         # A backtick in somebody's text must stay in the command, or the quotes around it would come apart.
         odd = page.evaluate("""withCommands("Run `ringcast x '`a`' b`.").map(part => part.textContent ?? part)""")
         assert odd == ["Run ", "ringcast x '`a`' b", "."]
+        command = page.locator("#todo li", has_text="retrying").locator("code").inner_text()
+        check_error_with_a_command(page)
         assert problems == []
-        return page.locator("#todo li", has_text="retrying").locator("code").inner_text()
+        return command
 
 
 def check_first_screen(page: Page) -> None:
@@ -86,6 +88,14 @@ def check_many_queues(page: Page) -> None:
     expect(page.locator("#run_queues")).to_contain_text("Not shown: 6 working, 175 idle.")
     page.get_by_role("button", name="Show all 201").click()
     expect(page.locator("#run_queues tbody tr")).to_have_count(201)
+
+
+def check_error_with_a_command(page: Page) -> None:
+    """An application's error stays as it is, even if it reads like advice."""
+    error = "no user `ringcast runs drop --yes`"
+    page.evaluate("what => show({ ...overview, attention: [{ rule: 'retrying', what, detail: '' }] })", error)
+    expect(page.locator("#todo strong")).to_have_text(error)
+    assert page.evaluate("error => runNotes({ error })[0].textContent", error) == error
 
 
 @pytest.mark.smoke
