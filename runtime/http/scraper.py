@@ -16,6 +16,7 @@ from ringcast.system.own_threads import run_in_own_thread
 from ringcast.version import __version__
 
 from ..reports.errors import NoAnswerError
+from ..reports.job_rows import job_queues_of
 from ..reports.rates import Load
 from ..reports.shapes import NodeReport
 from ..reports.validation import validator
@@ -92,7 +93,8 @@ class Scraper:
             self._report = report
             self._latest = [*node_series(report), *usage_series(report), *finding_series(load), *process_series()]
             self._latest += self._classes.update(report["classes"])
-            self._latest += self._ended_jobs.update(self.reports.durable.ended_jobs.tallies)
+            hosted = job_queues_of(self.reports.hosted_names())
+            self._latest += self._ended_jobs.update(self.reports.durable.ended_jobs.tallies, hosted)
         return self._latest + self._health()
 
     def _health(self) -> list[Series]:

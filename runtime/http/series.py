@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypedDict
 
 from ..durable.workflows.run_queue.ended_jobs import END_STATUSES, QueueTally
@@ -154,8 +154,13 @@ class EndedJobSeries:
     def __init__(self) -> None:
         self._counters = RelabelledCounters()
 
-    def update(self, tallies: Mapping[str, QueueTally]) -> list[Series]:
-        """Return the series for the present tallies of the queues."""
+    def update(self, tallies: Mapping[str, QueueTally], hosted: Iterable[str] = ()) -> list[Series]:
+        """Return the series for the present tallies of the queues.
+
+        The `hosted` queues start at zero. Prometheus takes a series' first value for no increase, so it would miss the
+        first job after each restart, which may be the only one of a nightly function.
+        """
+        tallies = dict.fromkeys(hosted, QueueTally()) | dict(tallies)
         busiest = set(heapq.nlargest(JOB_QUEUES_MAX, tallies, key=lambda name: sum(tallies[name].by_status.values())))
         counts: dict[str, list[float]] = {}
         durations: dict[str, list[float]] = {}

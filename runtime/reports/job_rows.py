@@ -21,6 +21,11 @@ _JOB_ID = re.compile(rf"'({KEYED_PREFIX})?[0-9a-f]{{32}}'\]")
 """The end of an actor's name whose key is the id of a job."""
 
 
+def job_queues_of(class_names: Iterable[str]) -> list[str]:
+    """Return the names of the queues of those classes that are jobs."""
+    return sorted(f"{name}.{_JOB_HANDLER}" for name in class_names if name in defined_jobs)
+
+
 def ended_rows(queues: Iterable[RecentJobs], classes: Mapping[str, HostedClass]) -> Iterator[EndedJobsRow]:
     """Describe the queues in which jobs have ended recently."""
     for recent in queues:

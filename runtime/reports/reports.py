@@ -202,6 +202,10 @@ class Reports:
         reason = self._membership.waiting_reason
         return installed if installed is not None else reason.view, "" if self.node.ready else reason.waits_for
 
+    def hosted_names(self) -> frozenset[str]:
+        """Return the names of the classes that this node announces."""
+        return self._membership.me.hosts
+
     def member_rows(self) -> list[MemberRow]:
         """Describe the members, most senior first."""
         rows: list[MemberRow] = []
