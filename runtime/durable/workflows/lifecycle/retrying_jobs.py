@@ -3,6 +3,9 @@
 Such a job holds no slot and leaves memory, so neither its queue nor an activation can count it. Instead, the node that
 owns its actor remembers it. Only an activation on that node changes the job, and reports each change here. After a
 change of the membership, each node searches the index for the jobs that it has gained, and forgets those it has lost.
+
+Every node reads the same entries, of which it owns only a share. So the larger the cluster is, the more slowly each
+node searches, and the load on the store does not grow with the number of nodes or of changes.
 """
 
 from __future__ import annotations
@@ -35,6 +38,15 @@ SECOND_SEARCH_AFTER = 30.0
 """Seconds after which a search is repeated once, because a job's former owner may have been saving it meanwhile."""
 
 PAUSE_AFTER_ERROR = 5.0
+
+PAGES_PER_SECOND = 500
+"""How many pages of the indexes all nodes together read in a second."""
+
+ENTRIES_PER_PAGE = 32
+"""So many entries cost about as much as a request for a page, and count as one more."""
+
+SHORTEST_REST = 0.5
+"""Seconds below which a search saves up its rests. That of a small application thus never rests."""
 
 READS_AT_ONCE = 16
 """How many jobs a search reads concurrently."""
@@ -69,6 +81,9 @@ class RetryingJobs:
         self._reading: set[_JobActorId] = set()
         """The actors that the search is reading. One that reports a change leaves this, as the read may be older."""
         self._needs_search = asyncio.Event()
+        self._may_have_lost = False
+        self._rest_owed = 0.0
+        """Seconds for which the search has yet to rest, for the pages that it has read."""
         self._task: asyncio.Task[None] | None = None
 
     def failures(self) -> list[RunFailure]:
@@ -117,6 +132,7 @@ class RetryingJobs:
                 self._classes[stored_name(actor)] = host.classes.of(actor)
         if not self._classes or host.router.stopped is not None or host.is_leaving:
             return
+        self._may_have_lost = True
         self._needs_search.set()
         if self._task is None:
             self._task = host.background(self._keep_searching())
@@ -134,6 +150,7 @@ class RetryingJobs:
                     await self._needs_search.wait()
 
     async def _search(self) -> None:
+        self._rest_owed = 0.0
         await run_to_end(self._forget_lost())
         for class_name in sorted(self._classes):
             with contextlib.suppress(ConfigError):  # A custom store may keep no indexes, or be unable to remove items.
@@ -141,6 +158,7 @@ class RetryingJobs:
 
     def _forget_lost(self) -> Job:
         """Forget the jobs of other nodes, in slices that do not block the event loop."""
+        self._may_have_lost = False
         for actor in list(self._by_actor):
             if not self._owns(actor):
                 self._by_actor.pop(actor, None)
@@ -153,6 +171,18 @@ class RetryingJobs:
             unknown = [candidate for candidate in candidates if candidate is not None]
             for start in range(0, len(unknown), READS_AT_ONCE):
                 await self._read_all(unknown[start : start + READS_AT_ONCE])
+            await self._rest_after(len(page))
+
+    async def _rest_after(self, entries: int) -> None:
+        """Keep to this node's share of `PAGES_PER_SECOND`, after a page with so many entries."""
+        pages = 1 + entries / ENTRIES_PER_PAGE
+        self._rest_owed += pages * len(self._host.members) / PAGES_PER_SECOND
+        if self._rest_owed < SHORTEST_REST:
+            return
+        await asyncio.sleep(self._rest_owed)
+        self._rest_owed = 0.0
+        if self._may_have_lost:  # Until the next search, their new owners would count those jobs a second time.
+            await run_to_end(self._forget_lost())
 
     def _owns(self, actor: _JobActorId) -> bool:
         return self._host.classes.owner_or_none(self._classes[actor.class_name], actor.key) == self._host.node_id

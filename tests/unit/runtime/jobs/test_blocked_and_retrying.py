@@ -10,8 +10,10 @@ from typing import Any
 import pytest
 
 from ringcast import Backoff, RunCancelled, job
+from ringcast.runtime.durable.access import scan
 from ringcast.runtime.durable.rows.row_items import ONLY_FAILED
 from ringcast.runtime.durable.workflows.history.keys import RETRYING
+from ringcast.runtime.durable.workflows.lifecycle import retrying_jobs
 from ringcast.runtime.durable.workflows.lifecycle.run_slots import RunSlots
 from ringcast.runtime.reports.failures import retrying_in
 from ringcast.testing import Cluster, cluster, simulated
@@ -187,6 +189,33 @@ async def test_retrying_jobs_are_counted_once_through_joins_kills_and_deployment
             assert await groups(c) == expected
             assert await job_counts(c, mail) == {"retrying": 10, "blocked": 0}
         assert len(began) == 10
+
+
+@simulated
+async def test_all_nodes_together_search_at_a_fixed_rate(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(retrying_jobs, "PAGES_PER_SECOND", 0.1)
+    errors.update(dict.fromkeys(range(6), ConnectionError("down")))
+    scan_items = scan.items
+    searches: list[str] = []
+
+    def record(store: Any, row: str, prefix: str, *rest: Any) -> Any:
+        if prefix == RETRYING:
+            searches.append(row)
+        return scan_items(store, row, prefix, *rest)
+
+    monkeypatch.setattr(scan, "items", record)
+    async with cluster(3, hosts=[__name__]) as c:
+        for user in errors:
+            await c.enqueue(mail, user)
+        await asyncio.sleep(5)
+        searches.clear()
+        for _ in range(3):
+            await c.leave(2)
+            await c.start(2)
+            await c.settled()
+        assert len(searches) <= 5, "a new node searches at once, but the others not after each of the six changes"
+        await asyncio.sleep(120)
+        assert await job_counts(c, mail) == {"retrying": 6, "blocked": 0}
 
 
 @simulated
