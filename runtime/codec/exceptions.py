@@ -22,6 +22,7 @@ from ringcast.errors import CallError, CodecError, RemoteError, RingcastError
 from ringcast.interpreter.frames import skip_modules
 
 from .decoder import Decoder
+from .django_errors import MESSAGE_ATTRIBUTES, restore_messages
 from .error_parts import CAUSE, REMOTE_HEADING, EditedError, bare_parts, has_custom_reduce, own_notes
 from .extensions import Code
 
@@ -181,6 +182,9 @@ def _unpacked(wire: Sequence[Any], codec: Serializer) -> BaseException:
     attributes = vars(error)
     for name in [name for name, part in attributes.items() if type(part) is _LeftOut]:
         attributes["__notes__"] = [*own_notes(attributes), f"{LEFT_OUT}{name} {attributes.pop(name)}"]
+    if restore_messages(error, str(message)):
+        outdated = tuple(LEFT_OUT + name for name in (*MESSAGE_ATTRIBUTES, "args"))
+        attributes["__notes__"] = [note for note in own_notes(attributes) if not str(note).startswith(outdated)]
     return error
 
 

@@ -131,7 +131,7 @@ def has_lost_its_text(error: BaseException) -> bool:
 def _constructed_again(error: BaseException, message: str) -> BaseException:
     """Return a complete copy of an exception, if its constructor makes one with the stored text from its `args`.
 
-    Django's ``ValidationError`` is such a class. It contains itself, so its attributes cannot be stored.
+    That helps an exception which contains itself, because such an attribute cannot be stored.
     """
     with contextlib.suppress(Exception):
         complete = type(error)(*error.args)
