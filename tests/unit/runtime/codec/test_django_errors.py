@@ -1,5 +1,7 @@
 """Django's ``ValidationError`` keeps its messages on its way to a caller."""
 
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
+
 from __future__ import annotations
 
 import asyncio
@@ -16,7 +18,7 @@ from ringcast.runtime.codec.exceptions import error_from_wire, error_to_wire
 from ringcast.testing import cluster, simulated
 
 
-class TakenError(ValidationError):
+class TakenError(ValidationError):  # type: ignore[misc]  # Django has no annotations.
     def __init__(self) -> None:
         super().__init__({"name": "It is taken."})
 
