@@ -58,6 +58,8 @@ def test_a_peer_gets_credit_back_only_for_the_messages_that_have_room() -> None:
             """Leave the messages where they are."""
 
     class Link:
+        is_up = True
+
         def grant(self, message: Any, key: Any, count: int) -> None:
             raise AssertionError("credit is granted in larger batches")
 
@@ -67,3 +69,25 @@ def test_a_peer_gets_credit_back_only_for_the_messages_that_have_room() -> None:
         mailbox.put(Envelope(stub), link)
     assert mailbox.unsent_credit == {link: BOUND}
     assert list(mailbox.withheld_credit or ()) == [link, link]
+
+
+def test_only_the_credit_of_senders_that_have_gone_is_forgotten() -> None:
+    class Link:
+        def __init__(self) -> None:
+            self.is_up = True
+
+        def grant(self, message: Any, key: Any, count: int) -> None:
+            raise AssertionError("credit is granted in larger batches")
+
+    stub: Any = SimpleNamespace()  # stands for the host, the class and the message
+    mailbox = Mailbox(stub, stub, key=1)
+    staying = [Link() for _ in range(10)]
+    for link in staying:
+        mailbox.return_credit(link, stub)
+    for _ in range(1000):
+        passing = Link()
+        mailbox.return_credit(passing, stub)
+        passing.is_up = False
+    unsent = mailbox.unsent_credit or {}
+    assert [unsent[link] for link in staying] == [1] * len(staying)
+    assert len(unsent) <= 2 * len(staying)
