@@ -26,6 +26,7 @@ from ringcast.runtime.cli.run_changes import RunChange
 from ringcast.runtime.durable.inspection import unsent
 from ringcast.runtime.durable.workflows import operator_requests
 from ringcast.runtime.durable.workflows.handles import listing
+from ringcast.runtime.durable.workflows.operator_requests import OperatorRequests
 from ringcast.runtime.node import control, long_requests
 from ringcast.runtime.reports import shared_result
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
@@ -227,6 +228,25 @@ async def test_an_interrupted_retry_is_completed_by_repeating_it(node: Node) -> 
     assert (await answer(node, "runs retry --error provider --yes"))["changed"] == 8
     await reach(node, done=10)
     assert sorted(attempts) == list(range(10))
+
+
+async def test_a_retry_waits_for_an_actor_that_is_going_idle(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    is_requested = asyncio.Event()
+    key_and_id = OperatorRequests._key_and_id
+
+    async def go_idle_first(self: Any, request: Any) -> Any:
+        found = await key_and_id(self, request)
+        self._node.relay.cell_of(self._actor_class, 0).retire("idle")
+        is_requested.set()
+        return found
+
+    await fail(node, 1)
+    errors.clear()
+    [id] = [run.id async for run in node.runs(Mail)]
+    monkeypatch.setattr(OperatorRequests, "_key_and_id", go_idle_first)
+    await answer(node, f"runs retry {id}")
+    assert is_requested.is_set()
+    await reach(node, done=1)
 
 
 async def test_only_runs_that_were_counted_and_still_match_are_changed(
