@@ -9,6 +9,7 @@ from urllib.parse import quote, urlencode
 from django.db import connection
 
 from ..security.variables import variable
+from ..system.sockets import HAS_UNIX_SOCKETS
 
 SCHEMA = "ringcast"
 
@@ -49,4 +50,4 @@ def database_address() -> str:
 def _has_default_host(parameters: dict[str, str]) -> bool:
     """Return whether nothing names a host, so that Django connects through a Unix socket."""
     is_named = any(parameters.get(name) or os.environ.get(f"PG{name.upper()}") for name in ("host", "service"))
-    return not is_named and os.name != "nt"
+    return not is_named and HAS_UNIX_SOCKETS

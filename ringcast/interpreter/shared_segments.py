@@ -16,9 +16,6 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-_SEGMENTS_FOLDER = "/dev/shm"
-"""Where Linux lists all segments."""
-
 _TRACKABLE_NAME = re.compile(r"[!-9;-~]+")
 """The names that every version of the tracker's protocol can carry: ASCII, without spaces and colons."""
 
@@ -26,8 +23,9 @@ _TRACKABLE_NAME = re.compile(r"[!-9;-~]+")
 class SharedSegments:
     """The `SharedMemory` segments that this process opens, on Unix."""
 
-    def __init__(self) -> None:
-        """Begin to watch. That cannot be undone."""
+    def __init__(self, folder: str) -> None:
+        """Begin to watch. That cannot be undone. `folder` is where the system lists all segments, if it exists."""
+        self._folder = folder
         self._pid = os.getpid()
         self._created: set[str] = set()
         self._attached: set[str] = set()
@@ -73,5 +71,5 @@ class SharedSegments:
         """Return the segments that the tracker must leave alone."""
         names = set(self._attached)
         with contextlib.suppress(OSError):  # subprocesses share the tracker, and may have attached to any segment
-            names.update(os.listdir(_SEGMENTS_FOLDER))
+            names.update(os.listdir(self._folder))
         return [name for name in names - self._created if _TRACKABLE_NAME.fullmatch(name)]

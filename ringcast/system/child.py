@@ -23,6 +23,7 @@ from typing import Any, NamedTuple, Protocol, cast
 
 from ..interpreter.shared_segments import SharedSegments
 from .pipes import POLL_SECONDS, new_pipe
+from .shared_files import MEMORY_FOLDER
 
 if sys.platform != "win32":
     from . import process_groups
@@ -221,8 +222,8 @@ class Parent:
 
 def free_shared_memory_at_exit() -> None:
     """Have this worker unlink the `SharedMemory` that it creates from now on. Windows does that by itself."""
-    if sys.platform != "win32":
-        atexit.register(SharedSegments().free, process_groups.kill_own_group_except)
+    if MEMORY_FOLDER is not None:
+        atexit.register(SharedSegments(MEMORY_FOLDER).free, process_groups.kill_own_group_except)
 
 
 def in_background(function: Callable[[], None]) -> None:

@@ -21,6 +21,7 @@ if sys.platform == "win32":
 
 __all__ = [
     "CAN_SHARE_PORTS",
+    "HAS_UNIX_SOCKETS",
     "abstract_names",
     "believe_refusal",
     "bind_abstract",
@@ -30,6 +31,8 @@ __all__ = [
     "share_multicast_port",
     "tcp_info",
 ]
+
+HAS_UNIX_SOCKETS = sys.platform != "win32"
 
 CAN_SHARE_PORTS = sys.platform != "win32"
 """Whether several processes can listen on one TCP port, with ``reuse_port``."""

@@ -192,8 +192,8 @@ class LifeState:
 
         It stays if the supervisor has given up, so that the cell is removed afterwards.
         """
-        if self.fault is not None:
-            self.last_failure = _describe(self.fault)  # only the text: the exception would keep the failed actor alive
+        # Only the text is kept, because the exception would keep the failed actor alive.
+        self.last_failure = None if self.fault is None else _describe(self.fault)
         if self.reason == "failed" and not self.is_over:
             self._become(None, self.fault)
 
