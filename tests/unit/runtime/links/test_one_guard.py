@@ -141,6 +141,7 @@ RUN_COMMANDS = {
     **each("list show", "runs"),
     **each("cancel retry approve deny", OPERATORS),
     **each("drop pause resume", "for operators: see test_cli_control.py and cli/test_many_runs.py"),
+    "start": "for operators: see test_cli_control.py and cli/test_job_commands.py",
 }
 RPC_METHODS = {
     "query_for": "find",
