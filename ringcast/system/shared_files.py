@@ -13,7 +13,7 @@ else:
 
 __all__ = ["MEMORY_FOLDER", "allocate", "allow_descriptors", "hold_folder", "take_abandoned"]
 
-MEMORY_FOLDER = None if sys.platform == "win32" else "/dev/shm"
+MEMORY_FOLDER: str | None = None if sys.platform == "win32" else "/dev/shm"
 """The folder whose files are in memory, which macOS lacks. On Windows the temporary folder takes its place."""
 
 if sys.platform == "win32":
