@@ -129,6 +129,19 @@ async def test_the_timeout_applies_to_each_item_and_not_to_the_factory(device: D
     await until(lambda: device.stop_reason == "failed")
 
 
+@with_device()
+async def test_a_busy_loop_does_not_time_out_a_cancelled_call_that_has_ended(device: Device) -> None:
+    driver = await device.context.isolate(Driver, call_timeout=0.2)
+    call = asyncio.ensure_future(driver.call(Driver.note, 1, after=0.1))
+    await asyncio.sleep(0.01)
+    for iteration in range(6):
+        time.sleep(0.25)  # noqa: ASYNC251
+        await asyncio.sleep(0)
+        if iteration == 0:
+            call.cancel()
+    assert await driver.call(Driver.note, 2) == [1, 2]
+
+
 @with_device(max_isolated=1)
 async def test_only_living_processes_count_towards_the_limit(device: Device) -> None:
     with pytest.raises(ValueError, match="invalid literal"):
