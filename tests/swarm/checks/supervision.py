@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator
 
-from ..record import Name, record
+from ..record import Name, Victim, record
 from ..switches import HARSH
 from .promises import Violation
 
@@ -20,6 +20,23 @@ def children() -> Iterator[Violation]:
         if beating[name] > 1 or has_to_run not in (None, bool(beating[name])):
             lives = [life for life in record.lives if life.name == Name("Child", name)]
             yield Violation(f"child-count:{beating[name]}", f"{name}, has to run: {has_to_run}, {lives[-3:]}")
+
+
+def _shared_a_failing_node(watcher: Name, name: str, victim: Victim) -> bool:
+    """Return whether a keyed actor and its watcher had one node, on which a harsh fault lay during the stop.
+
+    That one fault is then the failure of both their nodes.
+    """
+    stopped = victim.stopped
+    if victim.kind == "spawned" or stopped is None:
+        return False
+    last_process = {life.name: life.process for life in record.lives if life.born <= stopped}
+    process = last_process.get(Name(victim.kind, name))
+    if process is None or process != last_process.get(watcher):
+        return False
+    machine = process.rpartition(".")[0]
+    faults = [fault for fault in record.faults if fault.kind in HARSH and machine in (fault.machine, fault.other)]
+    return any(fault.at <= stopped <= fault.at + fault.seconds for fault in faults)
 
 
 def watches() -> Iterator[Violation]:
@@ -39,7 +56,8 @@ def watches() -> Iterator[Violation]:
             # A spawned watcher that is lost does not ask there.
             least = {"Child": 1, "task": math.inf}.get(watcher.kind, 2)
             may_miss_it = victim.kind != "spawned" and harsh_faults >= least
-            if victim.stopped is not None and not notices and not may_miss_it:
+            is_missed = victim.stopped is not None and not notices
+            if is_missed and not may_miss_it and not _shared_a_failing_node(watcher, name, victim):
                 yield Violation(f"watcher-not-told:{'spawned' if victim.kind == 'spawned' else 'keyed'}", evidence)
             if len(notices) > 1 and not was_harsh:
                 yield Violation("watcher-told-twice", evidence)
