@@ -7,7 +7,7 @@ three nodes fail at once, whether or not the watched actor's node is among them.
 
 The first backup acts at once. The second acts a little later, unless it learns that the handover is done. Handing over
 a watch that the owner already has, or that has already fired, has no effect. A keyed target may have stopped while its
-notice could only go to the lost node, so the backup then asks the target's node (`recent_stops`).
+notice could only go to the lost node, so each backup then asks the target's node (`recent_stops`).
 
 A limited node has no backups, because no member would accept its records. It may not watch either, so a backup takes
 over the watch itself if the new owner is limited.
@@ -158,9 +158,12 @@ class WatchBackups:
         backups_ahead = living_backups.index(me) if me in living_backups else 0
         try:
             await asyncio.sleep(backups_ahead * RETRY_DELAY)
-            if self._stored.get(record.id) != record:
-                return  # an earlier backup has handed it over
-            await self._send_handover(record, None)
+            if self._stored.get(record.id) == record:  # otherwise an earlier backup has handed it over
+                await self._send_handover(record, None)
+            elif not backups_ahead:
+                return
+            # A later backup asks in any case. The first may have been cut off from the lost node, and so not know
+            # that a notice was waiting there.
             end_reason = await self._missed_stop(record)
             if end_reason is not None:
                 await self._send_handover(record, end_reason)

@@ -222,3 +222,23 @@ async def test_a_stop_that_the_loss_of_its_node_cuts_short_fails_and_can_be_repe
         await c.settled()
         await c.node(2).stop(c.node(2).ref(Lingerer, key))
         await c.until(lambda: NOTICES == ["stopped"], 1, "the notice")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("unreachable", [0, 3])  # One of them is the first backup of some of the watches.
+@simulated
+async def test_a_notice_in_a_lost_mailbox_is_repeated_although_one_backup_never_heard_of_it(unreachable: int) -> None:
+    async with cluster(4) as c:
+        target = c.ref(Saved, key_on(c, Saved, c.node(1)))
+        await target.ping()
+        keys = [key for key in range(40) if c.owner(c.ref(BusyWatcher, key)) is c.node(2)]
+        for key in keys:
+            await c.ref(BusyWatcher, key).watch(target)
+            await tell(c.ref(BusyWatcher, key).work)
+        await asyncio.sleep(1)
+        await c.cut(2, unreachable)
+        await c.node(1).stop(target)
+        await asyncio.sleep(0.2)
+        await c.kill(2)
+        await heal(c)
+        assert ["stopped"] * len(keys) == NOTICES
