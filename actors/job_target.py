@@ -15,6 +15,9 @@ RefFactory: TypeAlias = Callable[[Any, str], Any]
 DELAY_KEYWORD = "ringcast:delay"
 OWNER_KEYWORD = "ringcast:owner"
 
+KEYED_PREFIX = "key-"
+"""Begins an id that is derived from an idempotency key. Others can compute such an id, so it must grant no access."""
+
 
 class JobMessage(NamedTuple):
     """The message that enqueues the job `id`, without its positional arguments."""

@@ -18,5 +18,6 @@ On a node:
 * `starter` saves a message as a job's run.
 * `attempts` makes the attempts, and `child_step` lets a workflow wait for a job.
 * `failures` acts when a job has failed for good, and `failure_log` reports that to the log and to Sentry.
+* `short` runs the jobs that succeed quickly, without their actors.
 * `schedules` keeps the stored schedules in line with the code.
 """

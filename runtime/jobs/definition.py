@@ -30,7 +30,7 @@ from ringcast.interpreter.frames import importing_module
 
 from ...actors.concurrency import Concurrency, check_parameters
 from ...actors.durable import DurableActor
-from ...actors.job_target import DELAY_KEYWORD, OWNER_KEYWORD, JobMessage, JobTarget, RefFactory
+from ...actors.job_target import DELAY_KEYWORD, KEYED_PREFIX, OWNER_KEYWORD, JobMessage, JobTarget, RefFactory
 from ...actors.messages import KEEP_MAX, handler, is_timeout
 from ...actors.naming import MAIN_MODULES, main_module_name
 from ...actors.placement import Placement, Ring
@@ -50,9 +50,6 @@ Q = ParamSpec("Q")
 R = TypeVar("R")
 Returned_co = TypeVar("Returned_co", covariant=True)
 Result_co = TypeVar("Result_co", covariant=True)
-
-KEYED_PREFIX = "key-"
-"""Begins an id that is derived from an idempotency key. Others can compute such an id, so it must grant no access."""
 
 _KEYWORD_ONLY = (inspect.Parameter.KEYWORD_ONLY,)
 _MAY_BE_KEYWORD = (inspect.Parameter.KEYWORD_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)

@@ -54,11 +54,11 @@ class JobActor(DurableActor[str | None]):
         await store_schedule(self)
 
     async def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        from .attempts import JobAttempts
+        from .short.joining import JoiningAttempts
 
         job = self.__ringcast_job__
         call = functools.partial(job.__wrapped__, *args, **kwargs)
-        return await self.context._steps("step()").step(STEP_NAME, call, job._policy, JobAttempts)
+        return await self.context._steps("step()").step(STEP_NAME, call, job._policy, JoiningAttempts)
 
     @classmethod
     def _failures(cls, cell: DurableCell) -> JobFailures:

@@ -68,9 +68,12 @@ class HandlerSearch:
         if outbox is None:  # The next sweep activates its actor.
             return class_end
         prefix = class_end.removesuffix(AFTER_ALL)
-        page = await row.page(prefix, max(self._cursor, prefix), PAGE)
+        is_job = class_end in row.jobs.class_ends  # Its class has one handler, so no message could go ahead.
+        page = await row.page(prefix, max(self._cursor, prefix), 1 if is_job else PAGE)
         if not page.keys and self._cursor <= prefix:  # No sweep would come across the class again.
             del self._bookmarks[class_end]
+        if is_job:
+            return class_end
         messages = row.messages_in(page)
         is_last_page = len(messages) == len(page.keys) < PAGE
         by_target = [(end, list(items)) for end, items in groupby(messages, key=lambda item: after_target(item[0]))]

@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ringcast.errors import NOT_SENT, CodecError, StoreError
 
-from ...stores import RemovingStore
+from ...stores import RemovingStore, enqueued_items
 from ...stores.interfaces import RECEIPT
 from ..access import scan
 from ..rows.row_items import AT_ONCE, decode
 from ..rows.work import Work, work_in
 from .batches import Origin
-from .message import MESSAGE_PREFIX, OutboxMessage, channel_id_of, message_key
+from .message import MESSAGE_PREFIX, OutboxMessage, TargetName, channel_id_of, message_key
 from .receipts import COLLECTED, Receipt
 
 if TYPE_CHECKING:
@@ -95,6 +95,18 @@ class SenderRows:
         key = message_key(prefix, number)
         found = await self._store.find_items(row, [key])
         return key in found and self._decode(row, (key, found[key])).error is None
+
+    async def has_enqueued(self, target: TargetName, prefix: str) -> bool:
+        """Return whether an application's message for a target is still to be delivered.
+
+        `prefix` begins the keys of those that wait outside the outbox. They only ever move into it, so it is read last.
+        """
+        first = await self._store.items(enqueued_items.ROW, prefix, 1)
+        if first and first[0][0].startswith(prefix):
+            return True
+        first_waiting: dict[str, int] = {}
+        await self._read_outboxes([(enqueued_items.ROW, math.inf)], first_waiting)
+        return channel_id_of(enqueued_items.ROW, target) in first_waiting
 
     def record_origin(self, channel_id: str, sender_row: str, number: int) -> None:
         """Remember the row that a channel's last message came from, so that `unneeded` has only that row to read."""

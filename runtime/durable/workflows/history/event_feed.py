@@ -12,6 +12,7 @@ from .archive import stored_events
 from .event_log import OVERHEAD, EmittedEvent, EventLog
 
 if TYPE_CHECKING:
+    from ...access.node_store import NodeStore
     from ..actor_host import ActorHost
     from .records import RunExtras, RunHeader, RunMetadata
 
@@ -26,6 +27,22 @@ class EmittingRun(Protocol):
     header: RunHeader
     metadata: RunMetadata
     extras: RunExtras
+
+
+def encode_item(store: NodeStore, item: object, bytes_of_try: int, bytes_of_run: int) -> bytes:
+    """Encode an item that follows so many emitted bytes. Raise a `CodecError` whose text completes "it emits …"."""
+    try:
+        encoded = store.codec.pack([item])
+    except CodecError:
+        raise CodecError(f"an item that cannot be stored: {store.codec.explain(item, 'item')}") from None
+    size = len(encoded) + OVERHEAD
+    most = store.max_state_bytes
+    if bytes_of_try + size > most or bytes_of_run + size > STEPS_IN_A_RUN * most:
+        limit = (
+            f"one attempt may emit NodeConfig(max_state_bytes={most}) bytes, and a run {STEPS_IN_A_RUN} times as much"
+        )
+        raise CodecError(f"too much: {limit}, with {OVERHEAD} bytes more for each item. Emit less")
+    return encoded
 
 
 class EventFeed:
@@ -73,25 +90,13 @@ class EventFeed:
 
     def emit(self, step: str, item: object) -> None:
         """Encode an item and add it to the log. Raise `CodecError` if it cannot be stored, or exceeds a limit."""
-        store = self._actor.store
         log = self.log
         assert log is not None, "the log is loaded before a try begins"
         try:
-            encoded = store.codec.pack([item])
-        except CodecError:
-            raise self._refusal(step, f"an item that cannot be stored: {store.codec.explain(item, 'item')}") from None
-        size = len(encoded) + OVERHEAD
-        most = store.max_state_bytes
-        # `shown` has the bytes that each step has emitted in its present try, and `size` those of the run's present
-        # round.
-        bytes_of_try = log.shown.get(step, 0) + size
-        bytes_of_run = log.size + size
-        if bytes_of_try > most or bytes_of_run > STEPS_IN_A_RUN * most:
-            limit = (
-                f"one attempt may emit NodeConfig(max_state_bytes={most}) bytes, "
-                f"and a run {STEPS_IN_A_RUN} times as much"
-            )
-            raise self._refusal(step, f"too much: {limit}, with {OVERHEAD} bytes more for each item. Emit less")
+            # `shown` has the bytes that each step has emitted in its present try, and `size` those of the run's round.
+            encoded = encode_item(self._actor.store, item, log.shown.get(step, 0), log.size)
+        except CodecError as what:
+            raise self._refusal(step, str(what)) from None
         self.add(step, encoded)
 
     def _refusal(self, step: str, what: str) -> CodecError:

@@ -50,6 +50,8 @@ _THREAD_ADVICE = (
 )
 """Ends the error of a step whose call of `asyncio.to_thread` has timed out."""
 
+UNCANCELLED = "a step raised CancelledError, although nobody has cancelled it: did it await a cancelled task?"
+
 
 class _UnstorableResult(Exception):
     """Rolls back the turn of a method whose result cannot be stored. Its argument is the `CodecError`."""
@@ -229,8 +231,7 @@ class StepCall:
                 raise
             # Nobody has cancelled this task. Left as it is, the exception would be recorded as if the handler had
             # abandoned the step, and each replay would wait in vain for the handler to do that again.
-            what = "a step raised CancelledError, although nobody has cancelled it: did it await a cancelled task?"
-            raise RuntimeError(what) from cancelled
+            raise RuntimeError(UNCANCELLED) from cancelled
 
     def _with_timeout(self, calling: Awaitable[Any], record: StepRecord) -> Awaitable[Any]:
         """Put the step's ``timeout`` around a call, if it has one. `record` is that of the present try."""
@@ -246,15 +247,19 @@ class StepCall:
         except TimeoutError:
             if not timeout.expired():
                 raise  # The call itself has raised it.
+        raise self._timeout_error(seconds, record)
+
+    def _timeout_error(self, seconds: float, record: StepRecord) -> Exception:
+        """Return the error for a try that was cancelled after `seconds`."""
         advice = _THREAD_ADVICE if self._target.function is asyncio.to_thread else ""
         # `StepInterrupted` prevents another try. A durable ask may have one, since that only waits for the same call.
         if self._policy.once and not self._target.is_durable_ask:
-            raise self._interrupted_error(f"its timeout of {seconds} s", record.name, advice)
+            return self._interrupted_error(f"its timeout of {seconds} s", record.name, advice)
         what = (
             f"{self._execution.name}: try {record.tries} of its step {record.name!r} has not ended "
             f"within its timeout of {seconds} s{advice}"
         )
-        raise self._actor.error(CallTimeout, self._execution.message, what, MAYBE_EXECUTED)
+        return self._actor.error(CallTimeout, self._execution.message, what, MAYBE_EXECUTED)
 
     # ---- a method of the actor ----
 

@@ -1,0 +1,107 @@
+"""What the durable layer knows of `jobs.short`, which runs most jobs in cells that have no actor."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Protocol
+
+from ringcast.errors import RingcastError
+
+from ...actors.job_target import is_job_class
+from ...discovery.partitions.groups import RUN_QUEUES, RUNS_SHORT_JOBS, SHORT_JOBS
+from ..transport import rpc
+
+if TYPE_CHECKING:
+    from ...actors.actor import ActorType
+    from ..activation.host import Host
+    from ..activation.messages.envelope import Envelope
+    from .access.node_store import NodeStore
+    from .durable_cell import DurableCell
+
+LISTING_TIMEOUT = 1.5
+"""The most seconds for which a listing waits for the hosts of its jobs."""
+
+
+class ShortJobPort(Protocol):
+    """The job that uses a cell without an actor, or has done so before the actor was woken."""
+
+    async def hand_over_row(self) -> None:
+        """Stop using the row, and return once the actor may claim it."""
+        ...
+
+    async def hand_over_work(self) -> None:
+        """Have the actor, which has loaded the row, save that the job has started, before it takes any message."""
+        ...
+
+    def postpones_end(self, reason: str) -> bool:
+        """Return whether the activation must not end yet. The job then ends it, once the actor has taken over."""
+        ...
+
+    async def abort(self) -> None:
+        """End the attempt, if one is under way, because its run is about to give up its slot."""
+        ...
+
+    def close(self) -> None:
+        """Follow the end of the activation."""
+        ...
+
+
+class ShortJobsPort(Protocol):
+    """The short jobs of one node."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a job is on its way to its queue or from it, or is running."""
+        ...
+
+    def takes(self, cell: DurableCell, ask: Envelope) -> bool:
+        """Handle an ask that enqueues a job or waits for its result, and return True, unless it needs the actor."""
+        ...
+
+
+class ShortJobHosts:
+    """The members that run short jobs.
+
+    None does beside a node of release 0.7. That would list a running job as queued, and would run a job again whose
+    message it has taken over from a dead node.
+    """
+
+    def __init__(self, host: Host, store: NodeStore) -> None:
+        self._host = host
+        self._store = store
+        self._view: object = None
+        self._nodes: frozenset[str] = frozenset()
+
+    @property
+    def nodes(self) -> frozenset[str]:
+        """Their ids, as of the present view."""
+        classes = self._host.classes
+        if classes.view is not self._view:
+            self._view = classes.view
+            with_queues = [member for member in classes.members.values() if RUN_QUEUES in member.features]
+            is_upgraded = all(SHORT_JOBS in member.features for member in with_queues)
+            willing = (member.id for member in with_queues if member.features.get(SHORT_JOBS) == RUNS_SHORT_JOBS)
+            self._nodes = frozenset(willing if is_upgraded else ())
+        return self._nodes
+
+    def includes(self, node: str | None) -> bool:
+        """Return whether a node is one of them."""
+        return node in self.nodes
+
+    async def save_statuses(self, actors: Iterable[ActorType]) -> None:
+        """Before a listing, have the jobs of some classes that have started be stored as running."""
+        host = self._host
+        names_by_node: dict[str, list[str]] = {}
+        for actor in actors:
+            if is_job_class(actor.cls):
+                for node in filter(self.includes, host.classes.hosts(host.classes.of(actor))):
+                    names_by_node.setdefault(node, []).append(actor.name)
+
+        async def ask(node: str, names: list[str]) -> None:
+            with contextlib.suppress(RingcastError):  # A node that does not answer may no longer be running them.
+                await self._store.call(node, rpc.SAVE_JOB_STATUSES(names))
+
+        if names_by_node:
+            await asyncio.wait([host.background(ask(*item)) for item in names_by_node.items()], timeout=LISTING_TIMEOUT)
