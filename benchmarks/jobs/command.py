@@ -31,8 +31,10 @@ CASE_SECONDS = 1200
 
 _DBOS = DURABLE_PEERS["dbos"].version
 _FOR_THE_LOAD = ("asyncpg", "psutil", "psycopg[binary,pool]")
+_PGQUEUER = Peer("pgqueuer", "1.6.0", 11, ("pgqueuer==1.6.0", "asyncpg", "psutil"))
 PEERS = {
-    "pgqueuer": Peer("pgqueuer", "1.6.0", 11, ("pgqueuer==1.6.0", "asyncpg", "psutil")),
+    "pgqueuer": _PGQUEUER,
+    "pgqueuer-shared": _PGQUEUER,
     "celery": Peer("celery", "5.7.0", 11, ("celery[redis]==5.7.0", "hiredis", *_FOR_THE_LOAD)),
     "procrastinate": Peer("procrastinate", "3.10.0", 11, ("procrastinate==3.10.0", *_FOR_THE_LOAD)),
     "dbos": Peer("dbos-queue", _DBOS, 11, (f"dbos=={_DBOS}", *_FOR_THE_LOAD)),
@@ -55,6 +57,7 @@ BURSTS = {
     "plain": "Plain `@job`",
     "workflow": "Workflow",
     "pgqueuer": "PgQueuer",
+    "pgqueuer-shared": "PgQueuer, same guarantees",
     "celery": "Celery",
     "procrastinate": "Procrastinate",
     "dbos": "DBOS",
@@ -66,7 +69,14 @@ LONG_QUEUES = {
     "long": LongQueue(100_000),
 }
 CASES = [*BURSTS, *LONG_QUEUES]
-BURST_GOALS = [("queue", "pgqueuer", 0.8), ("queue", "celery", 3), ("workflow", "dbos", 2)]
+BURST_GOALS = [
+    ("async", "celery", 1.4),
+    ("plain", "celery", 1),
+    ("async", "pgqueuer-shared", 1),
+    ("queue", "pgqueuer", 0.8),
+    ("queue", "celery", 3),
+    ("workflow", "dbos", 2),
+]
 PACE_GOALS = [("long", "short", 0.8), ("groups", "short", 0.8)]
 
 
@@ -83,7 +93,7 @@ def measure(case: str, is_quick: bool) -> Figures:
             module = "long_queue"
             arguments = [str(server.process.pid), str(queue.jobs), str(queue.groups)]
         else:
-            module = f"with_{case}" if case in PEERS else "with_ringcast"
+            module = f"with_{case.removesuffix('-shared')}" if case in PEERS else "with_ringcast"
             arguments = ["50" if is_quick else "1000", case]
         python = str(PEERS[case].python) if case in PEERS else sys.executable
         command = [python, "-m", f"benchmarks.jobs.{module}", server.address, *arguments]

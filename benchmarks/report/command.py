@@ -60,7 +60,7 @@ TABLES = {
     "sql": Table("staged:sql"),
     "dbos": Table("staged:dbos", (DURABLE_PEERS["dbos"],)),
     "restate": Table("staged:restate", (DURABLE_PEERS["restate"],)),
-    "jobs": Table("stored_work:jobs", tuple(JOB_PEERS.values())),
+    "jobs": Table("stored_work:jobs", tuple(dict.fromkeys(JOB_PEERS.values()))),
     "nested": Table("nested:table", (PEERS["casty"],), ("PostgreSQL", "asyncpg", "pydantic")),
     "web": Table("staged:web", software=("PostgreSQL", "asyncpg", "FastAPI", "uvicorn", "httptools")),
     "queries": Table("queries:table"),

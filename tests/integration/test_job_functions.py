@@ -18,6 +18,7 @@ import ringcast
 from ringcast import Node, Seeds, current_job, job
 from ringcast.http import gateway
 from ringcast.testing import wait_for_sent_work
+from tests.job_paths import job_path as job_path
 from tests.released.check import extract
 from tests.servers import postgresql_server
 from tests.unit.runtime.cli.beside_nodes import invoke

@@ -9,6 +9,7 @@ from unittest import mock
 
 from ringcast import Node, NodeConfig
 from ringcast.testing import Cluster, Quality, cluster, run
+from tests.job_paths import short_jobs
 
 from . import checks
 from .checks.promises import Violation
@@ -83,7 +84,13 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
 
     record.begin(seed, on)
     try:
-        with traces.provider(), ends.frequent_walks(), probes(), even_loads_for_few_hosts():
+        with (
+            traces.provider(),
+            ends.frequent_walks(),
+            probes(),
+            even_loads_for_few_hosts(),
+            short_jobs("job_actors" not in on),
+        ):
             run(story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
     except Exception as error:
         if not str(error).startswith("exceptions that nobody caught"):  # the checks list those

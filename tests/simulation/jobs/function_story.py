@@ -26,6 +26,7 @@ from ringcast import CallError, Cron, DurableActor, StoreError, UnknownRun, curr
 from ringcast.testing import Cluster, ClusterNode, ProcessGone, cluster, run
 from ringcast.types import CurrentJob
 from tests.fake_tables import FakeTables
+from tests.job_paths import short_jobs
 
 from .operating import counts, deploy_parameters, job_counts, stored_entries
 
@@ -149,8 +150,8 @@ class FunctionStory:
         for _ in range(LIMIT + 1):
             plan = self.rng.choice([Plan(DAY, 0, []), Plan(0, 0, [DAY])])
             sleepers.append((await self.c.enqueue(planned.using(delay=plan.delay), self._add(plan))).id)
-        operations = [self.submit, self.cancel, self.reschedule, self.outdate]
-        for operation in self.rng.choices(operations, [6, 2, 1, 1], k=OPERATIONS):
+        operations = [self.submit, self.cancel, self.reschedule, self.outdate, self.burst]
+        for operation in self.rng.choices(operations, [6, 2, 1, 1, 3], k=OPERATIONS):
             await asyncio.gather(operation(), self._fault())
             await asyncio.sleep(self.rng.choice([0, 0.05, 1]))
         self.tick_seconds = 0
@@ -211,6 +212,27 @@ class FunctionStory:
             await start(actor().wait_for, number, plan.delay)
 
         await _until_answered(self.rng.choice([enqueue, send_and_enqueue, from_turn, as_step]))
+
+    async def burst(self) -> None:
+        """Enqueue or send jobs that mostly succeed at once, and so get no actor unless something comes between."""
+        c = self.c
+        rng = self.rng
+        plans = [Plan(0, rng.choice([0, 0.02, 0.3]), rng.choice([[], [], [], [0.0]])) for _ in range(LIMIT + 2)]
+        numbers = [self._add(plan) for plan in plans]
+        self.roots += plans
+
+        async def send_all() -> None:
+            session = FakeTables[int]()()
+            ids = [await c.send(session, planned, number) for number in numbers]
+            await session.commit()
+            for plan, id in zip(plans, ids, strict=True):
+                plan.ids.add(id)
+
+        async def enqueue(number: int) -> None:
+            keyed = planned.using(idempotency_key=str(number))
+            self.plans[number].ids.add((await _until_answered(partial(c.enqueue, keyed, number))).id)
+
+        await (_until_answered(send_all) if rng.random() < 0.5 else asyncio.gather(*map(enqueue, numbers)))
 
     async def cancel(self) -> None:
         known = [plan for plan in self.plans[LIMIT + 1 :] if plan.ids]
@@ -334,7 +356,8 @@ def play(seed: int) -> None:
             await stories[0].play()
 
     try:
-        run(main, seed)
+        with short_jobs(Random(f"{seed} path").random() < 0.8):
+            run(main, seed)
     finally:
         scheduled._schedule = None
         deploy_parameters(planned)

@@ -31,7 +31,20 @@ async def report(id: int, by_attempt: int) -> None:
     record.worked()
 
 
+@job(name="swarm.brief", concurrency=4)
+async def brief(id: int, seconds: float) -> None:
+    """Succeed at once, and so need no actor. It is its own follow-up, of which there must be one."""
+    await asyncio.sleep(seconds)
+    await report(id, 1)
+
+
 async def enqueue(node: Node, rng: Random) -> None:
+    if rng.random() < 0.5:
+        planned = FunctionJob(failures=0, delay=0)
+        record.function_jobs[planned.id] = planned
+        with attempt(planned):
+            await node.enqueue(brief, planned.id, rng.choice([0, 0.3]))
+        return
     planned = FunctionJob(failures=rng.choice([0, 0, 1, 2]), delay=rng.choice([0, 2]))
     record.function_jobs[planned.id] = planned
     with attempt(planned):

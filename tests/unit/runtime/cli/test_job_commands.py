@@ -17,6 +17,7 @@ from ringcast import Backoff, Cron, DurableActor, Node, NodeConfig, Seeds, handl
 from ringcast.runtime.durable.workflows.history.selector import RunSelector
 from ringcast.runtime.reports import shared_result
 from ringcast.runtime.reports.reports import Reports
+from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import deploy_parameters
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
 from tests.unit.runtime.places import new_cluster

@@ -12,6 +12,7 @@ import pytest
 from ringcast import Backoff, DurableActor, Labels, NodeConfig, current_job, job
 from ringcast.runtime.durable.workflows.history.status import CRASHES_MAX
 from ringcast.testing import Cluster, cluster, simulated
+from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import retry
 from tests.unit.runtime.check.in_memory import check
 from tests.unit.runtime.check.test_stored_work import check_renamed
