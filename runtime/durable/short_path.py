@@ -11,6 +11,7 @@ from ringcast.errors import RingcastError
 
 from ...actors.job_target import is_job_class
 from ...discovery.partitions.groups import RUN_QUEUES, RUNS_SHORT_JOBS, SHORT_JOBS
+from ..activation.placement.class_names import stored_name
 from ..transport import rpc
 
 if TYPE_CHECKING:
@@ -93,11 +94,13 @@ class ShortJobHosts:
     async def save_statuses(self, actors: Iterable[ActorType]) -> None:
         """Before a listing, have the jobs of some classes that have started be stored as running."""
         host = self._host
+        if not rpc.SAVE_JOB_STATUSES.is_offered_by(host.classes.members.get(host.node_id)):
+            return  # A node with a limited credential may make no such request.
         names_by_node: dict[str, list[str]] = {}
         for actor in actors:
             if is_job_class(actor.cls):
                 for node in filter(self.includes, host.classes.hosts(host.classes.of(actor))):
-                    names_by_node.setdefault(node, []).append(actor.name)
+                    names_by_node.setdefault(node, []).append(stored_name(actor))
 
         async def ask(node: str, names: list[str]) -> None:
             with contextlib.suppress(RingcastError):  # A node that does not answer may no longer be running them.

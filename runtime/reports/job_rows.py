@@ -6,8 +6,8 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ...actors.messages import concurrency_of
 from ...actors.job_target import KEYED_PREFIX
+from ...actors.messages import concurrency_of
 from ..jobs.definition import defined_jobs
 from .shapes import EndedJobsRow, RefusedJobsRow, ScheduleRow
 from .wording import clipped, duration

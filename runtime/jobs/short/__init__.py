@@ -13,7 +13,8 @@ implementation, and no code here stores anything but a success.
 * `attempt` calls the function, and `joining` is the step that takes that call over.
 * `service` is a node's entry point, and decides which jobs take this path.
 * `batches` lets the jobs of one function share requests.
-* `queued_row` has the stored form.
+* `result_streams` answers the handles that wait for a result.
+* `storage` claims and writes the row, and `queued_row` has its stored form.
 
 The layers below know only `durable.short_path`. The callers are `durable.enqueue.job_admission` for sent jobs, and
 `durable.workflows.run_queue.keeper` for starts.

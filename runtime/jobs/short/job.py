@@ -13,47 +13,34 @@ claims the row only after the job's request to the store has ended, so the two n
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import enum
-import math
-import os
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from contextvars import Context
 from dataclasses import replace
-from functools import lru_cache
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._timing.clock import monotonic
-from ringcast.errors import NOT_SENT, CodecError, ConfigError, RingcastError, StoreError
+from ringcast.errors import NOT_SENT, StoreError
 
-from ....actors.concurrency import group_and_priority
-from ....actors.keys import plain_key
-from ....actors.messages import BackgroundOptions, Message, concurrency_of, run_options
+from ....actors.messages import BackgroundOptions, Message
 from ....actors.turn import Turn
 from ...activation.messages.delivery import WorkflowReplyTarget
 from ...activation.messages.envelope import Envelope
-from ...activation.messages.idempotency import REPLY_TTL
 from ...activation.placement.class_names import stored_name
 from ...activation.turns import side_runner
-from ...activation.turns.streams import serve_stream, stream_turn
-from ...codec.digests import forms_of
-from ...durable.collections.stored_collections import position_of
-from ...durable.turn.keyed_calls import stored_result
-from ...durable.workflows.handles.admission import RunAdmission
 from ...durable.workflows.handles.limited_calls import ARRIVAL_TIMEOUT
-from ...durable.workflows.history.keys import digest
-from ...durable.workflows.history.records import RunHeader, step_id
+from ...durable.workflows.history.records import step_id
 from ...durable.workflows.lifecycle.runner import CallMismatch, decode_call
-from ...durable.workflows.run_queue.rules import NO_GROUP, QueuedRun, new_ticket
-from ...stores import Claimed, Reply, Write
+from ...durable.workflows.run_queue.rules import QueuedRun
 from .attempt import FirstAttempt
-from .queued_row import HANDLER, ITEMS, QueuedRow, RowChange, prefix_in
+from .queued_row import HANDLER, QueuedRow
+from .result_streams import ResultStreams
+from .storage import ShortJobStorage
 
 if TYPE_CHECKING:
     from ...durable.durable_cell import DurableCell
     from .service import ShortJobs
-
-T = TypeVar("T")
 
 WAKE_AFTER = 1.0
 """Seconds after which a job gets its actor, if it has a slot or somebody waits for its result."""
@@ -72,12 +59,6 @@ QUEUED_MAX = 2048
 
 QUEUED_BYTES_MAX = 8192
 """The most bytes in the call of such a job."""
-
-DUE_AFTER = 30.0
-"""Seconds after which a poll finds a job that may not have reached its queue, because its node has crashed."""
-
-_NO_RUNS: Any = ()
-"""Stands in for the `RunTable` of a new row."""
 
 
 class ShortJobState(enum.Enum):
@@ -145,20 +126,17 @@ class ShortJob:
         self._batches = node.batches_of(cell.actor_class)
         self._run_id: str | None = None
         """The unique id of the run, once the job has been `QUEUED`."""
-        self._version = 0
-        """The version of the row, as of the claim or the last write."""
-        self._request: asyncio.Future[None] | None = None
-        """Present while a request is with the store."""
+        self._storage = ShortJobStorage(cell, node.index_of(cell.actor_class))
         self._timer: asyncio.TimerHandle | None = None
         self._turn = 0
         """The number of the attempt's side turn."""
         self._cause: Any = None
         """The place in its trace of the message that has enqueued the job."""
         self._move = _Move.NONE
-        self._result: list[Any] | None = None
-        """The saved result, as the item of a handle's stream."""
-        self._waiters_may_go: asyncio.Event | None = None
-        """Present once a handle waits for the result. Set when that is saved, the actor is there, or the cell ends."""
+        self._result: tuple[Any] | None = None
+        """The result, once that is saved."""
+        self._streams: ResultStreams | None = None
+        """Present once a handle waits for the result."""
         node.by_state[state] += 1
         cell.short_job = self
 
@@ -221,58 +199,6 @@ class ShortJob:
         side_runner.end(self.cell, turn)
         self._remove_cell_if_unused()
 
-    # ---- the store ----
-
-    async def _with_store(self, requests: Awaitable[T]) -> T:
-        """Await requests to the store. The actor's claim and an erasure wait until they have ended."""
-        cell = self.cell
-        request = self._request = self._host.loop.create_future()
-        cell.row.is_claiming = True
-        try:
-            return await requests
-        finally:
-            cell.row.is_claiming = False
-            self._request = None
-            request.set_result(None)
-
-    async def _claim(self) -> Claimed | None:
-        """Claim the row. Return None if that has not worked."""
-        cell = self.cell
-        view = self._host.view
-        assert view is not None, "the cell was admitted under a view"
-        if cell.row.name in cell.store.held_rows:  # It is being erased.
-            return None
-        try:
-            claimed = await cell.store.claim(cell.actor_class.actor, cell.row.name, view.lineage, view.number)
-        except (StoreError, ConfigError):  # The actor's claim reports it.
-            return None
-        if claimed is not None:
-            self._version = claimed.ver
-        return claimed
-
-    async def _write(self, change: RowChange, due: float | None = None, replies: tuple[Reply, ...] = ()) -> None:
-        """Write the row. Raise `StoreError` if that may not have been saved."""
-        cell = self.cell
-        store = cell.store
-        write = Write(
-            cell.row.name,
-            self._version,
-            self._node.next_op_id(),
-            cell.state.row_format.schema,
-            change.payload,
-            due=due,
-            replies=replies,
-            items=change.items,
-            index_id=self._node.index_of(cell.actor_class),
-            entries=change.entries,
-        )
-        store.saves.pending += 1  # By this count the node refuses the calls that its store would not save in time.
-        try:
-            await store.write(write)
-        finally:
-            store.saves.ended()
-        self._version += 1
-
     # ---- arriving ----
 
     async def arrive(self, call: Envelope, key: str | None, inbox_key: str | None = None) -> bool:
@@ -288,16 +214,15 @@ class ShortJob:
         """
         try:
             async with self._node.arrivals:
-                may_begin = self.is_alone and monotonic() < call.deadline and self._describe(call, key)
-                if not (may_begin and await self._with_store(self._save_if_new(inbox_key))):
-                    self._enter(ShortJobState.ENDED)
-                    return False
+                is_saved = await self._save(call, key, inbox_key)
         except StoreError as error:
-            if error.certainty is NOT_SENT:
-                self._enter(ShortJobState.ENDED)
-                return False
-            self.wake()  # The actor's claim settles it.
-            raise
+            if error.certainty is not NOT_SENT:
+                self.wake()  # The actor's claim settles it.
+                raise
+            is_saved = False
+        if not is_saved:
+            self._enter(ShortJobState.ENDED)
+            return False
 
         self._enter(ShortJobState.QUEUED)
         self._run_id = self.row.id
@@ -308,45 +233,13 @@ class ShortJob:
         await asyncio.wait([answered], timeout=min(ARRIVAL_TIMEOUT, (call.deadline - monotonic()) / 2))
         return True
 
-    def _describe(self, call: Envelope, key: str | None) -> bool:
-        """Set `row` and `entry`, as `JobStarter.begin` would make them. Return False if that would refuse the call."""
-        cell = self.cell
-        concurrency = concurrency_of(self._handler)
-        assert concurrency is not None, "every job has a limit"
-        assert self._handler.function is not None, "its class is imported"
-        kwargs = call.kwargs or {}
-        try:
-            encoded = RunAdmission(cell, _NO_RUNS).encode_call(call)
-            group, priority = group_and_priority(concurrency, self._handler.function, call.args, kwargs)
-            digests = None if key is None else forms_of(self._host.codec.digest([list(call.args), kwargs]))
-        except (RingcastError, TypeError):
+    async def _save(self, call: Envelope, key: str | None, inbox_key: str | None) -> bool:
+        described = self._storage.describe(call, key) if self.is_alone and monotonic() < call.deadline else None
+        if described is None:
             return False
-
-        now = self._host.wall_clock.now()
-        header = RunHeader(HANDLER, now, key, None if digests is None else digests[-1])
-        id = cell.key if key is None else os.urandom(16).hex()
-        self.row = QueuedRow(id, header, encoded, new_ticket(now, os.urandom(9)), f"p{os.urandom(6).hex()}:")
-        self.entry = QueuedRun(
-            ticket=self.row.ticket,
-            group=NO_GROUP if group is None else digest(position_of(plain_key(group)), len(NO_GROUP)),
-            priority=priority,
-            row=cell.row.name,
-            header_key=self.row.header_key,
-            plain_key=cell.store.codec.pack([cell.key]),
-            typed_key=b"",
-        )
-        return True
-
-    async def _save_if_new(self, inbox_key: str | None) -> bool:
-        claimed = await self._claim()
-        if claimed is None or claimed.schema != 0:  # Every write stores a schema.
-            return False
-        # A late request may find the row new because its job has run and was erased. Its message is gone then.
-        if inbox_key is not None and not await self._batches.is_in_inbox(inbox_key):
-            self.cell.row.version = claimed.ver  # So the row that the claim has created is removed with the cell.
-            return False
-        await self._write(self.row.saving(), due=self.row.header.began + DUE_AFTER)
-        return True
+        self.row, self.entry = described
+        is_in_inbox = None if inbox_key is None else partial(self._batches.is_in_inbox, inbox_key)
+        return await self._storage.save_if_new(self.row, is_in_inbox)
 
     # ---- waiting for a slot ----
 
@@ -356,7 +249,7 @@ class ShortJob:
         waiting = answered.result()
         if waiting is None:
             self.wake()  # The actor repeats the request for as long as it takes.
-        elif self._waiters_may_go is None:  # Otherwise a timer for the actor is running.
+        elif self._streams is None:  # Otherwise a timer for the actor is running.
             is_crowded = self._node.by_state[ShortJobState.QUEUED] > QUEUED_MAX
             must_go = self.row.ticket in waiting and (is_crowded or len(self.row.call) > QUEUED_BYTES_MAX)
             self._set_timer(0.0 if must_go else QUEUED_SECONDS, self._put_away)
@@ -366,8 +259,7 @@ class ShortJob:
 
         async def confirm() -> None:
             if self.is_alone:
-                with contextlib.suppress(StoreError):  # The row stays due, so an actor does it later.
-                    await self._with_store(self._write(self.row.confirming()))
+                await self._storage.confirm(self.row)
             self._enter(ShortJobState.ENDED)
 
         if self.state is ShortJobState.QUEUED and self.is_alone:
@@ -377,25 +269,13 @@ class ShortJob:
     async def load_and_start(self, entry: QueuedRun) -> None:
         """Read the row of a job that has got a slot. Start it if nothing has happened to it since it arrived."""
         self.entry = entry
-        row = None
-        if self.is_alone:
-            with contextlib.suppress(StoreError, CodecError, TypeError, ValueError):  # The actor reports any damage.
-                row = await self._with_store(self._read())
+        row = await self._storage.load(entry) if self.is_alone else None
         if row is not None:
             self.row = row
             self._run_id = row.id
             self._enter(ShortJobState.QUEUED)
         if not self.start(entry.ticket):
             self._enter(ShortJobState.ENDED)
-
-    async def _read(self) -> QueuedRow | None:
-        claimed = await self._claim()
-        prefix = None if claimed is None else prefix_in(claimed.payload)
-        if prefix is None:
-            return None
-        page = await self.cell.store.items(self.entry.row, prefix, ITEMS + 1)
-        items = {key: value for key, value in page if key.startswith(prefix)}
-        return QueuedRow.read(self.entry.run_id, self.entry.ticket, prefix, items)
 
     # ---- running ----
 
@@ -455,40 +335,17 @@ class ShortJob:
             self._batches.calling -= 1
 
         if self.state is ShortJobState.RUNNING and attempt.is_plain_success:
-            if self._waiters_may_go is None:
+            if self._streams is None:
                 await self._batches.wait_for_other_ends()
-            may_write = self.state is ShortJobState.RUNNING and (life.is_serving or life.is_graceful)
-            if may_write and await self._with_store(self._archive(attempt)):
-                self._count_success(attempt)
-                self._enter(ShortJobState.ENDED)
-                return
-        if life.is_serving and not attempt.joined.done():
+            if self.state is ShortJobState.RUNNING and (life.is_serving or life.is_graceful):
+                returned = attempt.outcome.result().result
+                self._result = await self._storage.archive(self.row, returned, (attempt.began, attempt.ended))
+        if self._result is not None:
+            self._count_success(attempt)
+            self._enter(ShortJobState.ENDED)
+        elif life.is_serving and not attempt.joined.done():
             self.wake()
             await asyncio.wait([attempt.joined])
-
-    async def _archive(self, attempt: FirstAttempt) -> bool:
-        """End a job that has succeeded, as `RunFinisher` would. Return False if the actor must see to that."""
-        cell = self.cell
-        codec = cell.store.codec
-        header = self.row.header
-        keep = run_options(self._handler).keep
-        try:
-            encoded = codec.pack([attempt.outcome.result().result])
-            if len(encoded) > cell.store.max_state_bytes:
-                return False
-            [result] = codec.unpack_stored(encoded, value_at=0)  # Callers get what a later reader would get.
-            replies: tuple[Reply, ...] = ()
-            if header.key is not None:
-                seconds = min(keep or math.inf, REPLY_TTL)
-                replies = (stored_result(cell, HANDLER, header.key, header.arguments, result, seconds=seconds),)
-            now = self._host.wall_clock.latest()
-            times = (attempt.began, attempt.ended)
-            change = self.row.archiving(encoded, times, now, keep or REPLY_TTL, is_whole=bool(keep))
-            await self._write(change, replies=replies)
-        except (CodecError, StoreError):
-            return False
-        self._result = [result]
-        return True
 
     def _count_success(self, attempt: FirstAttempt) -> None:
         """Free the slot of a job whose success is saved, and count it for operators."""
@@ -504,7 +361,7 @@ class ShortJob:
         del self._node.attempting[self]
         self.is_status_saved.set()
         if self._result is not None:
-            self._let_waiters_go()
+            self._release_streams()
         self._end_turn(self._turn)
         if self._result is None and self._move is _Move.NONE:
             self.wake()  # The attempt was interrupted, so the job needs another.
@@ -516,40 +373,16 @@ class ShortJob:
         is_saved = self.state in (ShortJobState.QUEUED, ShortJobState.RUNNING)
         if not (is_saved and self.is_alone and tuple(request.args) == (self.row.id,)):
             return False
-        if self._waiters_may_go is None:
-            self._waiters_may_go = asyncio.Event()
+        if self._streams is None:
+            self._streams = ResultStreams(self.cell)
             if self.state is ShortJobState.QUEUED:
                 self._wake_after(WAKE_AFTER)  # Only the actor sends heartbeats.
-        self.start_side_turn(self._stream_result(request), request)
+        self.start_side_turn(self._streams.serve(request), request)
         return True
 
-    async def _stream_result(self, request: Envelope) -> None:
-        cell = self.cell
-        assert request.reply_to is not None, "a stream is never told"
-
-        async def saved_result() -> AsyncGenerator[object, None]:
-            yield self._result
-
-        async def answer(request: Envelope) -> None:
-            assert self._waiters_may_go is not None
-            await self._waiters_may_go.wait()
-            if self._result is not None:
-                await serve_stream(cell, request, saved_result())
-            elif cell.actor is not None and cell.life.is_serving:
-                await cell.invoke(request)
-            # Otherwise the stream ends without an item, and the handle asks the next activation.
-
-        try:
-            await stream_turn(cell, request, answer)
-        except asyncio.CancelledError:
-            self._host.report_aborted(cell, request, "was cancelled because its activation ended")
-            raise
-        except Exception as error:
-            request.reply_to.fail(request.number, error)
-
-    def _let_waiters_go(self) -> None:
-        if self._waiters_may_go is not None:
-            self._waiters_may_go.set()
+    def _release_streams(self) -> None:
+        if self._streams is not None:
+            self._streams.release(self._result)
 
     # ---- the seam: waking the actor ----
 
@@ -570,16 +403,15 @@ class ShortJob:
     async def hand_over_row(self) -> None:
         """See `ShortJobPort`."""
         self._enter(ShortJobState.WOKEN)
-        if self._request is not None:
-            await asyncio.wait([self._request])
+        await self._storage.wait_until_quiet()
 
     async def hand_over_work(self) -> None:
         """See `ShortJobPort`."""
         cell = self.cell
         attempt = self.attempt
         self._cancel_timer()
-        if self._waiters_may_go is not None:
-            self._let_waiters_go()
+        if self._streams is not None:
+            self._release_streams()
             await asyncio.sleep(0)  # They become callers of the run before that can fail, and so hear of a failure.
 
         runs = cell.runs
@@ -630,7 +462,7 @@ class ShortJob:
             is_waiting_for_actor = attempt.outcome.done() and self.state is ShortJobState.WOKEN
             if not attempt.has_begun.done() or is_waiting_for_actor:
                 attempt.task.cancel()
-        self._let_waiters_go()
+        self._release_streams()
         return False
 
     def _end_after_join(self, attempt: FirstAttempt, reason: str) -> None:
@@ -656,5 +488,5 @@ class ShortJob:
         """See `ShortJobPort`."""
         self._enter(ShortJobState.ENDED)
         self._cancel_timer()
-        self._let_waiters_go()
+        self._release_streams()
         self.cell.short_job = None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections import Counter
 from typing import TYPE_CHECKING, Any, cast
 
@@ -14,6 +13,9 @@ from ....actors.job_target import DELAY_KEYWORD, KEYED_PREFIX, OWNER_KEYWORD, is
 from ....actors.run_operations import operation_name
 from ...activation.messages.envelope import Envelope
 from ...activation.messages.idempotency import IdempotentCall, is_step_ask
+from ...activation.placement.class_names import stored_name
+from ...activation.placement.ownership import NOT_ADMITTED
+from ...durable.backpressure.intake import BURST
 from ...durable.backpressure.rules import LOAD_MAX
 from ...durable.workflows.handles.lookup import id_for
 from ...durable.workflows.history.keys import is_unique_id
@@ -61,7 +63,6 @@ class ShortJobs:
         self._store = store
         self._workflows = workflows
         self._batches: dict[HostedClass, JobBatches] = {}
-        self._last_op_id = int.from_bytes(os.urandom(10) + b"\x80", "big") << 40  # as in `RowClaim`
 
     @property
     def is_busy(self) -> bool:
@@ -81,11 +82,6 @@ class ShortJobs:
     def index_of(self, actor_class: HostedClass) -> str:
         """Return the id of the index that lists a function's jobs, or nothing if the store keeps none."""
         return self._workflows.index.id_of(actor_class.actor) or ""
-
-    def next_op_id(self) -> bytes:
-        """Return the id of a write, by which the store recognises a repetition."""
-        self._last_op_id += 1
-        return self._last_op_id.to_bytes(16, "big")
 
     # ---- which jobs are short ----
 
@@ -112,7 +108,8 @@ class ShortJobs:
         fenced = host.fenced_actors
         if (fenced.stopping or fenced.processes) and fenced.earliest_start(cell):
             return None
-        return ShortJob(self, cell, state) if host.ownership.enter(cell) else None
+        is_admitted = cell.partition != NOT_ADMITTED or host.ownership.enter(cell)
+        return ShortJob(self, cell, state) if is_admitted else None
 
     def _job_in_new_cell(self, actor_class: HostedClass, key: Any, state: ShortJobState) -> ShortJob | None:
         host = self._host
@@ -175,8 +172,6 @@ class ShortJobs:
             The keys of the messages whose jobs are saved. The outbox must deliver the others.
         """
         actor_class = self._host.classes.learn(class_name, class_blob)
-        if not self._may_be_short(actor_class):
-            return []
         saved: list[str] = []
 
         async def admit(job: ShortJob, inbox_key: str, packed: bytes) -> None:
@@ -193,10 +188,14 @@ class ShortJobs:
                     saved.append(inbox_key)
 
         tasks: list[asyncio.Task[None]] = []
-        for inbox_key, id, packed in messages:
-            job = self._job_in_new_cell(actor_class, id, ShortJobState.ARRIVING)
-            if job is not None:
-                tasks.append(job.start_side_turn(admit(job, inbox_key, packed)))
+        for start in range(0, len(messages), BURST):
+            if not self._may_be_short(actor_class):
+                break
+            for inbox_key, id, packed in messages[start : start + BURST]:
+                job = self._job_in_new_cell(actor_class, id, ShortJobState.ARRIVING)
+                if job is not None:
+                    tasks.append(job.start_side_turn(admit(job, inbox_key, packed)))
+            await asyncio.sleep(0)  # Other calls are answered in between.
         if tasks:
             await asyncio.wait(tasks)
         return saved
@@ -238,7 +237,7 @@ class ShortJobs:
     async def save_statuses(self, class_names: list[str]) -> None:
         """Serve `rpc.SAVE_JOB_STATUSES`: wake the running jobs of some functions, so that they are listed as such."""
         names = set(class_names)
-        jobs = [job for job in self.attempting if job.cell.actor_class.name in names]
+        jobs = [job for job in self.attempting if stored_name(job.cell.actor_class.actor) in names]
         for job in jobs:
             job.wake()
         with contextlib.suppress(TimeoutError):
