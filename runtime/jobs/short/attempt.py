@@ -154,6 +154,9 @@ class FirstAttempt:
         self.has_begun.cancel()
         self.outcome.cancel()
         self.joined.cancel()
+        # These lead back to the job and to the actor's run, which only the garbage collector could otherwise free.
+        self._forward = None
+        del self._begin_step, self._wake
 
     # ---- emitted items ----
 
@@ -211,7 +214,7 @@ class FirstAttempt:
             try:
                 await asyncio.wait([self.outcome])
             except asyncio.CancelledError as cancelled:
-                # An activation that ends cancels both tasks. A second cancellation would interrupt the clean-up.
+                # The task may be at its own timeout. A second cancellation would interrupt the function's clean-up.
                 if cancellation is not None or not self.task.cancelling():
                     self.task.cancel()
                 cancellation = cancelled

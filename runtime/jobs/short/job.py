@@ -48,7 +48,7 @@ WAKE_AFTER = 1.0
 LONGEST_WAKE_PAUSE = 5.0
 """The most seconds between two tries to start that actor, which fail while the store is unavailable."""
 
-JOIN_TIMEOUT = 2.0
+JOIN_TIMEOUT = 10.0
 """The most seconds for which a move waits for the actor to take over an attempt."""
 
 QUEUED_SECONDS = 15.0
@@ -129,7 +129,7 @@ class ShortJob:
         self._storage = ShortJobStorage(cell, node.index_of(cell.actor_class))
         self._timer: asyncio.TimerHandle | None = None
         self._turn = 0
-        """The number of the attempt's side turn."""
+        """The number of the attempt's side turn, or 0 if it has none."""
         self._cause: Any = None
         """The place in its trace of the message that has enqueued the job."""
         self._move = _Move.NONE
@@ -362,9 +362,15 @@ class ShortJob:
         self.is_status_saved.set()
         if self._result is not None:
             self._release_streams()
-        self._end_turn(self._turn)
+        self._end_turn_of_attempt()
         if self._result is None and self._move is _Move.NONE:
             self.wake()  # The attempt was interrupted, so the job needs another.
+
+    def _end_turn_of_attempt(self, _joined: object = None) -> None:
+        turn = self._turn
+        self._turn = 0
+        if turn:
+            self._end_turn(turn)
 
     # ---- handles that wait for the result ----
 
@@ -446,6 +452,8 @@ class ShortJob:
         run = self.cell.open_runs().table.get(self.row.id)
         if run is not None:
             run.cause = self._cause  # Each later execution gets a span of its own.
+        # From then on the step's turn stands for the attempt, and passes a cancellation on to it.
+        attempt.joined.add_done_callback(self._end_turn_of_attempt, context=Context())
         return attempt
 
     def postpones_end(self, reason: str) -> bool:

@@ -67,9 +67,11 @@ class ShortJobs:
     @property
     def is_busy(self) -> bool:
         """See `ShortJobsPort`."""
-        states = (ShortJobState.ARRIVING, ShortJobState.LOADING, ShortJobState.RUNNING)
-        has_busy_job = any(self.by_state[state] for state in states)
-        return has_busy_job or any(batches.updates_under_way for batches in self._batches.values())
+        return (
+            bool(self.by_state[ShortJobState.ARRIVING] or self.by_state[ShortJobState.LOADING])
+            or any(not job.is_status_saved.is_set() for job in self.attempting)
+            or any(batches.updates_under_way for batches in self._batches.values())
+        )
 
     # ---- for the jobs ----
 
