@@ -105,7 +105,7 @@ class CellState(Mailbox):
 
         # ---- turns ----
         # The last turn number that was given out, to a turn of any sort.
-        self.number = 0
+        self.number: int = 0
         # The number of the running exclusive turn, or else of the last one.
         self.turn = 0
         # The number of the turn that created the actor. Lower numbers belong to earlier activations in this cell.

@@ -235,4 +235,8 @@ class FirstAttempt:
 @lru_cache(256)
 def _as_attempt(handler: Message) -> Message:
     """Return a job's handler with another function, whose only argument is the attempt."""
-    return replace(handler, function=lambda _actor, attempt: attempt._call_in_time())
+
+    async def call(_actor: None, attempt: FirstAttempt) -> Any:
+        return await attempt._call_in_time()
+
+    return replace(handler, function=call)

@@ -189,4 +189,5 @@ class QueuedRow:
 
     def _payload(self) -> bytes:
         extent = Extent(self.prefix, 0, 1, max(len(self.call), _SMALLEST_ITEM_SIZE))
-        return with_head(None, encode([{RUNS: extent}, []]), has_runs=True)
+        garbage: list[Extent] = []
+        return with_head(None, encode([{RUNS: extent}, garbage]), has_runs=True)
