@@ -16,10 +16,10 @@ from ..transport import rpc
 
 if TYPE_CHECKING:
     from ...actors.actor import ActorType
+    from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.messages.envelope import Envelope
     from .access.node_store import NodeStore
-    from .durable_cell import DurableCell
 
 LISTING_TIMEOUT = 1.5
 """The most seconds for which a listing waits for the hosts of its jobs."""
@@ -57,7 +57,7 @@ class ShortJobsPort(Protocol):
         """Whether a job is on its way to its queue or from it, or is running."""
         ...
 
-    def takes(self, cell: DurableCell, ask: Envelope) -> bool:
+    def takes(self, cell: Cell, ask: Envelope) -> bool:
         """Handle an ask that enqueues a job or waits for its result, and return True, unless it needs the actor."""
         ...
 

@@ -27,7 +27,7 @@ from ..access import scan
 from ..rows.row_items import AT_ONCE, decode
 from ..rows.work import Work, work_in
 from .batches import Origin
-from .message import MESSAGE_PREFIX, OutboxMessage, TargetName, channel_id_of, message_key
+from .message import MESSAGE_PREFIX, OutboxMessage, channel_id_of, message_key
 from .receipts import COLLECTED, Receipt
 
 if TYPE_CHECKING:
@@ -96,17 +96,18 @@ class SenderRows:
         found = await self._store.find_items(row, [key])
         return key in found and self._decode(row, (key, found[key])).error is None
 
-    async def has_enqueued(self, target: TargetName, prefix: str) -> bool:
-        """Return whether an application's message for a target is still to be delivered.
+    async def has_enqueued(self, class_name: str, key: str) -> bool:
+        """Return whether an application's message for an actor with a text key is still to be delivered.
 
-        `prefix` begins the keys of those that wait outside the outbox. They only ever move into it, so it is read last.
+        Such a message waits in an item of its own, and may move from there into the outbox. So that is read last.
         """
+        prefix = enqueued_items.key_prefix(class_name, f"s{key}")
         first = await self._store.items(enqueued_items.ROW, prefix, 1)
         if first and first[0][0].startswith(prefix):
             return True
         first_waiting: dict[str, int] = {}
         await self._read_outboxes([(enqueued_items.ROW, math.inf)], first_waiting)
-        return channel_id_of(enqueued_items.ROW, target) in first_waiting
+        return channel_id_of(enqueued_items.ROW, (class_name, key)) in first_waiting
 
     def record_origin(self, channel_id: str, sender_row: str, number: int) -> None:
         """Remember the row that a channel's last message came from, so that `unneeded` has only that row to read."""

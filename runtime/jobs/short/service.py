@@ -25,6 +25,7 @@ from .job import ShortJob, ShortJobState
 from .queued_row import HANDLER
 
 if TYPE_CHECKING:
+    from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
     from ...durable.access.node_store import NodeStore
@@ -125,7 +126,7 @@ class ShortJobs:
 
     # ---- asks ----
 
-    def takes(self, cell: DurableCell, ask: Envelope) -> bool:
+    def takes(self, cell: Cell, ask: Envelope) -> bool:
         """See `ShortJobsPort`."""
         if ask.message.name == _RESULT and cell.short_job is not None:
             return cast("ShortJob", cell.short_job).serve_result(ask)
@@ -136,7 +137,7 @@ class ShortJobs:
         if is_large or is_step_ask(ask) or self.by_state[ShortJobState.ARRIVING] >= ARRIVING_MAX:
             return False
         call = _call_of(cell.actor_class, cell.key, ask, key)
-        job = None if call is None else self._job_in(cell, ShortJobState.ARRIVING)
+        job = None if call is None else self._job_in(cast("DurableCell", cell), ShortJobState.ARRIVING)
         if call is None or job is None:
             return False
         job.start_side_turn(self._answer_enqueue(job, ask, call, key))
