@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 
 from ...actors.actor import ActorType, imported_types
+from ...actors.job_target import is_job_class
 from .sampling import Estimate, Probe, Samples
 from .shapes import BusyActor
 from .timed import LoopClock, TimedTurn
@@ -133,7 +134,8 @@ class Meter:
 
     def _start_second(self) -> None:
         for actor_class in self._host.classes.by_name.values():
-            if actor_class.cells:
+            has_had_short_jobs = actor_class.ended_turns and is_job_class(actor_class.actor.cls)  # They leave no cell.
+            if actor_class.cells or has_had_short_jobs:
                 self._add_probes(actor_class.actor)
         for probe in self._probes():
             probe.renew()

@@ -29,7 +29,6 @@ from ...activation.messages.delivery import WorkflowReplyTarget
 from ...activation.messages.envelope import Envelope
 from ...activation.placement.class_names import stored_name
 from ...activation.turns import side_runner
-from ...durable.workflows.handles.limited_calls import ARRIVAL_TIMEOUT
 from ...durable.workflows.history.records import step_id
 from ...durable.workflows.lifecycle.runner import CallMismatch, decode_call
 from ...durable.workflows.run_queue.rules import QueuedRun
@@ -61,7 +60,7 @@ QUEUED_BYTES_MAX = 8192
 """The most bytes in the call of such a job."""
 
 
-class ShortJobState(enum.Enum):
+class ShortJobState(enum.StrEnum):
     """Where a short job stands."""
 
     ARRIVING = "arriving"
@@ -108,12 +107,14 @@ class ShortJob:
     Attributes:
         row: What is stored. It is known from the state `QUEUED` on.
         entry: What the queue has of the job.
+        queue_answer: Once it has arrived, done when the queue has answered the request that it shares with others.
         attempt: Its attempt, once it has had a slot.
         is_status_saved: Set once the row no longer says that a job with an attempt is queued, or never will.
     """
 
     row: QueuedRow
     entry: QueuedRun
+    queue_answer: asyncio.Future[set[str] | None]
 
     def __init__(self, node: ShortJobs, cell: DurableCell, state: ShortJobState) -> None:
         self.cell = cell
@@ -202,7 +203,7 @@ class ShortJob:
     # ---- arriving ----
 
     async def arrive(self, call: Envelope, key: str | None, inbox_key: str | None = None) -> bool:
-        """Save a new job, and bring it to its queue. Return False if nothing was saved, and the actor must decide.
+        """Save a new job, and send it to its queue. Return False if nothing was saved, and the actor must decide.
 
         Args:
             call: The function's arguments, without the job's options.
@@ -227,10 +228,8 @@ class ShortJob:
         self._enter(ShortJobState.QUEUED)
         self._run_id = self.row.id
         self._cause = call.cause
-        answered = self._batches.enqueue(self.entry)
-        answered.add_done_callback(self._on_queue_answer, context=Context())
-        # The caller's next job must not overtake this one; see `reply_after_arrival`.
-        await asyncio.wait([answered], timeout=min(ARRIVAL_TIMEOUT, (call.deadline - monotonic()) / 2))
+        self.queue_answer = self._batches.enqueue(self.entry)
+        self.queue_answer.add_done_callback(self._on_queue_answer, context=Context())
         return True
 
     async def _save(self, call: Envelope, key: str | None, inbox_key: str | None) -> bool:

@@ -7,6 +7,7 @@ import contextlib
 from collections import Counter
 from typing import TYPE_CHECKING, Any, cast
 
+from ringcast._timing.clock import monotonic
 from ringcast.errors import StoreError
 
 from ....actors.job_target import DELAY_KEYWORD, KEYED_PREFIX, OWNER_KEYWORD, is_job_class, without_job_options
@@ -17,6 +18,7 @@ from ...activation.placement.class_names import stored_name
 from ...activation.placement.ownership import NOT_ADMITTED
 from ...durable.backpressure.intake import BURST
 from ...durable.backpressure.rules import LOAD_MAX
+from ...durable.workflows.handles.limited_calls import ARRIVAL_TIMEOUT
 from ...durable.workflows.handles.lookup import id_for
 from ...durable.workflows.history.keys import is_unique_id
 from ...durable.workflows.run_queue.rules import QueuedRun
@@ -149,6 +151,8 @@ class ShortJobs:
         assert reply_to is not None
         try:
             is_saved = await job.arrive(call, key)
+            if is_saved:  # The caller's next job must not overtake this one; see `reply_after_arrival`.
+                await asyncio.wait([job.queue_answer], timeout=min(ARRIVAL_TIMEOUT, (ask.deadline - monotonic()) / 2))
         except Exception as error:
             reply_to.fail(ask.number, error)
             return
@@ -175,7 +179,7 @@ class ShortJobs:
             The keys of the messages whose jobs are saved. The outbox must deliver the others.
         """
         actor_class = self._host.classes.learn(class_name, class_blob)
-        saved: list[str] = []
+        saved: dict[str, ShortJob] = {}
 
         async def admit(job: ShortJob, inbox_key: str, packed: bytes) -> None:
             id = job.cell.key
@@ -188,7 +192,7 @@ class ShortJobs:
                 return
             with contextlib.suppress(StoreError):
                 if await job.arrive(call, key, inbox_key):
-                    saved.append(inbox_key)
+                    saved[inbox_key] = job
 
         tasks: list[asyncio.Task[None]] = []
         for start in range(0, len(messages), BURST):
@@ -201,7 +205,9 @@ class ShortJobs:
             await asyncio.sleep(0)  # Other calls are answered in between.
         if tasks:
             await asyncio.wait(tasks)
-        return saved
+        if saved:  # So jobs arrive no faster than their queue takes them.
+            await asyncio.wait({job.queue_answer for job in saved.values()}, timeout=ARRIVAL_TIMEOUT)
+        return list(saved)
 
     def _decode(self, actor_class: HostedClass, packed: bytes) -> Envelope | None:
         """Return a sent message as `BatchReceiver` decodes it, or None to let that report what is wrong with it."""

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import math
 import os
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError, ConfigError, RingcastError, StoreError
@@ -36,6 +36,30 @@ _NO_RUNS: Any = ()
 """Stands in for the `RunTable` of a new row."""
 
 
+class _Requesting:
+    """A ``with`` block for which the actor's claim and an erasure wait, so that nobody fences anybody."""
+
+    def __init__(self, cell: DurableCell) -> None:
+        self._row = cell.row
+        self._is_open = False
+        self._ended: asyncio.Event | None = None
+
+    def __enter__(self) -> None:
+        self._is_open = True
+        self._row.is_claiming = True
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        self._is_open = False
+        self._row.is_claiming = False
+        if self._ended is not None and kind is not GeneratorExit:  # With that, the loop may be closed already.
+            self._ended.set()
+
+    async def wait(self) -> None:
+        if self._is_open:
+            self._ended = asyncio.Event()
+            await self._ended.wait()
+
+
 class ShortJobStorage:
     """The claim of one short job on its row. It makes one request at a time."""
 
@@ -48,26 +72,11 @@ class ShortJobStorage:
         self._version = 0
         """The version of the row, as of the claim or the last write."""
         self._last_op_id = int.from_bytes(os.urandom(10) + b"\x80", "big") << 40  # as in `RowClaim`
-        self._request: asyncio.Future[None] | None = None
-        """Present while a request is under way."""
+        self._requesting = _Requesting(cell)
 
     async def wait_until_quiet(self) -> None:
         """Return when no request is under way."""
-        if self._request is not None:
-            await asyncio.wait([self._request])
-
-    @contextlib.contextmanager
-    def _requesting(self) -> Generator[None]:
-        """Make the actor's claim and an erasure wait for a block, so that neither fences it or is fenced by it."""
-        request = self._request = self._cell.host.loop.create_future()
-        self._cell.row.is_claiming = True
-        try:
-            yield
-        finally:
-            self._cell.row.is_claiming = False
-            self._request = None
-            if not request.get_loop().is_closed():  # The garbage collector may close a coroutine after its loop.
-                request.set_result(None)
+        await self._requesting.wait()
 
     # ---- a new job ----
 
@@ -109,7 +118,7 @@ class ShortJobStorage:
 
         For a job that was sent, `is_in_inbox` finds out whether its message is still stored.
         """
-        with self._requesting():
+        with self._requesting:
             claimed = await self._claim()
             if claimed is None or claimed.schema != 0:  # Every write stores a schema.
                 return False
@@ -124,12 +133,12 @@ class ShortJobStorage:
 
     async def confirm(self, row: QueuedRow) -> None:
         """Save that the queue has the ticket. If that fails, the row stays due, and an actor does it later."""
-        with self._requesting(), contextlib.suppress(StoreError):
+        with self._requesting, contextlib.suppress(StoreError):
             await self._write(row.confirming())
 
     async def load(self, entry: QueuedRun) -> QueuedRow | None:
         """Claim and read the row. Return None unless it is that of an untouched job. The actor reports any damage."""
-        with self._requesting(), contextlib.suppress(StoreError, CodecError, TypeError, ValueError):
+        with self._requesting, contextlib.suppress(StoreError, CodecError, TypeError, ValueError):
             claimed = await self._claim()
             prefix = None if claimed is None else prefix_in(claimed.payload)
             if prefix is not None:
@@ -149,7 +158,7 @@ class ShortJobStorage:
         codec = self._store.codec
         header = row.header
         keep = run_options(self._handler).keep
-        with self._requesting(), contextlib.suppress(CodecError, StoreError):
+        with self._requesting, contextlib.suppress(CodecError, StoreError):
             encoded = codec.pack([returned])
             if len(encoded) > self._store.max_state_bytes:
                 return None

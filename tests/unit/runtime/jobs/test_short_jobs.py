@@ -223,6 +223,19 @@ async def test_jobs_that_succeed_get_no_actor_and_are_counted(work: Any) -> None
 
 
 @simulated
+async def test_the_handlers_timings_include_jobs_without_an_actor() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await reports_of(c)  # A node measures only while somebody asks.
+        for number in range(5):
+            await (await c.enqueue(on_loop, number, 0.3)).result()
+        await asyncio.sleep(2)
+        [report] = await reports_of(c)
+        [of_job] = [one for one in report["classes"] if one["name"] == on_loop.name]
+        assert not woken
+        assert of_job["handlers"]["run"]["counts"][4] >= 5
+
+
+@simulated
 async def test_a_node_with_middleware_gives_each_job_an_actor() -> None:
     async def passing(call: Any, proceed: Callable[[], Awaitable[Any]]) -> Any:
         begun.append(call.method)
