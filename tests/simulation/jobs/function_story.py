@@ -23,6 +23,7 @@ from random import Random
 from typing import TypeVar
 
 from ringcast import CallError, Cron, DurableActor, StoreError, UnknownRun, current_job, handler, job, start, using
+from ringcast.runtime.simulation.simulation import DRIFT_MAX
 from ringcast.testing import Cluster, ClusterNode, ProcessGone, cluster, run
 from ringcast.types import CurrentJob
 from tests.fake_tables import FakeTables
@@ -83,7 +84,9 @@ async def planned(number: int, is_outdated: bool = False) -> None:
         attempt = running.attempt
         plan.ids.add(running.id)
         plan.attempts.append(attempt)
-        if story.c.now < plan.not_before.get(attempt, 0) - CLOCKS_APART:
+        # One node has stored the time, and another may act on it. Their clocks began apart, and have drifted since.
+        clocks_apart = CLOCKS_APART + 2 * DRIFT_MAX * story.c.now
+        if story.c.now < plan.not_before.get(attempt, 0) - clocks_apart:
             story.violations.append(f"attempt {attempt} of {number} is early")
         for other in plan.follow_ups:
             running.enqueue(planned.using(delay=story.plans[other].delay), other)
