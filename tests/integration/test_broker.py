@@ -59,7 +59,7 @@ def is_open(port: int) -> bool:
 def test_the_bridge_reads_on_after_an_outage(tmp_path: Path) -> None:
     port = free_port()
     with session(tmp_path) as reader, contextlib.ExitStack() as stack:
-        for block in blocks(DOCS / "guides/running.md"):
+        for block in blocks(DOCS / "guides/always-on.md"):
             if block.language == "python":
                 reader.save(block)
         environment = reader.environment | {"MQTT_HOST": "127.0.0.1", "MQTT_PORT": str(port)}
