@@ -31,7 +31,7 @@ async def call() -> int:
 def main() -> None:
     package = Path(ringcast.__file__).parent
     assert package.is_relative_to(sys.prefix), f"{package} is not the installed wheel"
-    for part in ("actors", "discovery", "runtime"):
+    for part in ("actors", "discovery", "runtime", "security"):
         assert (package / part / "__init__.py").is_file(), f"{part} is missing in the wheel"
         assert not (package / part).is_symlink(), f"{part} is a link in the wheel"
     assert (package / "py.typed").is_file()

@@ -51,7 +51,7 @@ ASKS = {
 }
 """The loads of ``calls`` that are counted, with the names under which their counts are stored."""
 ROOT = Path(__file__).resolve().parents[2]
-OWN = tuple(f"{ROOT}{os.sep}{folder}{os.sep}" for folder in ("ringcast", "actors", "runtime", "discovery", "security"))
+OWN = tuple(f"{ROOT}{os.sep}{folder}{os.sep}" for folder in ("ringcast", "actors", "runtime", "discovery"))
 """The folders of ringcast's own code. The checkout itself may also be called ringcast."""
 
 ADVICE = """\

@@ -29,7 +29,8 @@ SECONDS = {"local": 0.05, "new": 0.03, "remote": 0.1, "memory": 1.0, "web": 0.4,
 WAIT_LIMIT = 300.0
 CONNECTIONS = 300
 """The systems of a setting share one PostgreSQL, and their pools together exceed its default limit."""
-PACKAGES = ("ringcast", "actors", "discovery", "runtime", "security")
+PACKAGES = (":!benchmarks", ":!docs", ":!examples", ":!tests")
+"""Git pathspecs for the source of any commit. Its folders vary: up to 0.7, ``security/`` was at the top level."""
 
 
 class Absent(Exception):

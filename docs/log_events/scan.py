@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("actors", "discovery", "ringcast", "runtime", "security")
+PACKAGES = ("actors", "discovery", "ringcast", "runtime")
 LEVELS = {"info": "info", "warning": "warning", "error": "error", "exception": "error", "critical": "critical"}
 VALUE = "…"
 """Stands for a part of an event's text that is filled in at run time."""

@@ -219,7 +219,7 @@ def test_every_option_is_described_for_the_reference(cls: type[object]) -> None:
 
 
 def test_every_variable_is_described() -> None:
-    code = "".join(f.read_text() for part in ("runtime", "security") for f in (ROOT / part).rglob("*.py"))
+    code = "".join(f.read_text() for part in ("runtime", "ringcast/security") for f in (ROOT / part).rglob("*.py"))
     code += (ROOT / "ringcast/testing.py").read_text()
     described = set(re.findall(r"RINGCAST_\w+", (DOCS / "reference/configuration.md").read_text()))
     assert described == set(re.findall(r'"(RINGCAST_\w+)"', code))
@@ -249,7 +249,7 @@ def test_every_page_is_in_the_index() -> None:
 def members_of_classes() -> dict[str, set[str]]:
     """Return the methods and annotated fields of every class, by its name."""
     found: dict[str, set[str]] = {}
-    for part in ("actors", "discovery", "runtime", "security"):
+    for part in ("actors", "discovery", "runtime", "ringcast/security"):
         for file in (ROOT / part).rglob("*.py"):
             for node in ast.walk(ast.parse(file.read_text())):
                 if isinstance(node, ast.ClassDef):

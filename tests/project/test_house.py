@@ -11,7 +11,7 @@ import pytest
 import ringcast
 
 ROOT = Path(__file__).resolve().parents[2]
-PARTS = ("actors", "discovery", "runtime", "security")
+PARTS = ("actors", "discovery", "runtime")
 LAYERS = tomllib.loads((ROOT / ".ci/layers.toml").read_text())
 
 

@@ -13,7 +13,7 @@ from tests.platforms.windows import checkout
 
 pytestmark = pytest.mark.slow
 
-PARTS = ("ringcast", "actors", "discovery", "runtime", "security")
+PARTS = ("ringcast", "actors", "discovery", "runtime")
 PROGRAM = """
 import asyncio, os, ringcast
 

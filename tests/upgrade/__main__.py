@@ -23,7 +23,8 @@ from tests import namespaces
 from .pods import CHECKOUT
 
 RELEASE = "02c5fa4"
-PACKAGES = ("ringcast", "actors", "discovery", "runtime", "security")
+PACKAGES = (":!benchmarks", ":!docs", ":!examples", ":!tests")
+"""Git pathspecs for the source of any commit. Its folders vary: up to 0.7, ``security/`` was at the top level."""
 OWN_RESOLVER = 'for file in hosts nsswitch.conf; do mount --bind "$0/$file" "/etc/$file" || exit; done; exec "$@"'
 """Makes the scenario's hosts file the only source of names. ``ip netns exec`` keeps the mounts private."""
 

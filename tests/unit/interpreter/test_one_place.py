@@ -55,7 +55,7 @@ def test_the_search_finds_a_use(source: str) -> None:
 @pytest.mark.smoke
 def test_no_other_module_reaches_into_the_interpreter() -> None:
     files = [file for file in (ROOT / "ringcast").rglob("*.py") if file.parent.name != "interpreter"]
-    for package in ("actors", "discovery", "runtime", "security"):
+    for package in ("actors", "discovery", "runtime"):
         files += (ROOT / package).rglob("*.py")
     found = {
         (file.relative_to(ROOT).as_posix(), name) for file in files for name in reaches_inside(file.read_text("utf-8"))

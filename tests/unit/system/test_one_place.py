@@ -44,7 +44,7 @@ import ringcast.runtime.cli.commands, ringcast.testing
 def test_no_other_module_knows_the_operating_system() -> None:
     files = (
         file
-        for part in ("actors", "discovery", "runtime", "security", "ringcast")
+        for part in ("actors", "discovery", "runtime", "ringcast")
         for file in (ROOT / part).rglob("*.py")
         if file.parent != ROOT / "ringcast/system"
     )
