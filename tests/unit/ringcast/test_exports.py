@@ -11,6 +11,7 @@ import importlib
 import importlib.util
 import re
 from collections.abc import Iterator
+from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from typing import get_args
 
@@ -53,11 +54,21 @@ Place = tuple[str, str]
 """The module that defines a name, and the name."""
 
 
+def spec_of(module: str) -> ModuleSpec:
+    """Find a module without importing its package, which may be an adapter whose library is missing."""
+    package = module.rpartition(".")[0]
+    if package.startswith(ADAPTERS):
+        spec = PathFinder.find_spec(module, spec_of(package).submodule_search_locations)
+    else:
+        spec = importlib.util.find_spec(module)
+    assert spec is not None
+    return spec
+
+
 @functools.cache
 def top_of(module: str) -> dict[str, ast.stmt | Place]:
     """Return what each name of a module stands for: its definition, or the place that it is imported from."""
-    spec = importlib.util.find_spec(module)
-    assert spec is not None
+    spec = spec_of(module)
     assert spec.origin is not None
     names: dict[str, ast.stmt | Place] = {}
     statements = ast.parse(Path(spec.origin).read_text("utf-8")).body

@@ -62,7 +62,9 @@ async def node(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
         monkeypatch.setattr(run_search, "CLASSES_PER_REQUEST", 5)
         monkeypatch.setattr(class_batches, "SEARCH_SECONDS", 0.0)
 
-    async with Node(cluster=new_cluster(), discovery=[], store="memory:", listen="127.0.0.1:0") as node:
+    # Other tests may have imported further classes with workflows, whose indexes a listing would read too.
+    options: dict[str, Any] = {"discovery": [], "listen": "127.0.0.1:0", "hosts": [__name__]}
+    async with Node(cluster=new_cluster(), store="memory:", **options) as node:
         for number in range(RUNS):
             actor = node.ref(TASKS[number % CLASSES], number)
             run = await start(using(actor, idempotency_key=f"run-{number}").work, number % 5 == 0)
