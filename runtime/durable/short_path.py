@@ -32,6 +32,10 @@ class ShortJobPort(Protocol):
         """Stop using the row, and return once the actor may claim it."""
         ...
 
+    def continue_activation(self) -> None:
+        """Let the actor that is being created continue the attempt's activation, instead of beginning another."""
+        ...
+
     async def hand_over_work(self) -> None:
         """Have the actor, which has loaded the row, save that the job has started, before it takes any message."""
         ...

@@ -33,7 +33,8 @@ def create_supervised(cell: Cell, coroutine: Coroutine[Any, Any, T], name: str |
     if turn is not None and turn.cell is not cell:
         turn = None
     is_from_earlier_activation = turn is not None and turn.number < cell.first_turn
-    is_deactivated = cell.actor is None and cell.current is None  # during `__init__` there is a turn, but no actor yet
+    # There is no actor yet during the turn of `__init__`, or during a short job.
+    is_deactivated = cell.actor is None and cell.current is None and cell.short_job is None
     if is_from_earlier_activation or not cell.is_registered or is_deactivated:
         coroutine.close()
         raise RuntimeError(

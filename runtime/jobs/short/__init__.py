@@ -11,6 +11,7 @@ implementation, and no code here stores anything but a success.
 
 * `job` is the life of one short job, with its states and the seam.
 * `attempt` calls the function, and `joining` is the step that takes that call over.
+* `early_context` is the function's ``current_run().context`` until the actor is there.
 * `service` is a node's entry point, and decides which jobs take this path.
 * `batches` lets the jobs of one function share requests.
 * `result_streams` answers the handles that wait for a result.

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
 
+from ....actors.context import Context as ActorContext
 from ....actors.messages import BackgroundOptions, Message
 from ....actors.turn import Turn
 from ...activation.messages.delivery import WorkflowReplyTarget
@@ -33,6 +34,7 @@ from ...durable.workflows.history.records import step_id
 from ...durable.workflows.lifecycle.runner import CallMismatch, decode_call
 from ...durable.workflows.run_queue.rules import QueuedRun
 from .attempt import FirstAttempt
+from .early_context import EarlyContext
 from .queued_row import HANDLER, QueuedRow
 from .result_streams import ResultStreams
 from .storage import ShortJobStorage
@@ -138,6 +140,10 @@ class ShortJob:
         """The result, once that is saved."""
         self._streams: ResultStreams | None = None
         """Present once a handle waits for the result."""
+        self._epoch: int | None = None
+        """The fencing token of the activation, once the attempt has begun."""
+        self._actor_is_ready: asyncio.Event | None = None
+        """Present once the function waits for its actor. It is also set if none will come."""
         node.by_state[state] += 1
         cell.short_job = self
 
@@ -295,6 +301,8 @@ class ShortJob:
             call.cause = host.tracer.cause_in(self._handler, call.trace)
 
         self._enter(ShortJobState.RUNNING)
+        self._epoch = self._storage.version  # Each later claim of the row gets a higher one.
+        cell.epoch = self._epoch
         attempt = self.attempt = FirstAttempt(cell, call, self._begin_step, self.wake)
         attempt.task = host.background(self._run(attempt))
         attempt.task.add_done_callback(self._on_attempt_ended, context=Context())
@@ -405,18 +413,44 @@ class ShortJob:
 
         self._set_timer(seconds, wake_and_repeat)
 
+    @property
+    def context(self) -> ActorContext:
+        """The context that `current_run` gives the function while the cell has no actor."""
+        return ActorContext(EarlyContext(self))
+
+    async def wait_for_actor(self) -> None:
+        """Wake the actor, and return once it is there, or once the activation ends without one."""
+        cell = self.cell
+        if cell.actor is None and cell.short_job is self and cell.life.is_serving:
+            if self._actor_is_ready is None:
+                self._actor_is_ready = asyncio.Event()
+            self.wake()
+            await self._actor_is_ready.wait()
+
+    def _release_waiters(self) -> None:
+        """End all waits for the actor, which is either there or will not come."""
+        self._release_streams()
+        if self._actor_is_ready is not None:
+            self._actor_is_ready.set()
+
     async def hand_over_row(self) -> None:
         """See `ShortJobPort`."""
         self._enter(ShortJobState.WOKEN)
         await self._storage.wait_until_quiet()
+
+    def continue_activation(self) -> None:
+        """See `ShortJobPort`."""
+        if self._epoch is not None:
+            self.cell.epoch = self._epoch
+            self.cell.first_turn = 0  # The cell was new, so none of its turns belongs to an earlier activation.
 
     async def hand_over_work(self) -> None:
         """See `ShortJobPort`."""
         cell = self.cell
         attempt = self.attempt
         self._cancel_timer()
+        self._release_waiters()
         if self._streams is not None:
-            self._release_streams()
             await asyncio.sleep(0)  # They become callers of the run before that can fail, and so hear of a failure.
 
         runs = cell.runs
@@ -469,7 +503,7 @@ class ShortJob:
             is_waiting_for_actor = attempt.outcome.done() and self.state is ShortJobState.WOKEN
             if not attempt.has_begun.done() or is_waiting_for_actor:
                 attempt.task.cancel()
-        self._release_streams()
+        self._release_waiters()
         return False
 
     def _end_after_join(self, attempt: FirstAttempt, reason: str) -> None:
@@ -495,5 +529,5 @@ class ShortJob:
         """See `ShortJobPort`."""
         self._enter(ShortJobState.ENDED)
         self._cancel_timer()
-        self._release_streams()
+        self._release_waiters()
         self.cell.short_job = None

@@ -69,7 +69,7 @@ class ShortJobStorage:
         self._store = cell.store
         self._handler = cell.actor_class.actor.messages[HANDLER]
         self._index_id = index_id
-        self._version = 0
+        self.version = 0
         """The version of the row, as of the claim or the last write."""
         self._last_op_id = int.from_bytes(os.urandom(10) + b"\x80", "big") << 40  # as in `RowClaim`
         self._requesting = _Requesting(cell)
@@ -187,7 +187,7 @@ class ShortJobStorage:
         except (StoreError, ConfigError):  # The actor's claim reports it.
             return None
         if claimed is not None:
-            self._version = claimed.ver
+            self.version = claimed.ver
         return claimed
 
     async def _write(self, change: RowChange, due: float | None = None, replies: tuple[Reply, ...] = ()) -> None:
@@ -196,7 +196,7 @@ class ShortJobStorage:
         self._last_op_id += 1
         write = Write(
             cell.row.name,
-            self._version,
+            self.version,
             self._last_op_id.to_bytes(16, "big"),
             cell.state.row_format.schema,
             change.payload,
@@ -212,4 +212,4 @@ class ShortJobStorage:
             await self._store.write(write)
         finally:
             saves.ended()
-        self._version += 1
+        self.version += 1
