@@ -14,9 +14,9 @@ from ringcast._timing.clock import monotonic
 
 from ...actors.actor import ActorType, imported_types
 from ...actors.job_target import is_job_class
+from ..activation.turns.timed import LoopClock, TimedTurn
 from .sampling import Estimate, Probe, Samples
 from .shapes import BusyActor
-from .timed import LoopClock, TimedTurn
 from .wording import clipped
 
 if TYPE_CHECKING:

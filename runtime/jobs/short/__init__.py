@@ -13,7 +13,7 @@ implementation, and no code here stores anything but a success.
 * `attempt` calls the function, and `joining` is the step that takes that call over.
 * `early_context` is the function's ``current_run().context`` until the actor is there.
 * `service` is a node's entry point, and decides which jobs take this path.
-* `batches` lets the jobs of one function share requests.
+* `batches` lets the jobs of one function share requests, and `pacing` keeps them from computing all at once.
 * `result_streams` answers the handles that wait for a result.
 * `storage` claims and writes the row, and `queued_row` has its stored form.
 

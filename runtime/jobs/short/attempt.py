@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast._timing.clock import unix_time
-from ringcast.errors import CodecError, NodeStopped
+from ringcast.errors import CodecError, NodeStopped, Unreachable
 from ringcast.interpreter.event_loop import running_loop
 
 from ....actors.call_limits import LimitedCalls, limited_calls
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from ...isolation.job_workers import Reservation
     from ..current import FollowUp
     from ..job_actor import JobActor
+    from .pacing import StartPacing
 
 
 class AttemptTimeoutError(Exception):
@@ -47,7 +48,7 @@ class FirstAttempt:
     Attributes:
         task: That task. It ends once the outcome is saved, or has been taken over.
         call: The job's arguments and trace.
-        has_begun: Done once the function is called. Until then the job waits for a worker process.
+        has_begun: Done once the function is called. Until then the job waits for a worker process or for its turn.
         outcome: Cancelled, like the other futures, if the task ends without one.
         joined: Done once the actor's step has taken the attempt over.
         began: The Unix time at which the function was called.
@@ -62,7 +63,12 @@ class FirstAttempt:
     task: asyncio.Task[None]
 
     def __init__(
-        self, cell: DurableCell, call: Envelope, begin_step: Callable[[], Turn], wake: Callable[[], None]
+        self,
+        cell: DurableCell,
+        call: Envelope,
+        pacing: StartPacing,
+        begin_step: Callable[[], Turn],
+        wake: Callable[[], None],
     ) -> None:
         """`begin_step` is called just before the function, and returns its turn. `wake` starts the actor."""
         loop = cell.host.loop
@@ -79,6 +85,7 @@ class FirstAttempt:
         self.store_failures_before = 0
         self._cell = cell
         self._job = cast("type[JobActor]", cell.actor_class.actor.cls).__ringcast_job__
+        self._pacing = pacing
         self._begin_step = begin_step
         self._wake = wake
         self._emitted: list[bytes] = []
@@ -107,8 +114,8 @@ class FirstAttempt:
             outcome = AttemptOutcome(error=RuntimeError(UNCANCELLED))
             cast("RuntimeError", outcome.error).__cause__ = cancelled
         except (Exception, SystemExit, BaseExceptionGroup) as error:
-            if isinstance(error, NodeStopped) and not self.has_begun.done():
-                raise asyncio.CancelledError from None  # No process will come, which is no fault of the job.
+            if isinstance(error, NodeStopped | Unreachable) and not self.has_begun.done():
+                raise asyncio.CancelledError from None  # The node may not run it, which is no fault of the job.
             outcome = AttemptOutcome(error=error)
         self.ended = unix_time()
         self.outcome.set_result(outcome)
@@ -118,6 +125,9 @@ class FirstAttempt:
         job = self._job
         if not job._is_async:
             self.reservation = await cell.host.isolation.job_workers.reserve(job.name, job, cell)
+        elif self._pacing.is_needed:
+            await self._pacing.wait_for_turn()
+            await cell.host.lease_watch.permit()  # The lease may have run out meanwhile.
         self.began = unix_time()
         self.store_failures_before = cell.store.failures.count
         self.has_begun.set_result(None)
@@ -126,7 +136,7 @@ class FirstAttempt:
         timeout = None if job._policy.timeout is None else asyncio.timeout(job._policy.timeout)
         try:
             async with timeout or contextlib.nullcontext():
-                result = await self._call_function()
+                result = await self._pacing.timed(self._call_function())
         except TimeoutError:
             if timeout is None or not timeout.expired():
                 raise  # The function itself has raised it.

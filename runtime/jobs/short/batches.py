@@ -11,6 +11,7 @@ from ringcast.errors import RingcastError, StoreError
 
 from ...durable.workflows.run_queue.keeper import BATCH_MAX
 from ...stores import enqueued_items
+from .pacing import StartPacing
 from .queued_row import HANDLER
 
 if TYPE_CHECKING:
@@ -42,11 +43,13 @@ class JobBatches:
     Attributes:
         calling: How many jobs are in their function, or wait for a worker process.
         updates_under_way: How many requests the queue has not answered.
+        pacing: Keeps a batch of starts from holding the event loop.
     """
 
     def __init__(self, host: Host, store: NodeStore, queues: NodeRunQueues, actor_class: HostedClass) -> None:
         self.calling = 0
         self.updates_under_way = 0
+        self.pacing = StartPacing()
         self._host = host
         self._store = store
         self._queues = queues

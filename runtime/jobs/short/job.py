@@ -303,7 +303,7 @@ class ShortJob:
         self._enter(ShortJobState.RUNNING)
         self._epoch = self._storage.version  # Each later claim of the row gets a higher one.
         cell.epoch = self._epoch
-        attempt = self.attempt = FirstAttempt(cell, call, self._begin_step, self.wake)
+        attempt = self.attempt = FirstAttempt(cell, call, self._batches.pacing, self._begin_step, self.wake)
         attempt.task = host.background(self._run(attempt))
         attempt.task.add_done_callback(self._on_attempt_ended, context=Context())
         self._turn = self._add_turn(self._background_call(_NoStep(host.node_id, "", None)), attempt.task)

@@ -26,7 +26,7 @@ INSIDE_NAMES = re.compile(
 
 ALLOWED = {
     # It has an attribute of its own under this name, so that whoever follows a chain of coroutines gets through it.
-    ("runtime/reports/timed.py", "cr_await"),
+    ("runtime/activation/turns/timed.py", "cr_await"),
     # The simulator is an event loop itself, and treats tasks as asyncio's loop does.
     ("runtime/simulation/machine.py", "_log_destroy_pending"),
 }

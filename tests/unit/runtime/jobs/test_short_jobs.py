@@ -13,6 +13,7 @@ import msgpack
 import pytest
 from opentelemetry import trace
 
+from benchmarks.overload.goodput import compute
 from ringcast import (
     CallTimeout,
     CodecError,
@@ -364,6 +365,48 @@ async def test_a_job_crashes_its_node_six_times() -> None:
         await asyncio.sleep(60)
         assert len(begun) == 6
         assert len(await listed(c, on_loop, "failed")) == 1
+
+
+# ---- other calls beside a burst ----
+
+
+@job(name="short.computing", concurrency=16)
+async def computing(number: int, wait: float) -> None:
+    begun.append(number)
+    await asyncio.sleep(wait)
+    compute(0.03)
+
+
+@pytest.mark.parametrize("wait", [0, pytest.param(0.01, marks=pytest.mark.slow)])
+def test_urgent_calls_wait_no_longer_beside_short_jobs_than_beside_actors(wait: float) -> None:
+    jobs = 96
+
+    async def burst_and_calls(node: Node) -> tuple[float, float]:
+        """Return the mean seconds of a call, and those of the whole burst."""
+        began = time.monotonic()
+        burst = asyncio.gather(*(node.enqueue(computing, number, wait) for number in range(jobs)))
+        delays: list[float] = []
+        while jobs - 1 not in begun:
+            due = time.monotonic() + 0.05
+            await asyncio.sleep(0.05)
+            await node.ref(Counter, 0).add()
+            delays.append(time.monotonic() - due)
+        for handle in (await burst)[-16:]:
+            await handle.result()
+        return sum(delays) / len(delays), time.monotonic() - began
+
+    async def main() -> tuple[float, float]:
+        begun.clear()
+        async with cluster(1, hosts=[__name__]) as c:
+            await c.degrade_store(delay=0.002)
+            return await c.node(0).run(burst_and_calls)
+
+    delay, duration = run(main)
+    with short_jobs(False):
+        delay_with_actors, duration_with_actors = run(main)
+    assert delay <= delay_with_actors
+    # The simulation charges nothing for an actor, which really takes about 5 ms of the loop.
+    assert duration <= duration_with_actors + jobs * 0.005
 
 
 # ---- sent jobs ----
