@@ -1,7 +1,47 @@
-"""A distributed actor runtime for asyncio, whose nodes discover each other.
+"""Actors, background jobs and workflows that run in your own processes, and keep running when a machine fails.
 
-Applications import the public API from this package. For workflows (durable execution), begin at `handler`,
-`Context.step` and `start`.
+```python
+from ringcast import DurableActor, Node, run
+
+
+class Account(DurableActor[int], name="bank.Account"):
+    async def deposit(self, cents: int) -> int:
+        self.state += cents  # saved before the caller gets the reply
+        return self.state
+
+
+async def main() -> None:
+    async with Node(store="sqlite:///bank.db") as node:
+        print(await node.ref(Account, "ann").deposit(500))
+
+
+run(main())
+```
+
+Most programs need only these twelve names:
+
+* `Node` makes this process a member of a cluster, and `run` runs the program's main coroutine.
+* `Actor` keeps its state in memory, and `DurableActor` saves it. Each has a `Context`, as `self.context`.
+* `job` makes a function a background job.
+* `handler` sets a method's options. With `resumable=True` the method is a workflow, which `start` starts.
+* `tell` calls without waiting, `using` adds a timeout or an idempotency key, and `CallError` reports a failed call.
+* `provided` declares a dependency, such as a database engine.
+
+Further names, by task:
+
+* Call actors: `Ref`, `submit`, `broadcast`, `retry`, `Certainty`.
+* Call from outside the cluster: `Client`, or `connect` without asyncio.
+* Store and find data: `stored_list`, `stored_dict`, `index`, `Dict`, `Cache`, `StoreError`.
+* Control jobs and workflows: `RunHandle`, `Concurrency`, `Backoff`, `current_job`, `current_run`, `RunCancelled`.
+* Schedule work: `After`, `At`, `Every`, `Cron`.
+* Supervise actors: `Supervisor`, `ChildSpec`, `props`, `OneForOne`, `OneForAll`, `RestForOne`, `watching`.
+* Choose an actor's node: `Labels`, `LeastLoaded`, `Local`, `Near`, `Ring`.
+* Run blocking or parallel code: `Isolated`, `task`, `Tasks`, `Executor`, `batched`, `WorkerLost`.
+* Distribute work and events: `Queue`, `Topic`.
+* Serialize your own types: `named`, `register`, `trust_clients`.
+* Set up a cluster: `NodeConfig`, `Zeroconf`, `Seeds`, `Dns`, `Certificates`, `Credential`, `init_store`.
+
+`ringcast.testing` simulates clusters, and `ringcast.errors` describes all errors.
 """
 
 from __future__ import annotations

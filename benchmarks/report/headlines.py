@@ -19,12 +19,8 @@ SOURCES = {
     "Remote call, one at a time": ("actors", "Remote call, one at a time"),
     "Concurrent remote calls": ("actors", "Concurrent remote calls"),
     "Remote calls with 50 pydantic models": ("nested", "Remote calls with 50 models each way"),
+    "Spawn, call and stop an actor": ("messages", "Spawn, call and stop, on a lone node"),
     "Failover when a node is killed": ("failover", "One of three nodes is killed"),
-    "Failover when one of three nodes stops responding": ("failover", "One of three nodes stops responding"),
-    "Failover when one of two stops responding, with a database": (
-        "failover",
-        'One of two nodes stops responding, with `split_brain="store"`',
-    ),
     "Failover when one of two stops responding, without a database": (
         "failover",
         'One of two nodes stops responding, with `split_brain="continue"`',
@@ -38,6 +34,14 @@ SOURCES = {
     "Queue items, end-to-end": ("jobs", "`Queue`, end-to-end"),
 }
 """For each headline, its table and the title of its rows there."""
+
+ONLY_IN_CHART = {
+    "Remote call, one at a time",
+    "Durable calls to one actor, sharing commits",
+    "Ten-step workflows in another process",
+    "Queue items, end-to-end",
+}
+"""The README leaves these out. It has at most ten rows, which must include the page's worst loss."""
 
 
 class Headline(NamedTuple):
@@ -80,6 +84,8 @@ def _ratios(row: dict[str, str]) -> dict[str, str]:
 def readme_table(headlines: list[Headline]) -> str:
     lines = ["| Workload | ringcast | ringcast's relative speed |", "| --- | ---: | --- |"]
     for title, figure, ratios in headlines:
+        if title in ONLY_IN_CHART:
+            continue
         lines.append(f"| {title} | {figure} | {', '.join(f'{ratio} {name}' for name, ratio in ratios.items())} |")
     return "\n".join(lines) if headlines else ""
 

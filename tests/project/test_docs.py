@@ -187,6 +187,21 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
+@pytest.mark.slow
+def test_the_program_in_the_package_docstring_keeps_its_state(tmp_path: Path) -> None:
+    [program] = re.findall(r"```python\n(.*?)```", ringcast.__doc__ or "", re.DOTALL)
+    (tmp_path / "bank.py").write_text(program)
+    with session(tmp_path) as reader:
+        reader.run("python bank.py", "500\n")
+        reader.run("python bank.py", "1000\n")
+
+
+def test_the_names_in_the_package_docstring_are_exported() -> None:
+    named = set(re.findall(r"`(\w+)`", ringcast.__doc__ or ""))
+    assert "Node" in named
+    assert named <= set(ringcast.__all__)
+
+
 def test_commands_in_the_pages_exist_with_their_options() -> None:
     """This covers the commands that cannot run here, because they need other machines or a browser."""
     lines: list[str] = []

@@ -1,5 +1,6 @@
 """The README and the chart show the figures of the benchmarks page, with all ratios in one direction."""
 
+import re
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -54,3 +55,11 @@ def test_the_readme_agrees_with_the_page() -> None:
     shown = page.section((ROOT / README).read_text(encoding="utf-8"), "headlines")
     assert shown == headlines.readme_table(headlines.read(text))
     assert "--quick" not in text
+
+
+def test_the_readme_has_at_most_ten_rows_with_the_worst_loss() -> None:
+    text = (ROOT / PAGE).read_text(encoding="utf-8")
+    worst = min(re.findall(r"\b(0\.\d+)×", text), key=float)
+    table = headlines.readme_table(headlines.read(text))
+    assert len(table.splitlines()[2:]) <= 10
+    assert f" {worst}× " in table
