@@ -195,7 +195,14 @@ def test_the_workflow_of_the_front_page_runs_as_printed(tmp_path: Path) -> None:
     assert printed.startswith("charging 950\nshipping book\nshipped\n")
 
 
-def test_one_machine_from_the_first_route_to_the_killed_worker_and_the_mailer(tmp_path: Path) -> None:
+def test_the_job_of_the_front_page_runs_as_printed(tmp_path: Path) -> None:
+    with Terminal(tmp_path, "exports") as terminal:
+        terminal.follow(readme_block("# exports.py"))
+        printed = terminal.paste("python exports.py 2>log")
+    assert printed.startswith("acme.csv\n")
+
+
+def test_one_machine_from_the_first_route_to_the_killed_worker_and_the_supervisor(tmp_path: Path) -> None:
     with Terminal(tmp_path, f"shop-{uuid.uuid4().hex[:8]}") as terminal:
         for block in PAGE[:SECOND_MACHINE]:
             terminal.follow(block)
