@@ -10,7 +10,7 @@ import aiomqtt
 from fastapi import FastAPI, HTTPException, Query
 from fastapi.responses import FileResponse
 
-from ringcast import Node
+from ringcast import Node, tell
 
 from .devices import NAME_MAX, Bridge, Device, Twin, open_client
 
@@ -22,7 +22,7 @@ node = Node(provide={aiomqtt.Client: open_client})
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with node.lifespan(app):
-        await node.ref(Bridge, "main").start()
+        await tell(node.ref(Bridge, "main").start)  # an ask would wait while the bridge is failing
         yield
 
 

@@ -35,8 +35,8 @@ DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted(DOCS.rglob("*.md"))]
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 LIMIT = 60.0
-SERVED_ELSEWHERE = {"production": ["web.py"], "models": ["tensors.py"]}
-"""The programs that need a web server or PyTorch, by their page. Tests in integration/ run them."""
+SERVED_ELSEWHERE = {"production": ["web.py"], "models": ["tensors.py"], "streams": ["kafka_log.py"]}
+"""The programs that need a web server, PyTorch or Kafka, by their page. Tests in integration/ run them."""
 
 
 @dataclass(frozen=True)
@@ -169,6 +169,8 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
                 reader.environment["DATABASE_URL"] = hosts.enter_context(servers.postgresql_server()).address
             elif address := re.fullmatch(r"export DATABASE_URL='(.*)'\n", block.text):
                 reader.environment |= hosts.enter_context(hosted_database(address[1], tmp_path))
+            elif block.text.startswith("export REDIS_URL="):
+                reader.environment["REDIS_URL"] = hosts.enter_context(servers.redis_server()).address
             elif block.language == "python":
                 programs[reader.save(block)] = block.text
             elif block.language == "console":
