@@ -10,7 +10,8 @@ import ringcast
 
 project = html_title = "ringcast"
 release = ringcast.__version__
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_click", "docs.diagrams"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_click"]
+extensions += ["docs.diagrams", "docs.redirects"]
 
 default_role = "py:obj"
 myst_fence_as_directive = ["mermaid"]
