@@ -4,7 +4,7 @@
     python examples/parquet.py
 
 It writes 200 MB to a temporary folder. Expect three lines that end with ``same as DuckDB``.
-On several machines, the files must be on a shared file system or in a bucket (see bucket.py).
+On several machines, the files must be on a shared file system or in a bucket (see s3_tasks.py).
 """
 
 import tempfile

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from examples.bucket import summarize_all
+from examples.s3_tasks import summarize_all
 from ringcast import Node, NodeConfig
 from tests.integration.test_tasks import MEMBER
 from tests.servers import postgresql_server
@@ -34,8 +34,8 @@ def output_of(example: str, *arguments: str, **variables: str) -> str:
     return done.stdout
 
 
-def test_importer() -> None:
-    output = output_of("importer", "--products=100")
+def test_rate_limited_queue() -> None:
+    output = output_of("rate_limited_queue", "--products=100")
     assert "killed a node after" in output
     assert output.endswith("100 products: each is stored, and correct\n")
 
@@ -51,7 +51,7 @@ def test_parquet() -> None:
     assert len(re.findall(r": [1-9]\d* rows from 2\d\d MB, same as DuckDB\n", output)) == 3, output
 
 
-async def test_warehouse() -> None:
+async def test_postgresql_tasks() -> None:
     with postgresql_server() as server:
         db = await importlib.import_module("asyncpg").connect(server.address)
         await db.execute(
@@ -59,7 +59,7 @@ async def test_warehouse() -> None:
             "insert into reviews select n, 'Good good good fine fine tea' from generate_series(1, 10007) n"
         )
         await db.close()
-        assert output_of("warehouse", DATABASE_URL=server.address) == "good 30021\nfine 20014\ntea 10007\n"
+        assert output_of("postgresql_tasks", DATABASE_URL=server.address) == "good 30021\nfine 20014\ntea 10007\n"
 
 
 @pytest.fixture
@@ -100,4 +100,4 @@ async def test_bucket_with_credentials_that_only_the_working_node_has(endpoint: 
     assert log
     assert SECRET.encode() not in log
     arguments = "s3://shop/2025/*.parquet", "s3://shop/totals/"
-    assert output_of("bucket", *arguments, **environment) == "s3://shop/totals/2025/3.parquet\n"
+    assert output_of("s3_tasks", *arguments, **environment) == "s3://shop/totals/2025/3.parquet\n"

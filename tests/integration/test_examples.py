@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import ModuleType
 
@@ -19,24 +20,45 @@ from fastapi import FastAPI
 
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
+from tests.servers import free_port, postgresql_server
 
 pytestmark = pytest.mark.slow
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 
-def output_of(example: str, *arguments: str) -> str:
+def output_of(example: str, *arguments: str, log_level: str = "warning") -> str:
     """Run an example to its end; return what it prints."""
     done = subprocess.run(
         [sys.executable, str(EXAMPLES / f"{example}.py"), *arguments],
         capture_output=True,
         text=True,
         timeout=60,
-        env={**os.environ, "RINGCAST_LOG": "warning"},
+        env={**os.environ, "RINGCAST_LOG": log_level},
     )
     assert done.returncode == 0, done.stderr
     assert done.stderr == ""
     return done.stdout
+
+
+@contextlib.contextmanager
+def serving(log: Path, example: str, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
+    """Run an example in the background, with its output in a file, and stop it with SIGTERM."""
+    command = [sys.executable, "-u", str(EXAMPLES / f"{example}.py"), *arguments]
+    with log.open("wb") as file, subprocess.Popen(command, stdout=file, stderr=file) as process:
+        try:
+            yield process
+            process.terminate()
+            process.wait(60)
+        finally:
+            process.kill()
+
+
+def wait_until(condition: Callable[[], bool], log: Path) -> None:
+    deadline = time.monotonic() + 90
+    while not condition():
+        assert time.monotonic() < deadline, log.read_text()
+        time.sleep(0.2)
 
 
 def loaded(example: str) -> ModuleType:
@@ -49,13 +71,13 @@ def loaded(example: str) -> ModuleType:
     return module
 
 
-def test_counter() -> None:
-    assert output_of("counter") == "2\n3\n0 1 2\n"
+def test_first_actor() -> None:
+    assert output_of("first_actor") == "2\n3\n0 1 2\n"
 
 
 def test_chat_is_heard_by_all_in_one_order() -> None:
     heard = "['ann: hello', 'bob: hello, ann', 'ann: bye']"
-    *hearers, last = output_of("chat").splitlines()
+    *hearers, last = output_of("streaming_replies").splitlines()
     assert sorted(hearers) == [f"ann hears {heard}", f"bob hears {heard}"]
     assert last == "the room has 0 listeners"
 
@@ -108,7 +130,7 @@ def test_supervision_restarts_in_order_and_says_why() -> None:
 
 
 def test_no_cent_is_lost_by_kills() -> None:
-    *kills, transfers, money = output_of("bank", "--transfers", "150", "--kills", "2").splitlines()
+    *kills, transfers, money = output_of("outbox_transfers", "--transfers", "150", "--kills", "2").splitlines()
     assert [line.split()[:2] for line in kills] == [["killed", "a"]] * 2
     done, refused, unanswered = (int(part.split()[-2]) for part in transfers.split(","))
     assert done + refused + unanswered == 150
@@ -157,6 +179,66 @@ def test_two_processes_with_one_secret_share_a_board(tmp_path: Path) -> None:
             if not wanted:
                 break
         assert wanted == []
+
+
+def test_orders_continue_on_a_new_node_and_each_payment_is_booked_once() -> None:
+    assert output_of("order_workflow", log_level="error").splitlines() == [
+        "  reserved the book",
+        "  reserved the piano",
+        "  reserved the yacht",
+        "the node has stopped, and a new one starts",
+        "  booked +950 cents",
+        "book: shipped",
+        "  booked +400000 cents",
+        "  booked -400000 cents",
+        "  released the piano",
+        "piano: refunded",
+        "  released the yacht",
+        "yacht: denied",
+    ]
+
+
+def test_a_driver_on_another_node_is_replaced_after_a_crash_and_a_hang(tmp_path: Path) -> None:
+    secret, log = tmp_path / "lab.secret", tmp_path / "scale.log"
+    write_private(secret, Secret((new_key(time.time()),)).render())
+    arguments = [str(secret), "--listen", "127.0.0.1:0"]
+    with serving(log, "isolated_driver", *arguments, "--scale") as machine:
+        wait_until(lambda: "serving the scale" in log.read_text(), log)
+        lines = output_of("isolated_driver", *arguments, log_level="error").splitlines()
+    assert machine.returncode == 0, log.read_text()
+    assert [line.partition(" on ")[0] for line in lines] == [
+        "salt: 12 g",
+        "anvil: WorkerLost",
+        "sand: 340 g",
+        "feather: CallTimeout",
+        "sugar: 75 g",
+    ]
+    pids = {int(line.split()[-1]) for line in lines[::2]}
+    assert len(pids - {machine.pid}) == 3
+
+
+def test_django_jobs_wait_for_a_worker_and_are_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    manage = "django_jobs/manage"
+    address = f"127.0.0.1:{free_port()}"
+    web_log, worker_log = tmp_path / "web.log", tmp_path / "worker.log"
+    with contextlib.ExitStack() as stack:
+        monkeypatch.setenv("DATABASE_URL", stack.enter_context(postgresql_server()).address)
+        monkeypatch.setenv("RINGCAST_CLUSTER", f"signups-{os.getpid()}")
+        monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
+        output_of(manage, "migrate", "--run-syncdb")
+        stack.enter_context(serving(web_log, manage, "runserver", "--noreload", address))
+        wait_until(lambda: address in web_log.read_text(), web_log)
+        web = stack.enter_context(httpx.Client(base_url=f"http://{address}/subscribers/", timeout=60, trust_env=False))
+        for subscriber in ("ann@example.org", "ann@example.org", "bob@nowhere.invalid"):
+            assert web.put(subscriber).json() == {"mail": "pending"}
+
+        with serving(worker_log, manage, "ringcast", "up") as worker:
+            wait_until(lambda: web.get("ann@example.org").json() == {"mail": "sent"}, worker_log)
+            wait_until(lambda: web.get("bob@nowhere.invalid").json() == {"mail": "failed"}, worker_log)
+    printed = worker_log.read_text()
+    assert worker.returncode == 0, printed
+    assert "the mail server is busy" in printed
+    assert printed.count("To: ann@example.org") == 1
 
 
 def test_each_example_has_a_test() -> None:

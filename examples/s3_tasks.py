@@ -1,7 +1,7 @@
 """Summarize each Parquet file of an S3 bucket on the cluster, and write the summaries back.
 
     pip install pyarrow fsspec
-    python examples/bucket.py 's3://shop/2026/*.parquet' s3://shop/totals
+    python examples/s3_tasks.py 's3://shop/2026/*.parquet' s3://shop/totals
 
 The files need the columns ``shop`` and ``cents``. Expect one line for each file written.
 

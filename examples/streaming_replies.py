@@ -1,6 +1,6 @@
 """A chat room: each member reads a stream of the messages that others post.
 
-    python examples/chat.py
+    python examples/streaming_replies.py
 
 Expect what ann and bob each hear: three lines, in the same order, then ``the room has 0 listeners``.
 A `read_only` stream holds no turn, so `post` runs whenever the listeners wait for news.

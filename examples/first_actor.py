@@ -1,6 +1,6 @@
 """A first actor: ask, tell, and a streamed reply.
 
-    python examples/counter.py
+    python examples/first_actor.py
 
 Expect ``2``, ``3``, then ``0 1 2``. Two copies of this program running at the same time would share the counter: its
 key decides which node hosts it.

@@ -1,6 +1,6 @@
 """Import a catalogue from a rate-limited web API with two nodes, one of which is killed halfway.
 
-    python examples/importer.py [--products 300]
+    python examples/rate_limited_queue.py [--products 300]
 
 Expect a progress bar, and a last line that ends with ``each is stored, and correct``.
 

@@ -1,6 +1,6 @@
 """Bank transfers that complete even though nodes are killed.
 
-    python examples/bank.py [--transfers 1000] [--kills 4]
+    python examples/outbox_transfers.py [--transfers 1000] [--kills 4]
 
 Expect four kills, each with the time at which it came, and a last line that begins with
 ``money: 2,000,000 cents before, 2,000,000 after``. Takes half a minute.

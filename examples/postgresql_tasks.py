@@ -1,7 +1,7 @@
 """Split a PostgreSQL query among workers by ranges of its key, and count the words of a text column.
 
     pip install asyncpg
-    DATABASE_URL=postgresql://… python examples/warehouse.py
+    DATABASE_URL=postgresql://… python examples/postgresql_tasks.py
 
 It reads ``reviews (id bigint primary key, body text)``. Expect the three most frequent words with their counts.
 

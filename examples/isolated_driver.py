@@ -1,0 +1,96 @@
+"""A blocking driver on one machine of a LAN, which is restarted when it crashes or hangs.
+
+    ringcast secret new lab.secret                            # once; then copy it to each machine with scp -p
+    python examples/isolated_driver.py lab.secret --scale     # on the machine with the scale
+    python examples/isolated_driver.py lab.secret             # on another machine, or in a second terminal
+
+Expect the second program to weigh five samples and end. One crashes the driver (``WorkerLost``), and one hangs it
+(``CallTimeout``). Each time, the next sample is weighed by a new process, while the first program keeps running until
+Ctrl-C. docs/guides/lan.md has the settings for a system that must survive power cuts.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import time
+
+from ringcast import (
+    Actor,
+    Backoff,
+    CallTimeout,
+    ChildSpec,
+    Labels,
+    Node,
+    OneForOne,
+    Supervisor,
+    WorkerLost,
+    props,
+    run,
+)
+
+GRAMS = {"salt": 12, "sand": 340, "sugar": 75}
+
+
+class Driver:
+    """Stands in for a vendor's library, which blocks and has two bugs."""
+
+    def __init__(self, port: str) -> None:
+        self.port = port
+
+    def weigh(self, sample: str) -> str:
+        if sample == "anvil":
+            os._exit(1)  # like a crash in C code
+        if sample == "feather":
+            time.sleep(3600)  # waits for a reading that never settles
+        return f"{GRAMS[sample]} g on {self.port}, in process {os.getpid()}"
+
+
+class Scale(Actor, name="lab.Scale", restart_on=(OSError,)):
+    async def on_start(self) -> None:
+        async with asyncio.timeout(30):  # `call_timeout` does not limit the driver's creation
+            self._driver = await self.context.isolate(Driver, "/dev/ttyUSB0", call_timeout=5)
+
+    async def weigh(self, sample: str) -> str:
+        return await self._driver.call(Driver.weigh, sample)
+
+
+# A device can stay broken for hours, so the supervisor must not give up after the default five restarts.
+class Lab(Supervisor, name="lab.Lab", supervision=OneForOne(max_restarts=1_000_000, backoff=Backoff(limit=5))):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Scale), name="scale", on=Labels(device="scale"))]
+
+
+async def main() -> None:
+    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    options.add_argument("secret", help="the file that `ringcast secret new` made")
+    options.add_argument("--scale", action="store_true", help="the scale is plugged into this machine")
+    options.add_argument("--listen", default="0.0.0.0:7400-7419", help="where to listen [default: %(default)s]")
+    given = options.parse_args()
+
+    node = Node(
+        cluster="driver-example",
+        listen=given.listen,
+        secret=given.secret,
+        labels={"device": "scale"} if given.scale else {},
+        bootstrap=None if given.scale else "join",  # wait for the scale's machine, instead of starting alone
+        split_brain="continue",  # one of two machines is no majority, and a pinned actor never runs twice
+    )
+    async with node:
+        lab = await node.supervise(Lab, "Lab")
+        if given.scale:
+            print("serving the scale", flush=True)
+            await node.serve_forever()
+            return
+
+        scale = await lab.child("scale")
+        for sample in ("salt", "anvil", "sand", "feather", "sugar"):
+            try:
+                print(f"{sample}: {await scale.weigh(sample)}")
+            except (WorkerLost, CallTimeout) as error:
+                print(f"{sample}: {type(error).__name__}")
+
+
+if __name__ == "__main__":
+    run(main())
