@@ -4,7 +4,7 @@
 from ringcast import DurableActor, Node, run
 
 
-class Account(DurableActor[int], name="bank.Account"):
+class Wallet(DurableActor[int], name="bank.Wallet"):
     async def deposit(self, cents: int) -> int:
         self.state += cents  # saved before the caller gets the reply
         return self.state
@@ -12,7 +12,7 @@ class Account(DurableActor[int], name="bank.Account"):
 
 async def main() -> None:
     async with Node(store="sqlite:///bank.db") as node:
-        print(await node.ref(Account, "ann").deposit(500))
+        print(await node.ref(Wallet, "ann").deposit(500))
 
 
 run(main())
