@@ -221,7 +221,7 @@ unless_passed() {
 forget() {
   local stage
   for stage in "$@"; do
-    rm -f "$results/$stage".{commit,status,passed,passed-commands,earlier,earlier.log}
+    rm -f "$results/$stage".{commit,status,passed,passed-commands,earlier,earlier.log,cpu}
   done
 }
 

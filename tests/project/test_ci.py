@@ -33,6 +33,16 @@ run_named "$@"
 resume step-c
 """
 
+COSTLY_TESTS = r"""
+import subprocess, sys, threading
+
+def test_computes():
+    subprocess.run([sys.executable, "-c", "import time\nwhile time.process_time() < 0.5: pass"])
+
+def test_waits():
+    threading.Event().wait(0.5)
+"""
+
 SEEDED_TESTS = """
 import pytest
 seeds = lambda *values: pytest.mark.parametrize("seed", values)
@@ -250,3 +260,14 @@ def test_only_ranges_of_seeds_are_replaced(tmp_path: Path) -> None:
         "short[500]",
         "short[501]",
     ]
+
+
+@pytest.mark.slow
+def test_the_cpu_time_of_a_test_includes_its_processes(tmp_path: Path) -> None:
+    (tmp_path / "test_costs.py").write_text(COSTLY_TESTS)
+    command = [sys.executable, "-m", "pytest", "-p", "tests.cpu_times", "--cpu-times=times"]
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, check=True)
+    lines = [line.split() for line in (tmp_path / "times").read_text().splitlines()]
+    seconds = {test.partition("::")[2]: float(figure) for figure, test in lines}
+    assert seconds["test_waits"] < 0.4 < seconds["test_computes"]
