@@ -18,6 +18,8 @@ import pytest
 from django.core.exceptions import ValidationError
 
 from ringcast import Node, job
+from ringcast.runtime.jobs.short import service
+from tests.job_paths import job_path as job_path
 from tests.released.check import extract
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import new_cluster
@@ -37,7 +39,8 @@ class SentryServer(ThreadingHTTPServer):
 
     def run_application(self, mode: str, cases: list[tuple[str, str]]) -> dict[str, list[str]]:
         environment = os.environ | {"SENTRY_DSN": f"http://key@127.0.0.1:{self.server_port}/1", "SENTRY_MODE": mode}
-        command = [sys.executable, "-c", "import job_failures_app; job_failures_app.run()", json.dumps(cases)]
+        program = f"import job_failures_app; job_failures_app.run(has_short_jobs={service.IS_ENABLED})"
+        command = [sys.executable, "-c", program, json.dumps(cases)]
         folder = Path(__file__).parent
         printed = subprocess.run(
             command, cwd=folder, env=environment, stdout=subprocess.PIPE, timeout=TIMEOUT, check=True
