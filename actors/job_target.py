@@ -26,6 +26,11 @@ class JobMessage(NamedTuple):
     method: Callable[..., Any]
     kwargs: dict[str, Any]
 
+    @property
+    def random_id(self) -> str | None:
+        """The job's id, unless that is derived from an idempotency key."""
+        return None if self.id.startswith(KEYED_PREFIX) else self.id
+
 
 class JobTarget:
     """The base class of `JobFunction`, which ``send`` and ``step`` accept in place of a ref's method."""

@@ -50,7 +50,7 @@ def send(job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwar
             f"DATABASES['default']. {_WITHOUT_TRANSACTION}"
         )
     message = job._to_send(_ref, kwargs)
-    _sender_for(named_store()).send_blocking(connection, message.method, args, message.kwargs)
+    _sender_for(named_store()).send_blocking(connection, message.method, args, message.kwargs, message.random_id)
     return message.id
 
 

@@ -265,7 +265,7 @@ class Client(TopicAccess, QueueWriterAccess, IndexAccess, JobAccess, TaskMethods
         """
         if isinstance(method, JobTarget):
             message = method._to_send(self.ref, kwargs, self._job_key_owner)
-            await self._sender.send(connection, message.method, args, message.kwargs)
+            await self._sender.send(connection, message.method, args, message.kwargs, message.random_id)
             return message.id
         return await self._sender.send(connection, method, args, kwargs)
 

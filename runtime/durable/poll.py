@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from .access.node_store import NodeStore
     from .inspection.orphans import Orphans
     from .retention.retention import Retention
+    from .short_path import ShortJobPort
     from .turn.cell import TransactionalCell
     from .workflows.node_workflows import NodeWorkflows
 
@@ -257,8 +258,8 @@ class Poll:
             failed_runs = self._runs.failed.get((actor_class, key))
             if failed_runs is not None and failed_runs.due is not None:
                 due = failed_runs.due
-        elif cell.actor is None and cell.short_job is not None and due > time.time():
-            return  # The job will most likely have ended by then, and an alarm would activate its actor for nothing.
+        elif cell.short_job is not None and cast("ShortJobPort", cell.short_job).is_alone:
+            return  # The job sees to its row, and wakes its actor if it needs one.
         elif cell.actor is not None and not cell.life.is_ending:
             # An active actor needs an alarm only for its expiry, which can come while reads keep it active.
             time_to_live = cast("TransactionalCell", cell).participant(TimeToLive)

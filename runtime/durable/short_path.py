@@ -28,6 +28,16 @@ LISTING_TIMEOUT = 1.5
 class ShortJobPort(Protocol):
     """The job that uses a cell without an actor, or has done so before the actor was woken."""
 
+    @property
+    def is_alone(self) -> bool:
+        """Whether the job is still short, and nothing else is happening to its cell."""
+        ...
+
+    @property
+    def awaits_join(self) -> bool:
+        """Whether the actor has been started, and its step is about to take over the attempt."""
+        ...
+
     async def hand_over_row(self) -> None:
         """Stop using the row, and return once the actor may claim it."""
         ...

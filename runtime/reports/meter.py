@@ -8,7 +8,7 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._timing.clock import monotonic
 
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.placement.hosted_classes import HostedClass
+    from ..durable.short_path import ShortJobPort
 
 LINGER = 65.0
 """Seconds of measuring after the last request. It exceeds Prometheus' default scrape interval of one minute."""
@@ -161,7 +162,7 @@ class Meter:
     def wrap_turn(self, cell: Cell, message: Message, running: Any) -> Any:
         """Time a turn if its probe is on, or if it runs inside a timed step; see `Instrument`."""
         probe = self._turns.get(message.number)
-        if probe is not None and probe.is_on:
+        if probe is not None and probe.is_on and not _joins_attempt(cell, message):
             return TimedTurn(running, self._clock, partial(self._turn_done, message, self._begin(probe), cell))
         return TimedTurn(running, self._clock, None) if self._clock.depth else running
 
@@ -192,3 +193,9 @@ class Meter:
             samples[series].add(monotonic() - began, 0.0)
 
         return stop
+
+
+def _joins_attempt(cell: Cell, message: Message) -> bool:
+    """Return whether a turn only takes over the attempt of a short job, which is timed by itself."""
+    short_job = cast("ShortJobPort | None", cell.short_job)
+    return short_job is not None and short_job.awaits_join and message.name == "run"

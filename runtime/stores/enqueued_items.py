@@ -11,7 +11,7 @@ Both Python and the SQL function ``ringcast_send`` write this format. A key is m
 | The message's id | 32 | Makes the key unique, and lets an operator find it |
 
 An id is 20 random hex digits, followed by the time of sending in milliseconds. So a message's age is known wherever
-it is stored.
+it is stored. If `send` has made up the id of a job for the message, the 20 digits are a hash of that.
 """
 
 from __future__ import annotations
@@ -78,10 +78,19 @@ def id_in(key: str) -> str:
     return key[-ID_DIGITS:]
 
 
-def new_id(unix_time: float) -> str:
-    """Return the id for a message that is sent at this time."""
-    random_digits = os.urandom((ID_DIGITS - ID_TIME_DIGITS) // 2).hex()
+def new_id(unix_time: float, job_id: str | None = None) -> str:
+    """Return the id for a message that is sent at this time. `job_id` is a random id that was made up for it."""
+    random_digits = os.urandom((ID_DIGITS - ID_TIME_DIGITS) // 2).hex() if job_id is None else _digits_for(job_id)
     return f"{random_digits}{int(unix_time * 1000):0{ID_TIME_DIGITS}x}"
+
+
+def creates_job(message_id: str, job_id: str) -> bool:
+    """Return whether a job's id was made up for this message. Otherwise other messages may have used it before."""
+    return message_id.startswith(_digits_for(job_id))
+
+
+def _digits_for(job_id: str) -> str:
+    return hashlib.sha256(job_id.encode(errors="surrogatepass")).hexdigest()[: ID_DIGITS - ID_TIME_DIGITS]
 
 
 def sent_at(message_id: str) -> float | None:

@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING
 from ringcast.errors import RingcastError
 
 from ....actors.job_target import KEYED_PREFIX, is_job_class
-from ...stores.enqueued_items import after_class
+from ...stores.enqueued_items import after_class, creates_job
 from ...transport import rpc
 from ..workflows.history.attempts import JOB_STEP
-from ..workflows.history.keys import is_unique_id
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -55,8 +54,10 @@ class JobAdmission:
     def _class_of(self, message: OutboxMessage) -> HostedClass | None:
         """Return the class of a message's target, if the message looks as if it enqueued a job."""
         stored_name, id, _ = message.target
-        if message.method != JOB_STEP or type(id) is not str or not (is_unique_id(id) or id.startswith(KEYED_PREFIX)):
+        if message.method != JOB_STEP or type(id) is not str:
             return None
+        if not (id.startswith(KEYED_PREFIX) or creates_job(message.id, id)):
+            return None  # Only a receipt could tell its repetition from another message to that key.
         actor_class = self._host.classes.named(self._relay.target_classes.wire_name(stored_name))
         return None if actor_class.is_here and not is_job_class(actor_class.actor.cls) else actor_class
 

@@ -42,8 +42,9 @@ def encode(
     codec: Codec,
     max_bytes: int,
     class_name: Callable[[ActorRef], str],
+    job_id: str | None = None,
 ) -> Item:
-    """Check and encode a message as `Context.send` does, and give it an id."""
+    """Check and encode a message as `Context.send` does, and give it an id; see `new_id` for `job_id`."""
     ref, message, args, kwargs = resolve_call(method, args, kwargs, "send")
     refusal = f"cannot send {display(ref._type_name, ref._key)}.{message.name}"
     packed = pack_call(ref, message, args, kwargs, codec, refusal)
@@ -54,7 +55,7 @@ def encode(
             certainty=NOT_SENT,
         )
     sent = OutboxMessage(
-        0, new_id(time.time()), (class_name(ref), plain_key(ref._key), ref._node), message.name, packed
+        0, new_id(time.time(), job_id), (class_name(ref), plain_key(ref._key), ref._node), message.name, packed
     )
     return Item(prefix_for(sent.target), sent.id, sent.to_value(codec))
 

@@ -53,6 +53,7 @@ class FirstAttempt:
         joined: Done once the actor's step has taken the attempt over.
         began: The Unix time at which the function was called.
         ended: The Unix time at which it returned or raised.
+        encoded_result: What the function has returned, if that can be stored.
         follow_ups: The jobs that the function has enqueued.
         failure: Set if the function itself has raised.
         reservation: The worker process of a plain function.
@@ -78,6 +79,7 @@ class FirstAttempt:
         self.joined: asyncio.Future[None] = loop.create_future()
         self.began = 0.0
         self.ended = 0.0
+        self.encoded_result: bytes | None = None
         self.follow_ups: list[FollowUp] = []
         self.failure: FailureDetails | None = None
         self.reservation: Reservation | None = None
@@ -97,7 +99,7 @@ class FirstAttempt:
     @property
     def is_plain_success(self) -> bool:
         """Whether the function has returned, and has left nothing but its result to save."""
-        return self.outcome.result().error is None and not self.follow_ups and not self._emitted
+        return self.encoded_result is not None and not self.follow_ups and not self._emitted
 
     # ---- making it ----
 
@@ -108,6 +110,7 @@ class FirstAttempt:
         wrapped.cause = call.cause
         try:
             outcome = AttemptOutcome(await self._cell.host.invoke(self._cell, wrapped))
+            self._encode(outcome.result)
         except asyncio.CancelledError as cancelled:
             if self.task.cancelling():
                 raise
@@ -119,6 +122,14 @@ class FirstAttempt:
             outcome = AttemptOutcome(error=error)
         self.ended = unix_time()
         self.outcome.set_result(outcome)
+
+    def _encode(self, result: object) -> None:
+        """Encode the result at once, because other jobs may change it before it is saved."""
+        store = self._cell.store
+        with contextlib.suppress(CodecError):  # The step that joins the attempt reports it.
+            encoded = store.codec.pack([result])
+            if len(encoded) <= store.max_state_bytes:
+                self.encoded_result = encoded
 
     async def _call_in_time(self) -> Any:
         cell = self._cell

@@ -46,11 +46,14 @@ if TYPE_CHECKING:
 WAKE_AFTER = 1.0
 """Seconds after which a job gets its actor, if it has a slot or somebody waits for its result."""
 
-LONGEST_WAKE_PAUSE = 5.0
+LONGEST_WAKE_PAUSE = 2.0
 """The most seconds between two tries to start that actor, which fail while the store is unavailable."""
 
 JOIN_TIMEOUT = 10.0
-"""The most seconds for which a move waits for the actor to take over an attempt."""
+"""The most seconds for which a move waits for the actor to take over an attempt. A leave has its own limit."""
+
+TASKS_CHECK_INTERVAL = 1.0
+"""Seconds between two checks whether the tasks that a job has left behind have ended."""
 
 QUEUED_SECONDS = 15.0
 """For how long a queued job keeps its cell and its claim."""
@@ -151,10 +154,15 @@ class ShortJob:
 
     @property
     def is_alone(self) -> bool:
-        """Whether the job is still short, and nothing else is happening to its cell."""
+        """See `ShortJobPort`."""
         cell = self.cell
         is_cell_quiet = cell.task is None and not cell.queue and cell.life.is_serving
         return self.state not in _FINAL_STATES and is_cell_quiet
+
+    @property
+    def awaits_join(self) -> bool:
+        """See `ShortJobPort`."""
+        return self.cell.actor is not None and self.attempt is not None and not self.attempt.joined.done()
 
     def _enter(self, state: ShortJobState) -> None:
         """Change the state, unless that is final."""
@@ -179,9 +187,12 @@ class ShortJob:
 
     def _remove_cell_if_unused(self) -> None:
         cell = self.cell
-        # Tasks that the function has left behind go on until the cell is idle for long, as they would with an actor.
-        is_unused = cell.actor is None and cell.is_idle and not cell.tasks and cell.life.is_serving
-        if self.state is ShortJobState.ENDED and is_unused and cell.is_registered:
+        is_unused = cell.actor is None and cell.is_idle and cell.life.is_serving and cell.is_registered
+        if self.state is not ShortJobState.ENDED or not is_unused:
+            return
+        if cell.tasks:  # The function has left them behind. They go on for up to `idle_after`, as with an actor.
+            self._set_timer(TASKS_CHECK_INTERVAL, self._remove_cell_if_unused)
+        else:
             self._host.retire_now(cell, "idle")
 
     # ---- side turns ----
@@ -345,8 +356,9 @@ class ShortJob:
             if self._streams is None:
                 await self._batches.wait_for_other_ends()
             if self.state is ShortJobState.RUNNING and (life.is_serving or life.is_graceful):
-                returned = attempt.outcome.result().result
-                self._result = await self._storage.archive(self.row, returned, (attempt.began, attempt.ended))
+                assert attempt.encoded_result is not None
+                times = (attempt.began, attempt.ended)
+                self._result = await self._storage.archive(self.row, attempt.encoded_result, times)
         if self._result is not None:
             self._count_success(attempt)
             self._enter(ShortJobState.ENDED)
@@ -461,7 +473,7 @@ class ShortJob:
             return
         if runs is None or run is None or run.extras.ticket != self.row.ticket:
             # The write of its success has failed with an unknown outcome, and was applied after all.
-            if not attempt.task.done() and attempt.outcome.done() and attempt.is_plain_success:
+            if not attempt.task.done() and attempt.is_plain_success:
                 self._count_success(attempt)
             await attempt.abort()
             return
@@ -516,7 +528,8 @@ class ShortJob:
                 self.cell.retire(reason)
 
         self._move = _Move.AWAITS_JOIN
-        timer = self._host.loop.call_later(JOIN_TIMEOUT, end, context=Context())
+        seconds = self._host.supervision.stop_timeout if reason == "leaving" else JOIN_TIMEOUT
+        timer = self._host.loop.call_later(seconds, end, context=Context())
         attempt.joined.add_done_callback(end, context=Context())
         self.wake()
 

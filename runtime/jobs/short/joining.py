@@ -86,6 +86,12 @@ class JoiningAttempts(JobAttempts):
             raise outcome.error
         return outcome.result
 
+    def _done(self, record: StepRecord, result: object) -> StepRecord:
+        first = self._first
+        if first is None or first.encoded_result is None:
+            return super()._done(record, result)
+        return record.done(first.encoded_result)
+
     def _add_emitted(self, encoded: bytes) -> None:
         self._execution.run.feed().add(HANDLER, encoded)
 

@@ -11,6 +11,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import StoreError
 
 from ....actors.job_target import DELAY_KEYWORD, KEYED_PREFIX, OWNER_KEYWORD, is_job_class, without_job_options
+from ....actors.messages import run_options
 from ....actors.run_operations import operation_name
 from ...activation.messages.envelope import Envelope
 from ...activation.messages.idempotency import IdempotentCall, is_step_ask
@@ -39,6 +40,9 @@ IS_ENABLED = True
 
 ARRIVING_MAX = 4096
 """How many asks may wait for their first write. Further ones get actors, which refuse those that are late."""
+
+KEEP_MIN = 3600.0
+"""A sent job that is kept for fewer seconds needs a receipt, because its message may come again after it is gone."""
 
 STATUS_TIMEOUT = 1.0
 """The most seconds for which a listing waits until the jobs that have started are stored as running."""
@@ -179,6 +183,11 @@ class ShortJobs:
             The keys of the messages whose jobs are saved. The outbox must deliver the others.
         """
         actor_class = self._host.classes.learn(class_name, class_blob)
+        if not self._may_be_short(actor_class):
+            return []
+        keep = run_options(actor_class.actor.messages[HANDLER]).keep
+        if keep and keep < KEEP_MIN:
+            return []
         saved: dict[str, ShortJob] = {}
 
         async def admit(job: ShortJob, inbox_key: str, packed: bytes) -> None:

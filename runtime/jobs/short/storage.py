@@ -18,6 +18,7 @@ from ...activation.messages.envelope import Envelope
 from ...activation.messages.idempotency import REPLY_TTL
 from ...codec.digests import forms_of
 from ...durable.collections.stored_collections import position_of
+from ...durable.rows.row_items import AT_ONCE
 from ...durable.turn.keyed_calls import stored_result
 from ...durable.workflows.handles.admission import RunAdmission
 from ...durable.workflows.history.keys import digest
@@ -28,9 +29,6 @@ from .queued_row import HANDLER, ITEMS, QueuedRow, RowChange, prefix_in
 
 if TYPE_CHECKING:
     from ...durable.durable_cell import DurableCell
-
-DUE_AFTER = 30.0
-"""Seconds after which a poll finds a job that may not have reached its queue, because its node has crashed."""
 
 _NO_RUNS: Any = ()
 """Stands in for the `RunTable` of a new row."""
@@ -126,7 +124,7 @@ class ShortJobStorage:
             if is_in_inbox is not None and not await is_in_inbox():
                 self._cell.row.version = claimed.ver  # So the row that the claim has created goes with the cell.
                 return False
-            await self._write(row.saving(), due=row.header.began + DUE_AFTER)
+            await self._write(row.saving(), due=AT_ONCE)  # After a crash, its next owner brings it to the queue.
             return True
 
     # ---- a job that waits ----
@@ -149,8 +147,8 @@ class ShortJobStorage:
 
     # ---- a job that has succeeded ----
 
-    async def archive(self, row: QueuedRow, returned: object, times: tuple[float, float]) -> tuple[Any] | None:
-        """End a job as `RunFinisher` would. `times` are the beginning and the end of its attempt.
+    async def archive(self, row: QueuedRow, encoded: bytes, times: tuple[float, float]) -> tuple[Any] | None:
+        """End a job as `RunFinisher` would. `encoded` is its result, and `times` are those of its attempt.
 
         Returns:
             The result as any later reader gets it, or None if the actor must see to the job.
@@ -159,9 +157,6 @@ class ShortJobStorage:
         header = row.header
         keep = run_options(self._handler).keep
         with self._requesting, contextlib.suppress(CodecError, StoreError):
-            encoded = codec.pack([returned])
-            if len(encoded) > self._store.max_state_bytes:
-                return None
             [result] = codec.unpack_stored(encoded, value_at=0)
             replies: tuple[Reply, ...] = ()
             if header.key is not None:

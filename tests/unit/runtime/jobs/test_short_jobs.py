@@ -30,7 +30,6 @@ from ringcast.runtime.durable.workflows.history.status import CRASHES_MAX
 from ringcast.runtime.jobs.job_actor import JobActor
 from ringcast.runtime.jobs.short import job as short_job
 from ringcast.runtime.jobs.short.service import ShortJobs
-from ringcast.runtime.jobs.short.storage import DUE_AFTER
 from ringcast.testing import Cluster, cluster, run, simulated
 from tests.fake_tables import FakeTables
 from tests.job_paths import short_jobs
@@ -210,7 +209,7 @@ async def test_jobs_that_succeed_get_no_actor_and_are_counted(work: Any) -> None
         await c.degrade_store(delay=0.005)
         await send(c, work, range(20))
         assert await (await c.enqueue(work, "awaited", 0.1)).result() == "awaited"
-        await asyncio.sleep(2 * DUE_AFTER)
+        await asyncio.sleep(60)
         assert sorted(begun, key=str) == sorted([*range(20), "awaited"], key=str)
         assert len(await listed(c, work, "done")) == 21
         assert not woken
@@ -347,7 +346,7 @@ async def test_a_running_job_can_be_erased(work: Any) -> None:
         handle = await c.enqueue(work, "a", 0.5)
         await asyncio.sleep(0.1)
         assert await c.erase(c.ref(work.actor_class, handle.id))
-        await asyncio.sleep(2 * DUE_AFTER)
+        await asyncio.sleep(60)
         assert begun == ["a"]
         assert handle.id not in str([*c.sim.store._rows, *c.sim.store._items])
         assert counts(c) == (0, 0)

@@ -1,0 +1,159 @@
+"""What a job does and shows is the same with and without an actor, in the cases where a batch could change it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from ringcast import job
+from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
+from ringcast.runtime.durable.workflows.run_queue.node_queues import NodeRunQueues
+from ringcast.testing import Cluster, cluster, simulated
+from tests.fake_tables import FakeTables
+from tests.job_paths import job_path as job_path
+from tests.simulation.jobs.operating import reports_of
+
+begun: list[Any] = []
+shared: dict[str, int] = {}
+
+
+@pytest.fixture(autouse=True)
+def _forget_jobs() -> Iterator[None]:
+    yield
+    begun.clear()
+
+
+@job(name="both.work")
+async def work(label: Any, seconds: float = 0, *, fails: bool = False) -> None:
+    begun.append(label)
+    await asyncio.sleep(seconds)
+    if fails:
+        raise ValueError(label)
+
+
+@job(name="both.sharing")
+async def sharing(number: int) -> dict[str, int]:
+    await asyncio.sleep(0.1 + number / 1000)
+    shared["last"] = number
+    return shared
+
+
+@job(name="both.leaving_a_task")
+async def leaving_a_task() -> None:
+    begun.append(asyncio.create_task(asyncio.sleep(3, "finished")))
+
+
+@job(name="both.hardly_kept", keep=1)
+async def hardly_kept(label: str) -> None:
+    begun.append(label)
+
+
+async def send(c: Cluster, method: Any, *args: Any) -> str:
+    session = FakeTables[int]()()
+    id = await c.send(session, method, *args)
+    await session.commit()
+    return id
+
+
+async def row_of_class(c: Cluster, name: str) -> Any:
+    [report] = await reports_of(c)
+    return next(one for one in report["classes"] if one["name"] == name)
+
+
+@pytest.mark.parametrize("has_outage", [False, True])
+@simulated
+async def test_a_result_is_stored_as_it_was_when_the_function_returned(has_outage: bool) -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        handles = await asyncio.gather(*(c.enqueue(sharing, number) for number in range(4)))
+        await asyncio.sleep(0.05)
+        await c.degrade_store(refuses=int(has_outage))
+        await asyncio.sleep(1)
+        await c.degrade_store()
+        assert [await handle.result() for handle in handles] == [{"last": number} for number in range(4)]
+
+
+@simulated
+async def test_a_job_that_has_not_reached_its_queue_starts_soon_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def never_answer(*_: object, **__: object) -> None:
+        await asyncio.Event().wait()
+
+    async with cluster(1, hosts=[__name__]) as c:
+        with monkeypatch.context() as patch:
+            patch.setattr(NodeRunQueues, "update", never_answer)
+            await c.enqueue(work, "a")
+            await c.kill(0)
+        assert not begun
+        await c.start(0)
+        await c.until(lambda: begun == ["a"], 2, "the job")
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@simulated
+async def test_a_node_that_leaves_during_an_outage_saves_the_outcome(fails: bool) -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.enqueue(work, "a", 0.5, fails=fails)
+        await asyncio.sleep(0.1)
+        await c.degrade_store(refuses=1)
+        leaving = asyncio.ensure_future(c.leave(0))
+        await asyncio.sleep(12)
+        await c.degrade_store()
+        await leaving
+        await c.start(0)
+        await asyncio.sleep(30)
+        assert begun == ["a"]
+
+
+@pytest.mark.parametrize(("seconds", "fails"), [(0.1, False), (0.1, True), (1.5, False)])
+@simulated
+async def test_the_handlers_timings_count_each_job_once(seconds: float, fails: bool) -> None:
+    async def count_after_one_job() -> int:
+        await c.enqueue(work, "a", seconds, fails=fails)
+        await asyncio.sleep(3)
+        handlers = (await row_of_class(c, work.name))["handlers"]
+        return sum(handlers["run"]["counts"]) if "run" in handlers else 0
+
+    async with cluster(1, hosts=[__name__]) as c:
+        await reports_of(c)  # A node measures only while somebody asks.
+        first, *_, last = [await count_after_one_job() for _ in range(4)]
+        assert last - first == 3
+
+
+@simulated
+async def test_a_job_leaves_memory_when_its_tasks_have_ended() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.enqueue(leaving_a_task)
+        await asyncio.sleep(8)
+        assert begun[0].result() == "finished"
+        assert (await row_of_class(c, leaving_a_task.name))["actors"] == 0
+
+
+@pytest.mark.parametrize("is_made_up", [False, True])
+@simulated
+async def test_each_message_to_the_same_key_is_a_job(is_made_up: bool) -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        made_up = await send(c, work, 0)
+        actor: Any = c.ref(work.actor_class, made_up if is_made_up else "b" * 32)
+        for number in (1, 2):
+            await asyncio.sleep(3)
+            await send(c, actor.run, number)
+        await asyncio.sleep(3)
+        assert begun == [0, 1, 2]
+
+
+@simulated
+async def test_a_message_that_outlives_keep_starts_no_second_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    write = EnqueuedOutbox.write
+
+    async def write_later(self: EnqueuedOutbox, *args: Any) -> str | None:
+        return "the store is unavailable" if time.time() < fails_until else await write(self, *args)
+
+    monkeypatch.setattr(EnqueuedOutbox, "write", write_later)
+    async with cluster(1, hosts=[__name__]) as c:
+        fails_until = time.time() + 5
+        await send(c, hardly_kept.using(idempotency_key="k"), "a")
+        await asyncio.sleep(30)
+        assert begun == ["a"]
