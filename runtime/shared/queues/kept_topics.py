@@ -1,4 +1,7 @@
-"""Kept topics: messages in `LOGS` logs in the store; see `log_ledger`."""
+"""The public `Topic`, `Cursor` and `Inbox` of a kept topic, on top of its `LOG_COUNT` logs; see `log_ledger`.
+
+A publisher writes to the one log that its message's ordering key selects. A subscriber reads from all of them.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import re
 import zlib
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from ringcast.errors import ConfigError, NodeStopped
@@ -19,79 +23,101 @@ from ...durable.rows.value_format import ValueFormat
 from ...flow.wakeup import Signal
 from ..handle import key_text
 from ..topics.kept_names import KeptNames
-from .handles import id_of
-from .ledger import Lane
+from .handles import failed_item_id
+from .ledger import ConsumerGroup
 from .ledger_owner import LogOwner
-from .ledger_session import LedgerSession, Taking, session_of, withdraw
+from .ledger_session import LedgerSession, ReceivedGrant, cancel_grant_request, session_of
 
 if TYPE_CHECKING:
     from ..shared import Shared
 
 T = TypeVar("T")
 
-LOGS = 16
-"""The logs of a topic. A key chooses one; messages without a key go to the first. Stored data depends on it."""
+LOG_COUNT = 16
+"""The number of logs of each topic. Stored data depends on it."""
+
+_FAILED_ID = re.compile(r"(?P<log>[0-9]{1,2})-(?P<offset>[0-9]{1,18})")
+"""The id of a failed message, such as ``3-1200``."""
+
+
+def _log_for(ordering_key: str | None) -> int:
+    """Return the number of a message's log. Those with the same key, or with none, share a log to stay in order."""
+    if ordering_key is None:
+        return 0
+    return zlib.crc32(ordering_key.encode()) % LOG_COUNT
 
 
 class KeptTopic(Topic[T]):
     """A topic whose messages are stored."""
 
     def __init__(self, shared: Shared, name: str, of: Any, keep: float, **schema: Any) -> None:
-        """See `Node.topic`."""
+        """Describe a topic that retains messages of the type `of` for `keep` seconds. This sends nothing."""
         super().__init__(name, of, keep)
         self._shared = shared
         self.format = ValueFormat(shared, f"topic {name!r}", of, **schema)
         self._owners: dict[int, LogOwner] = {}
 
     def _owner(self, log: int) -> LogOwner:
+        """Return the ref of the actor that owns the log with this number. It is created on first use."""
         if log not in self._owners:
             self._owners[log] = self._shared.ref(LogOwner, (self.name, log))
         return self._owners[log]
 
     def _session(self, log: int) -> LedgerSession:
+        """Return the node's session with a log's owner. It is looked up each time, because an unused session ends."""
         return session_of(self._shared, self._owner(log), self.format.what)
 
-    def _names(self) -> KeptNames:
+    def _all_sessions(self) -> list[LedgerSession]:
+        """Return the node's sessions with the owners of all the topic's logs, in the order of the logs."""
+        return [self._session(log) for log in range(LOG_COUNT)]
+
+    def _name_conflict_check(self) -> KeptNames:
+        """Return the service that warns if a node uses this name without ``keep=``, which is a different topic."""
         self._shared.require_member(self.format.what)
         return self._shared.service(KeptNames)
 
-    async def _operate(self, name: str, *args: Any) -> list[Any]:
-        """Run an operation in every log."""
-        return await asyncio.gather(*(session.operate(name, *args) for session in [*map(self._session, range(LOGS))]))
+    async def _operate_on_all_logs(self, operation: str, *args: Any) -> list[Any]:
+        """Run an operation at every log's owner concurrently, and return the results in the order of the logs."""
+        calls = [session.operate(operation, *args) for session in self._all_sessions()]
+        return await asyncio.gather(*calls)
 
     async def publish(self, message: T, *, key: Any = None) -> None:
-        """See `Topic`."""
+        """Append a message to the log that its ordering `key` selects, and wait until it is stored."""
         log, entry = self._entry(message, key=key)
-        await self._names().use(self.name)
+        await self._name_conflict_check().use(self.name)  # warns if the name is also used without keep=
         await self._session(log).put(entry)
 
     def _entry(self, message: T, *, key: Any = None) -> tuple[int, list[Any]]:
+        """Encode the arguments of `publish`. Return the number of the message's log, and the entry to send there."""
         value = self.format.pack(message)
-        order = None if key is None else key_text(key)
-        return 0 if order is None else zlib.crc32(order.encode()) % LOGS, [value, order, self.keep]
+        ordering_key = None if key is None else key_text(key)
+        entry = [value, ordering_key, self.keep]
+        return _log_for(ordering_key), entry
 
     def _as_message(self, method: str, /, *args: Any, **kwargs: Any) -> tuple[Callable[..., Any], tuple[Any, ...]]:
-        """Return the owner's message and its arguments that do what `publish` does; for `Context.send`."""
+        """Turn ``context.send(topic.publish, …)`` into a handler of a log's owner and its arguments, for the outbox."""
         if method != "publish":
             raise TypeError(f"send takes the method publish of {self.format.what}, not {method}")
         log, entry = self._entry(*args, **kwargs)
-        self._names().use_without_waiting(self.name)
+        self._name_conflict_check().use_without_waiting(self.name)  # warns if the name is also used without keep=
         return self._owner(log).add, (entry,)
 
     def _subscribe(self, buffer: int, when_full: WhenFull, cursor: str | None) -> Inbox[T]:
-        return KeptInbox(self, cursor)  # the store is the buffer
+        """Create the inbox for `Topic.subscribe`. The buffer's options do not apply: the store is the buffer."""
+        return KeptInbox(self, cursor)
 
     def cursor(self, name: str) -> Cursor[T]:
-        """See `Topic`."""
+        """Return a handle with which to inspect, move or delete a cursor. This does not create the cursor."""
         return KeptCursor(self, checked_name("cursor", name))
 
     async def cursors(self) -> list[str]:
-        """See `Topic`."""
-        return sorted({name for names in await self._operate("cursors") for name in names})
+        """Return the sorted names of the cursors that exist in any of the topic's logs."""
+        names_by_log = await self._operate_on_all_logs("cursors")
+        return sorted({name for names in names_by_log for name in names})
 
 
 class KeptCursor(Cursor[T]):
-    """A cursor's positions in all logs. The id of a failed message is its log and offset."""
+    """A handle of a cursor, which has a separate position in each of the topic's logs."""
 
     def __init__(self, topic: KeptTopic[T], name: str) -> None:
         """Describe the cursor; this sends nothing."""
@@ -103,147 +129,196 @@ class KeptCursor(Cursor[T]):
         return f"<cursor {self.name!r} of {self._topic.format.what}>"
 
     async def waiting(self) -> int:
-        """See `Cursor`."""
-        return int(sum(await self._topic._operate("waiting", self.name)))
+        """Return the number of retained messages that this cursor has not acknowledged, in all logs together."""
+        counts = await self._topic._operate_on_all_logs("waiting", self.name)
+        return int(sum(counts))
 
     async def failed(self) -> AsyncIterator[FailedItem[T]]:
-        """See `Cursor`."""
-        for log, messages in enumerate(await self._topic._operate("failed", self.name)):
-            for offset, tries, value, error in messages:
-                yield FailedItem(f"{log}-{offset}", self._topic.format.salvage(value), error, tries)
+        """Iterate over the failed messages that block this cursor. The id of each is its log and offset, for `skip`."""
+        failed_by_log = await self._topic._operate_on_all_logs("failed", self.name)
+        for log, failed in enumerate(failed_by_log):
+            for offset, tries, value, error in failed:
+                message = self._topic.format.salvage(value)  # its raw fields or bytes, if it cannot be decoded
+                yield FailedItem(f"{log}-{offset}", message, error, tries)
 
     async def skip(self, failed: FailedItem[T] | str) -> bool:
-        """See `Cursor`."""
-        place = re.fullmatch(r"([0-9]{1,2})-([0-9]{1,18})", id_of(failed))
-        if place is None or int(place[1]) >= LOGS:
+        """Skip a failed message that blocks this cursor. Return False if its id names no message that is failing."""
+        parsed_id = _FAILED_ID.fullmatch(failed_item_id(failed))
+        if parsed_id is None:
             return False
-        return bool(await self._topic._session(int(place[1])).operate("skip", self.name, int(place[2])))
+        log = int(parsed_id["log"])
+        offset = int(parsed_id["offset"])
+        if log >= LOG_COUNT:
+            return False
+        return bool(await self._topic._session(log).operate("skip", self.name, offset))
 
     async def clear(self) -> int:
-        """See `Cursor`."""
-        return int(sum(await self._topic._operate("clear", self.name)))
+        """Move this cursor to the end of every log, and return the number of messages that it skips."""
+        counts = await self._topic._operate_on_all_logs("clear", self.name)
+        return int(sum(counts))
 
     async def delete(self) -> bool:
-        """See `Cursor`."""
-        return any(await self._topic._operate("delete", self.name))
+        """Delete this cursor from every log, and return whether it existed in any."""
+        return any(await self._topic._operate_on_all_logs("delete", self.name))
+
+
+class _InboxState(Enum):
+    """Where an inbox is in its ``async with`` block. It yields messages only while it is open."""
+
+    NEW = auto()
+    SUBSCRIBING = auto()
+    OPEN = auto()
+    CLOSED = auto()
 
 
 class KeptInbox(Inbox[T]):
-    """Merges the logs of a topic. It has asked each log for one grant, except the log that it is reading."""
+    """One subscriber's iterator, which merges the logs of a topic.
+
+    It has requested one grant from each log, except from the log whose grant it is reading. That grant is acknowledged
+    when the subscriber asks for the message after it.
+    """
 
     def __init__(self, topic: KeptTopic[T], cursor: str | None, *, starts_at_end: bool = False) -> None:
-        """Start unsubscribed. A new cursor starts with the oldest message, unless it `starts_at_end`."""
+        """Start unsubscribed. A new cursor starts with the oldest retained message, unless it `starts_at_end`."""
         self._topic = topic
         self._cursor = cursor
         self._starts_at_end = starts_at_end
-        self._is_open: bool | None = None
-        """None before the block."""
-        self._lanes: list[Lane] = []
-        self._asked: dict[int, asyncio.Future[Taking]] = {}
-        """By log, in the order of asking, so that the logs take turns."""
-        self._current: Taking | None = None
-        self._values: deque[bytes] = deque()
-        self._unreported = 0
+        self._state = _InboxState.NEW
+        self._groups: list[ConsumerGroup] = []
+        """For each log, the cursor's name, or the next offset to read if there is no cursor."""
+        self._requested: dict[int, asyncio.Future[ReceivedGrant]] = {}
+        """The next grant of each log, in the order of the requests, so that the logs take turns."""
+        self._current: ReceivedGrant | None = None
+        """The grant that the subscriber is reading."""
+        self._unread_values: deque[bytes] = deque()
+        """The messages of that grant that the subscriber has not got yet."""
+        self._unreported_missed = 0
         """The part of `missed` that `on_missed` has not been called with."""
         self._is_reading = False
-        self._arrived = Signal()
+        self._wake_reader = Signal()
 
     async def __aenter__(self) -> Self:
-        """See `Inbox`."""
-        if self._is_open is not None:
+        """Subscribe at every log, which fixes where reading starts, and count the messages that expired unread."""
+        if self._state is not _InboxState.NEW:
             raise RuntimeError("a topic's inbox can be entered only once; call subscribe() again")
-        self._is_open = False
-        self._names = self._topic._names()
-        await self._names.use(self._topic.name)
-        answers = await asyncio.gather(*map(self._subscribe, [*map(self._topic._session, range(LOGS))]))
-        self._lanes = [lane for lane, _ in answers]
-        self.missed = self._unreported = sum(missed for _, missed in answers)
-        self._is_open = True
-        self._names.keep_for(self._topic.name, self)
+        self._state = _InboxState.SUBSCRIBING
+        # While the inbox is open, a node that uses the topic's name without keep= gets a warning.
+        self._name_conflict_check = self._topic._name_conflict_check()
+        await self._name_conflict_check.use(self._topic.name)
+        subscriptions = [self._subscribe_to_log(session) for session in self._topic._all_sessions()]
+        answers = await asyncio.gather(*subscriptions)
+        self._groups = [group for group, _ in answers]
+        self.missed = sum(missed for _, missed in answers)
+        self._unreported_missed = self.missed
+        self._state = _InboxState.OPEN
+        self._name_conflict_check.keep_for(self._topic.name, self)
         return self
 
-    async def _subscribe(self, session: LedgerSession) -> Any:
+    async def _subscribe_to_log(self, session: LedgerSession) -> Any:
+        """Subscribe at one log. Return the group with which to request messages, and how many have expired unread."""
         if not self._starts_at_end:
             return await session.command("subscribe", self._cursor)
         try:
-            return await session.operate("follow", self._cursor)
-        except ConfigError:  # an owner of an earlier release can start at the end only without a cursor
+            return await session.operate("follow", self._cursor)  # creates a missing cursor at the end of the log
+        except ConfigError:  # An owner of an earlier release can start at the end only without a cursor.
             return await session.command("subscribe", None)
 
+    async def __aexit__(self, *exc_info: object) -> None:
+        """Close the inbox, and return all unacknowledged messages, including the current one, for redelivery."""
+        self._state = _InboxState.CLOSED
+        self._name_conflict_check.release(self._topic.name, self)
+        self._wake_reader()  # another task may be waiting for a message
+        while self._requested:
+            _log, pending = self._requested.popitem()
+            cancel_grant_request(pending)
+
+        current = self._current
+        if current is None:
+            return
+        self._current = None
+        error = exc_info[1] if exc_info else None
+        if isinstance(error, Exception):
+            # The subscriber has failed at this message, so it comes again after a backoff.
+            await current.fail(error, Backoff())
+        else:
+            current.release()
+
     def fail(self, error: Exception, backoff: Backoff) -> bool:
-        """Have the current message come again after a backoff. Return False if no cursor holds it."""
+        """Report that the current message has failed, so that its cursor delivers it again after a backoff.
+
+        Returns:
+            False if no cursor holds the message. The caller must then retry it itself.
+        """
         if self._current is None or not self._current.grant.key:
             return False
         self._current.fail(error, backoff)
         self._current = None
         return True
 
-    async def __aexit__(self, *error: object) -> None:
-        """Give back what is not done. After an exception, the current message comes again with a backoff."""
-        self._is_open = False
-        self._names.release(self._topic.name, self)
-        self._arrived()
-        while self._asked:
-            withdraw(self._asked.popitem()[1])
-        if self._current is not None:
-            taking = self._current
-            self._current = None
-            if error and isinstance(error[1], Exception):
-                await taking.fail(error[1], Backoff())
-            else:
-                taking.release()
-
     async def __anext__(self) -> T:
-        """See `Inbox`."""
-        if self._is_open is None:
+        """Acknowledge the previous message, and wait for the next from any log. End if the inbox or the node closes."""
+        if self._state is _InboxState.NEW:
             raise RuntimeError("read an inbox inside `async with topic.subscribe() as inbox:`")
         if self._is_reading:
             raise RuntimeError(
                 "only one task at a time may read a kept topic's inbox; subscribe again with the same cursor"
             )
-        self._count_missed(0)
+        self._report_missed()  # the messages that had already expired at the time of subscribing
         self._is_reading = True
         try:
-            while self._is_open and not self._values:
+            while self._state is _InboxState.OPEN and not self._unread_values:
                 await self._advance()
         except NodeStopped:
-            self._is_open = False
+            self._state = _InboxState.CLOSED
         finally:
             self._is_reading = False
-        if not self._is_open:
+        if self._state is not _InboxState.OPEN:
             raise StopAsyncIteration
-        message: T = self._topic.format.unpack_item(self._values.popleft())
+        message: T = self._topic.format.unpack_item(self._unread_values.popleft())
         return message
 
     async def _advance(self) -> None:
-        """Finish the current grant, or else begin or wait for the next."""
-        stored = None if self._current is None else self._current.finish()
+        """Take one step towards the next message: acknowledge the current grant, or start the next, or wait for one."""
+        acknowledged = None if self._current is None else self._current.acknowledge()
         self._current = None
-        for log, lane in enumerate(self._lanes):
-            if log not in self._asked:
-                self._asked[log] = self._topic._session(log).want(lane)
-                self._asked[log].add_done_callback(lambda _: self._arrived())
-        if stored is not None:
-            await stored  # so that a crash repeats only the message under way
-        elif (ready := next((log for log, taker in self._asked.items() if taker.done()), None)) is None:
-            await self._arrived.wait()
-        else:
-            self._begin(ready, self._asked.pop(ready).result())
-
-    def _begin(self, log: int, taking: Taking) -> None:
-        grant = taking.grant
-        if not taking.begin():
+        self._request_grants()  # before waiting, so that this shares a request with the acknowledgement
+        if acknowledged is not None:
+            await acknowledged  # so that a crash repeats only the message that is being handled
             return
-        self._current = taking
-        self.try_number = grant.tries + 1
-        self._values.extend(grant.values)
-        if isinstance(self._lanes[log], int):
-            self._lanes[log] += grant.missed + len(grant.values)
-        self._count_missed(grant.missed)
+        # The oldest request is first, so that a busy log cannot starve the others.
+        ready_log = next((log for log, pending in self._requested.items() if pending.done()), None)
+        if ready_log is None:
+            await self._wake_reader.wait()
+        else:
+            received = self._requested.pop(ready_log).result()
+            self._start_reading(ready_log, received)
 
-    def _count_missed(self, count: int) -> None:
-        self.missed += count
-        count = count + self._unreported
-        self._unreported = 0
+    def _request_grants(self) -> None:
+        """Request a grant from each log that has no request yet, because the next message may come from any of them."""
+        for log, group in enumerate(self._groups):
+            if log not in self._requested:
+                pending = self._topic._session(log).request_grant(group)
+                pending.add_done_callback(lambda _: self._wake_reader())
+                self._requested[log] = pending
+
+    def _start_reading(self, log: int, received: ReceivedGrant) -> None:
+        """Make a log's grant the current one, so that the subscriber gets its messages next."""
+        if not received.confirm_or_release():  # This node may have been declared lost since the grant.
+            return
+        grant = received.grant
+        self._current = received
+        self.try_number = grant.tries + 1
+        self._unread_values.extend(grant.values)
+        if isinstance(self._groups[log], int):  # Without a cursor, the inbox advances its own offset.
+            self._groups[log] += grant.missed + len(grant.values)
+        # These messages expired before the subscriber got to them.
+        self.missed += grant.missed
+        self._unreported_missed += grant.missed
+        self._report_missed()
+
+    def _report_missed(self) -> None:
+        """Tell the subscriber's `on_missed` callback how many messages have expired unread since the last report."""
+        count = self._unreported_missed
+        self._unreported_missed = 0
         if count and self.on_missed is not None:
             self.on_missed(count)

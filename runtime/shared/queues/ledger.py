@@ -1,19 +1,26 @@
-"""The protocol between the owner of a queue or a topic's log, and the nodes that put and take. It reads no clock.
+"""The protocol between the owner of a queue or log, and the nodes that produce and consume. It reads no clock.
 
-A node has one `Request` under way at a time, with everything that has gathered since the last one. The owner commits
+A node has one `Request` in flight at a time, with everything that has accumulated since the last one. The owner commits
 it in one write. The owner stores an `Account` for each incarnation of a node, which makes requests safe to repeat, also
 to a new owner:
 
 * Puts are numbered, so each is added once.
-* A request lists what its node holds. Anything else on the account was in a lost reply, and goes back.
-* A result counts only if the item is on the sender's account. The account ends when the view drops the incarnation,
-  so a late result changes nothing. Time alone takes nothing away.
+* A request lists what its node holds. Anything else on the account was released or in a lost reply, and is requeued.
+* A result counts only if the message is on the sender's account. The account ends when the view drops the incarnation,
+  so a late result changes nothing. There is no visibility timeout: a member may hold a message indefinitely.
 * A node may close its account if all its requests were answered, so that none can arrive late or be repeated.
 
-Takers ask within a *lane*: a queue's lane is the taker's number of tries, and a log's is a cursor or a position.
+Owners and nodes of earlier releases read the same requests and records, and accept no further fields in them. What is
+new therefore goes into records of its own, into the head, or into `Ledger.operations`.
 
-Owners and nodes of earlier releases read the same requests and items, and accept no further fields in them. What is new
-therefore goes into items of its own, into the head, or into `Ledger.operations`.
+Every ledger's head may have these fields:
+
+===========  ========================================================================
+``clock``    `Ledger.now` at the last write
+``shift``    the seconds by which that clock is ahead of the wall clock
+``expires``  when the next record expires
+``leaving``  the ids of the accounts whose nodes have announced a graceful shutdown
+===========  ========================================================================
 """
 
 from __future__ import annotations
@@ -32,34 +39,48 @@ if TYPE_CHECKING:
 encode: Callable[[Any], bytes] = cast("Any", msgpack).packb
 decode: Callable[[bytes], Any] = cast("Any", msgpack).unpackb
 
-Lane = Any
+ConsumerGroup = Any
+"""For a queue, the consumers' limit on tries (int). For a log, a cursor's name (str), or an offset to read (int)."""
 
-BATCH, BATCH_BYTES = 512, 1 << 20
-"""The number of values, and of their bytes, at which a request or a reply is full."""
+BATCH_SIZE = 512
+"""The most puts in one request, and the most grants for one group in a reply."""
 
-_ACCOUNT = "z"
-"""The key prefix of accounts. They sort last, so that loading them reads nothing else."""
+BATCH_BYTES = 1 << 20
+"""The bytes of values at which a request or a reply is full."""
 
-CHECK = 4.0
-"""Seconds without a write after which an owner looks whether a node outside its view has written the row."""
+OWNERSHIP_CHECK_INTERVAL = 4.0
+"""Seconds without a write after which an owner checks whether a node outside its view has written the row."""
 
-SHIFT_MIN, CLOCKS_APART = 60.0, 5.0
-"""Seconds that a ledger's clock must lead the wall clock for that to be stored. Right clocks differ by less."""
+SHIFT_MIN = 60.0
+"""Seconds by which a ledger's clock must be ahead of the wall clock for the difference to be stored."""
+
+CLOCK_TOLERANCE = 5.0
+"""Seconds by which correctly set clocks may differ."""
 
 POSTPONED = "postponed: "
-"""How the error of a result begins if the taker has not tried the item. That is not counted as a try."""
+"""The prefix of `FailedTry.error` if the item was not tried at all. Earlier releases accept no field for this."""
+
+_ACCOUNT_PREFIX = "z"
+"""The key prefix of accounts. They sort last, so that loading them reads nothing else."""
+
+
+class FailedTry(NamedTuple):
+    """Why a message was not handled, and the seconds to wait before it is delivered again."""
+
+    error: str
+    backoff: float
 
 
 class Request(NamedTuple):
     """A node's batch of operations for the owner.
 
     Attributes:
-        number: Grows with each request of the node.
+        number: Increases with each request of the node.
         is_retry: Whether an earlier request is unanswered, and may still arrive.
         puts: The number and the entry of each put, in order.
-        results: The key of each finished taking, with None if it is done, or else its error and backoff in seconds.
-        held: The keys of the takings that the node has, including those in `results`.
-        wants: Each lane with its number of waiting takers.
+        results: The key of each finished grant, with None for success, or else the fields of a `FailedTry`.
+        held: The keys of the grants that the node holds, including those in `results`.
+        wants: Each group with its number of waiting consumers.
     """
 
     number: int
@@ -67,17 +88,17 @@ class Request(NamedTuple):
     puts: list[tuple[int, Any]]
     results: list[tuple[str, tuple[str, float] | None]]
     held: list[str]
-    wants: list[tuple[Lane, int]]
+    wants: list[tuple[ConsumerGroup, int]]
 
 
 class Grant(NamedTuple):
-    """The entries handed to one consumer.
+    """The messages that are handed to one consumer.
 
     Attributes:
-        key: Names the taking. Empty if nothing is held, as for a reader without a cursor.
-        values: The encoded values; exactly one if something is held.
+        key: Identifies the held message. Empty if no result is expected, as from a subscriber without a cursor.
+        values: The encoded values; exactly one if there is a key.
         tries: The failed tries so far.
-        missed: The messages before these that expired unread.
+        missed: The number of messages before these that expired unread.
     """
 
     key: str
@@ -90,221 +111,341 @@ class Response(NamedTuple):
     """The owner's reply to a `Request`.
 
     Attributes:
-        last_put: The puts up to this number are stored. Later ones found no room.
-        grants: Each grant with its lane.
-        wait: Seconds until time alone may give the node's remaining takers something.
+        last_put: The puts up to this number are stored. Later ones were refused, because the queue is full.
+        grants: Each grant with the group that it is for.
+        wait: Seconds until a stored message, such as a delayed one, may be due for the node's remaining consumers.
     """
 
     last_put: int
-    grants: list[tuple[Lane, Grant]]
+    grants: list[tuple[ConsumerGroup, Grant]]
     wait: float
 
 
 @dataclass(slots=True)
 class Account:
-    """A node's latest request and put, and the lane of each key that it holds."""
+    """What a ledger stores about one incarnation of a node.
 
-    number: int = 0
+    Attributes:
+        last_request: The number of its latest request, by which older ones are recognized.
+        last_put: The number of its latest stored put, by which repeated ones are recognized.
+        held: The key of each grant that it holds, with the group to which it was granted.
+    """
+
+    last_request: int = 0
     last_put: int = 0
-    held: dict[str, Lane] = field(default_factory=dict[str, Lane])
+    held: dict[str, ConsumerGroup] = field(default_factory=dict[str, ConsumerGroup])
+
+
+def account_id_of(node_id: str, incarnation: int) -> str:
+    """Return the id of a node's account. A node that was lost and has rejoined gets a new one."""
+    return f"{node_id} {incarnation}"
+
+
+def node_id_of(account_id: str) -> str:
+    """Return the id of the node to which an account belongs."""
+    node_id, _, _ = account_id.rpartition(" ")
+    return node_id
 
 
 class Ledger(ABC):
-    """An owner's decisions, made as changes to its `Items`. After an error it must be discarded and loaded anew."""
+    """The state of one queue or log. This base class keeps the accounts and the clock; subclasses keep the messages.
 
-    def __init__(self, items: Items) -> None:
-        self.items = items
-        self.head = items.head
+    For each call that it gets, the owner runs `advance`, then the requested method, and then `commit`. After an error,
+    the memory may differ from the store, so the ledger must be discarded and loaded again.
+
+    Attributes:
+        records: The stored records. Changes are buffered until `commit`, and reads see them.
+        head: The counters, which are written whenever a record is.
+        accounts: The accounts by their ids.
+        now: The ledger's clock: Unix time that keeps running forward when the wall clock is set back.
+        shift_change: The seconds by which the last `advance` changed that clock's stored lead over the wall clock.
+        operations: What `LedgerSession.operate` can call. The names and arguments are part of the protocol.
+    """
+
+    def __init__(self, records: Items) -> None:
+        self.records = records
+        self.head = records.head
         self.accounts: dict[str, Account] = {}
         self.now: float = self.head.get("clock", 0.0)
-        """Unix time, shifted so that it neither goes back nor stands still with the wall clock; see `_move_clock`."""
+        self.shift_change = 0.0
         self.operations: dict[str, Callable[..., Awaitable[Any]]] = {
-            "close": self._close,
-            "leaving": self._note_leaving,
+            "close": self._close_account,
+            "leaving": self._mark_leaving,
         }
-        """What `Session.operate` can ask for, by name."""
-        self.step = 0.0
-        """The seconds by which the last `advance` has changed the stored shift."""
-        self._is_new = True
-        self._stored_accounts: set[str] = set()
-        self._checked = math.inf
+        self._is_first_advance = True
+        self._stored_account_ids: set[str] = set()
+        """The accounts that have a record. One whose requests have changed nothing exists only in memory."""
+        self._ownership_checked_at = math.inf
+        """`now` at the last write or check of ownership. Infinite until the first."""
         self._checked_version: int | None = None
+        """The row's version at the last check of ownership."""
 
     @property
-    def expires(self) -> float:
-        """When the next stored thing expires."""
+    def next_expiry(self) -> float:
+        """When the next record expires, by the ledger's clock. Infinite if none does."""
         return float(self.head.get("expires", math.inf))
 
+    # ---- loading and writing ---------------------------------------------------------------------
+
     async def load(self) -> None:
-        """Read the accounts."""
+        """Read the accounts, to continue where the previous owner stopped. Messages are read on demand."""
         self.accounts = await self._read_accounts()
-        self._stored_accounts = set(self.accounts)
-
-    async def _read_accounts(self) -> dict[str, Account]:
-        return {key[1:]: Account(*decode(value)) async for page in self.items.pages(_ACCOUNT) for key, value in page}
-
-    async def advance(self, now: float, members: Collection[str] | None, elapsed: float = 0.0) -> None:
-        """Follow the clock and the view: delete a page of what has expired, and take back what lost nodes held.
-
-        Args:
-            now: The Unix time.
-            members: The senders of the view, or None to leave all accounts as they are.
-            elapsed: The seconds since the last call, by a clock that is never set.
-        """
-        self._move_clock(now, elapsed)
-        if self.expires <= self.now:
-            self.head["expires"] = await self._expire()
-        if members is None:
-            return
-        await self._check_ownership()
-        leaving: list[str] = self.head.pop("leaving", [])
-        for sender in [sender for sender in self.accounts if sender not in members]:
-            self.items.set(_ACCOUNT + sender, None)
-            self._stored_accounts.discard(sender)
-            held = self.accounts.pop(sender).held
-            error = f"node {sender.rpartition(' ')[0]} was lost while it held this"
-            for key, lane in held.items():
-                if sender in leaving:
-                    await self._give_back(key, lane, None)
-                else:
-                    await self._lose(key, lane, error, is_alone=len(held) == 1)
-        if leaving := [sender for sender in leaving if sender in members]:
-            self.head["leaving"] = leaving
-
-    def _move_clock(self, wall_time: float, elapsed: float) -> None:
-        """Move the clock on by the time that has passed, or to the wall clock if that is later.
-
-        The clock's lead is its *shift*. A large one is stored, so that the next owner counts the time in between.
-        That owner drops it if its wall clock has reached the stored clock: the wall clock that was behind was the wrong
-        one then, and adding the shift would delete what has not expired. To tell the two apart, the stored clock is
-        kept recent.
-        """
-        stored: float = self.head.get("shift", 0.0)
-        is_shifted = self._is_new and wall_time < self.now - CLOCKS_APART
-        self.now = max(self.now + elapsed, wall_time + stored if is_shifted else wall_time)
-        self._is_new = False
-        shift = self.now - wall_time if self.now - wall_time > SHIFT_MIN else 0.0
-        self.step = shift - stored if abs(shift - stored) > CLOCKS_APART else 0.0
-        if self.step or (shift and self.now - self.head.get("clock", 0.0) > shift / 2):
-            self.head["shift"] = shift
-            self.items.set(_ACCOUNT, None)  # forces a write
-
-    async def _check_ownership(self) -> None:
-        """Force a write if another owner has changed the accounts. Only a write is fenced, and so reloads the row."""
-        if self.now - self._checked > CHECK:
-            version = await self.items.version()  # which costs no request for each ledger
-            may_differ = version is None or version != self._checked_version
-            if may_differ and (await self._read_accounts()).keys() != self._stored_accounts:
-                self.items.set(_ACCOUNT, None)
-            self._checked = self.now
-            self._checked_version = version
-        self._checked = min(self._checked, self.now)
-
-    async def _note_leaving(self, sender: str) -> None:
-        """Have whatever a node still holds at its end go back without counting a try."""
-        self.head["leaving"] = sorted({*self.head.get("leaving", ()), sender})
-
-    async def _close(self, sender: str, number: int) -> None:
-        """Remove a node's account, unless it holds something or was used after the node drew `number`."""
-        if (account := self.accounts.get(sender)) is not None and account.number < number and not account.held:
-            del self.accounts[sender]
-            self._stored_accounts.discard(sender)
-            self.items.set(_ACCOUNT + sender, None)
+        self._stored_account_ids = set(self.accounts)
 
     async def commit(self) -> None:
-        """Write the changes."""
-        if self.items.changes:
-            self.head["clock"] = self._checked = self.now
-            await self.items.commit()
+        """Write the changed records and the head atomically. Nothing is written if no record has changed."""
+        if self.records.changes:
+            self.head["clock"] = self.now
+            self._ownership_checked_at = self.now  # the store rejects the write of a replaced owner
+            await self.records.commit()
+
+    def _force_write(self) -> None:
+        """Make the next `commit` write even if no record has changed, by deleting a key that never exists."""
+        self.records.set(_ACCOUNT_PREFIX, None)
+
+    # ---- following the clock and the view --------------------------------------------------------
+
+    async def advance(self, wall_time: float, members: Collection[str] | None, elapsed: float = 0.0) -> None:
+        """Catch up before a request: move the clock, delete some expired records, and requeue what lost nodes held.
+
+        Args:
+            wall_time: The current Unix time.
+            members: The account ids of the view's members, or None to leave all accounts as they are.
+            elapsed: The seconds since the last call, by a monotonic clock.
+        """
+        self._advance_clock(wall_time, elapsed)
+        if self.next_expiry <= self.now:
+            self.head["expires"] = await self._delete_expired()
+        if members is not None:
+            await self._check_ownership()
+            await self._remove_former_members(members)
+
+    def _advance_clock(self, wall_time: float, elapsed: float) -> None:
+        """Move `now` forward by `elapsed`, or to the wall clock if that is later.
+
+        If the wall clock is set back, `now` therefore stays ahead of it, and delayed messages are not held up. That
+        lead is the *shift*. A large one is stored, so that the next owner can count the time between the two owners.
+        """
+        stored_shift: float = self.head.get("shift", 0.0)
+        # A new owner applies the shift only if its wall clock is still behind the stored clock. Otherwise the previous
+        # owner's wall clock was the wrong one, and adding the shift would delete what has not expired.
+        inherits_shift = self._is_first_advance and wall_time < self.now - CLOCK_TOLERANCE
+        self._is_first_advance = False
+        shifted_time = wall_time + stored_shift if inherits_shift else wall_time
+        self.now = max(self.now + elapsed, shifted_time)
+
+        lead = self.now - wall_time
+        shift = lead if lead > SHIFT_MIN else 0.0
+        has_shift_changed = abs(shift - stored_shift) > CLOCK_TOLERANCE
+        self.shift_change = shift - stored_shift if has_shift_changed else 0.0
+
+        # For the next owner to inherit the shift, the stored clock must be renewed before the wall clock reaches it.
+        stored_clock_age = self.now - self.head.get("clock", 0.0)
+        is_stored_clock_old = shift > 0 and stored_clock_age > shift / 2
+        if has_shift_changed or is_stored_clock_old:
+            self.head["shift"] = shift
+            self._force_write()
+
+    async def _check_ownership(self) -> None:
+        """Every few seconds without a write, check whether a node outside the view has taken over the row.
+
+        The store fences only writes, so an owner whose consumers just wait would never see that node's messages. If the
+        stored accounts are not the expected ones, this forces a write, whose failure makes the owner reload the row.
+        """
+        if self.now - self._ownership_checked_at > OWNERSHIP_CHECK_INTERVAL:
+            # The node reads the versions of all its rows in one request, which is cheaper than reading the accounts.
+            version = await self.records.version()
+            may_have_changed = version is None or version != self._checked_version
+            if may_have_changed:
+                stored_accounts = await self._read_accounts()
+                if stored_accounts.keys() != self._stored_account_ids:
+                    self._force_write()
+            self._ownership_checked_at = self.now
+            self._checked_version = version
+        # The first call starts the interval.
+        self._ownership_checked_at = min(self._ownership_checked_at, self.now)
+
+    async def _remove_former_members(self, members: Collection[str]) -> None:
+        """Delete the accounts whose ids are not in `members`, and requeue the messages that their nodes held."""
+        leaving: list[str] = self.head.pop("leaving", [])
+        former_members = [account_id for account_id in self.accounts if account_id not in members]
+        for account_id in former_members:
+            held = self.accounts[account_id].held
+            self._delete_account(account_id)
+            error = f"node {node_id_of(account_id)} was lost while it held this"
+            for key, group in held.items():
+                if account_id in leaving:  # A graceful shutdown must not use up a try.
+                    await self._requeue(key, group, failure=None)
+                else:
+                    await self._requeue_lost(key, group, error, was_held_alone=len(held) == 1)
+        still_leaving = [account_id for account_id in leaving if account_id in members]
+        if still_leaving:
+            self.head["leaving"] = still_leaving
+
+    # ---- accounts --------------------------------------------------------------------------------
+
+    async def _read_accounts(self) -> dict[str, Account]:
+        """Read all stored accounts, and return them by id."""
+        accounts: dict[str, Account] = {}
+        async for page in self.records.pages(_ACCOUNT_PREFIX):
+            for key, record in page:
+                accounts[key.removeprefix(_ACCOUNT_PREFIX)] = Account(*decode(record))
+        return accounts
+
+    def _save_account(self, account_id: str) -> None:
+        """Include an account in the next commit, so that it survives a change of owner."""
+        account = self.accounts[account_id]
+        record = encode([account.last_request, account.last_put, account.held])
+        self.records.set(_ACCOUNT_PREFIX + account_id, record)
+        self._stored_account_ids.add(account_id)
+
+    def _delete_account(self, account_id: str) -> None:
+        """Remove an account from memory, and from the store with the next commit."""
+        del self.accounts[account_id]
+        self._stored_account_ids.discard(account_id)
+        self.records.set(_ACCOUNT_PREFIX + account_id, None)
+
+    async def _mark_leaving(self, account_id: str) -> None:
+        """Record that a node is shutting down gracefully, so that what it holds at its end is not charged a try."""
+        leaving: list[str] = self.head.get("leaving", [])
+        self.head["leaving"] = sorted({*leaving, account_id})
+
+    async def _close_account(self, account_id: str, request_number: int) -> None:
+        """Delete an idle account at its node's request, so that a deleted queue leaves no records behind."""
+        account = self.accounts.get(account_id)
+        if account is None or account.held:
+            return
+        if account.last_request < request_number:  # Otherwise the node has used the queue again since it asked.
+            self._delete_account(account_id)
+
+    def _revoke_grants(self, keys: Collection[str]) -> None:
+        """Take deleted or skipped messages off all accounts, so that their consumers' results will be ignored."""
+        for account_id, account in self.accounts.items():
+            revoked = [key for key in keys if key in account.held]
+            for key in revoked:
+                del account.held[key]
+            if revoked:
+                self._save_account(account_id)
+
+    # ---- requests --------------------------------------------------------------------------------
 
     async def add(self, entry: Any) -> bool:
-        """Add an entry that no account numbers, and return whether there was room."""
-        return bool(await self._add([entry]))
+        """Add an entry from `Context.send`, which prevents duplicates itself. Return False if the queue is full."""
+        accepted = await self._add_entries([entry])
+        return accepted > 0
 
-    async def exchange(self, sender: str, request: Request) -> Response | None:
-        """Apply a member's request. Return None if a later one has overtaken it."""
-        account = self.accounts.setdefault(sender, Account())
-        if request.number <= account.number:
+    async def exchange(self, account_id: str, request: Request) -> Response | None:
+        """Apply a node's request: record its results, add its puts, and grant messages to its waiting consumers.
+
+        Returns:
+            The reply, or None if the request is a duplicate or a later one has overtaken it.
+        """
+        account = self.accounts.setdefault(account_id, Account())
+        if request.number <= account.last_request:
             return None
-        account.number = request.number
-        before = account.last_put, list(account.held)
+        account.last_request = request.number
+        last_put_before = account.last_put
+        held_before = list(account.held)
+
         await self._record_results(account, request)
-        puts = [put for put in request.puts if put[0] > account.last_put]
-        if puts and (added := await self._add([entry for _, entry in puts])):
-            account.last_put = puts[added - 1][0]
-        grants = await self._grant(account, request.wants)
-        if request.is_retry or self.items.changes or before != (account.last_put, list(account.held)):
-            self._save_account(sender)
+        await self._add_puts(account, request.puts)
+        grants = await self._grant_messages(account, request.wants)
+
+        # A poll that changes nothing costs no write. But the number of a retry is always stored, so that the next owner
+        # too rejects the earlier request if that arrives late.
+        has_account_changed = account.last_put != last_put_before or list(account.held) != held_before
+        if request.is_retry or self.records.changes or has_account_changed:
+            self._save_account(account_id)
             self.head["clock"] = self.now
-        due = min((self.due(lane, account.held) for lane, _ in request.wants), default=math.inf)
-        return Response(account.last_put, grants, due - self.now)
 
-    def _save_account(self, sender: str) -> None:
-        account = self.accounts[sender]
-        self.items.set(_ACCOUNT + sender, encode([account.number, account.last_put, account.held]))
-        self._stored_accounts.add(sender)
-
-    def _revoke(self, keys: Collection[str]) -> None:
-        """Take keys off the accounts, so that their holders' results change nothing."""
-        for sender, account in self.accounts.items():
-            if revoked := [key for key in keys if key in account.held]:
-                for key in revoked:
-                    del account.held[key]
-                self._save_account(sender)
+        due_times = [self.next_due(group, account.held) for group, _ in request.wants]
+        wait = min(due_times, default=math.inf) - self.now
+        return Response(account.last_put, grants, wait)
 
     async def _record_results(self, account: Account, request: Request) -> None:
+        """Acknowledge or requeue each message that a node has finished, and requeue those that it does not hold."""
         for key, failure in request.results:
-            if key in account.held:
-                lane = account.held.pop(key)
-                await (self._done(key, lane) if failure is None else self._give_back(key, lane, failure))
+            if key not in account.held:  # The result is a repeat, or its grant was revoked.
+                continue
+            group = account.held.pop(key)
+            if failure is None:
+                await self._acknowledge(key, group)
+            else:
+                await self._requeue(key, group, FailedTry(*failure))
+        # The node has released these, or never got the reply that granted them. Neither counts as a try.
         for key in sorted(account.held.keys() - request.held):
-            await self._give_back(key, account.held.pop(key), None)
+            group = account.held.pop(key)
+            await self._requeue(key, group, failure=None)
 
-    async def _grant(self, account: Account, wants: list[tuple[Lane, int]]) -> list[tuple[Lane, Grant]]:
-        grants: list[tuple[Lane, Grant]] = []
-        size = 0
-        for lane, count in wants:
-            for _ in range(min(count, BATCH)):
-                if size >= BATCH_BYTES or (grant := await self._take(lane, account.held)) is None:
+    async def _add_puts(self, account: Account, puts: list[tuple[int, Any]]) -> None:
+        """Add a request's numbered puts until the queue is full. Skip those that an earlier request has added."""
+        new_puts = [(number, entry) for number, entry in puts if number > account.last_put]
+        if not new_puts:
+            return
+        accepted = await self._add_entries([entry for _, entry in new_puts])
+        if accepted:
+            account.last_put, _ = new_puts[accepted - 1]
+
+    async def _grant_messages(
+        self, account: Account, wants: list[tuple[ConsumerGroup, int]]
+    ) -> list[tuple[ConsumerGroup, Grant]]:
+        """Make one grant for each of a node's waiting consumers, until nothing is due or the reply is full."""
+        grants: list[tuple[ConsumerGroup, Grant]] = []
+        reply_bytes = 0
+        for group, consumer_count in wants:
+            for _ in range(min(consumer_count, BATCH_SIZE)):
+                if reply_bytes >= BATCH_BYTES:
+                    return grants
+                grant = await self._next_grant(group, account.held)
+                if grant is None:
                     break
-                if grant.key:
-                    account.held[grant.key] = lane
-                grants.append((lane, grant))
-                size += sum(map(len, grant.values))
+                if grant.key:  # A grant without a key expects no result, so nothing is held.
+                    account.held[grant.key] = group
+                grants.append((group, grant))
+                reply_bytes += sum(map(len, grant.values))
         return grants
 
+    # ---- what differs between queues and logs ----------------------------------------------------
+
     def has_room(self, entry: Any) -> bool:
-        """Return whether a put would be accepted now."""
+        """Return whether a put of this entry would be accepted now. Only a queue can be full."""
         return True
 
     @abstractmethod
-    def due(self, lane: Lane, held: Collection[str] = ()) -> float:
-        """Return when the lane may have something for a node that holds `held`. It may be too early, never late."""
+    def next_due(self, group: ConsumerGroup, held: Collection[str] = ()) -> float:
+        """Return when a group should next ask for a message, on a node that holds the keys `held`.
+
+        This reads nothing from the store, so the time may be too early, but never too late. Zero means at once, and
+        infinity means not until the ledger changes.
+        """
 
     @abstractmethod
     async def command(self, command: str, argument: Any) -> Any:
-        """Carry out an operation other than putting and taking."""
+        """Run one of the commands that every release knows, such as counting. Newer ones are in `operations`."""
 
     @abstractmethod
-    async def _add(self, entries: list[Any]) -> int:
-        """Add entries until there is no room; return how many were accepted."""
+    async def _add_entries(self, entries: list[Any]) -> int:
+        """Add entries in order until one finds no room, and return how many were accepted."""
 
     @abstractmethod
-    async def _take(self, lane: Lane, held: Collection[str]) -> Grant | None:
-        """Return what the lane's next taker gets, if anything, on a node that holds `held`."""
+    async def _next_grant(self, group: ConsumerGroup, held: Collection[str]) -> Grant | None:
+        """Hand out what a group's next consumer gets, on a node that holds the keys `held`. None if nothing is due."""
 
     @abstractmethod
-    async def _done(self, key: str, lane: Lane) -> None:
-        """Finish a taking."""
+    async def _acknowledge(self, key: str, group: ConsumerGroup) -> None:
+        """Record that a held message was handled successfully, so that it is not delivered again."""
 
     @abstractmethod
-    async def _give_back(self, key: str, lane: Lane, failure: tuple[str, float] | None) -> None:
-        """Undo a taking. With a `failure`, the try is counted."""
+    async def _requeue(self, key: str, group: ConsumerGroup, failure: FailedTry | None) -> None:
+        """Make a held message available again. With a `failure`, count the try and apply its backoff."""
 
-    async def _lose(self, key: str, lane: Lane, error: str, *, is_alone: bool) -> None:
-        """Undo a taking of a lost node. `is_alone` says that the node held nothing else of this ledger."""
-        await self._give_back(key, lane, (error, 0.0))
+    async def _requeue_lost(self, key: str, group: ConsumerGroup, error: str, *, was_held_alone: bool) -> None:
+        """Make a message that a lost node held available again, as a failed try without a backoff.
+
+        `was_held_alone` says that the node held nothing else of this ledger. Queues use it to find what caused a crash.
+        """
+        await self._requeue(key, group, FailedTry(error, backoff=0.0))
 
     @abstractmethod
-    async def _expire(self) -> float:
-        """Delete up to a page of what has expired, and return the new value of `expires`."""
+    async def _delete_expired(self) -> float:
+        """Delete a limited number of expired records, and return the new value of `next_expiry`."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from ....actors.shared import checked_name
 from ...durable.rows.json_forms import plain
-from .handles import QueueHandle, id_of
+from .handles import QueueHandle, failed_item_id
 
 if TYPE_CHECKING:
     from ..shared import Shared
@@ -25,25 +25,32 @@ SHOWN_MAX = 100_000
 
 
 async def answer(shared: Shared, request: dict[str, Any]) -> dict[str, Any]:
-    """Carry out a request. An invalid one raises `KeyError`, `TypeError` or `ValueError`, and changes nothing."""
+    """Serve one request of the command ``ringcast queue``: list queues, or show, retry, drop or clear items.
+
+    Each request does one page of work, and its answer tells the command where to continue. An invalid request raises
+    `KeyError`, `TypeError` or `ValueError`, and changes nothing.
+    """
     if request["what"] == "queues":
-        return {"queues": await shared.inventory.current()}
-    queue = QueueHandle[Any](shared, checked_name("queue", request["queue"]), object, durable=request["durable"])
+        return {"queues": await shared.inventory.fresh_report()}
+    name = checked_name("queue", request["queue"])
+    # The items' type is `object`, because this node may not have the application's classes.
+    queue = QueueHandle[Any](shared, name, object, durable=request["durable"])
     match request:
         case {"what": "failed items", "after": str() as after} if after.isprintable():
-            page, following = await queue._session().command("failed", after)
+            page, next_page = await queue._session().command("failed", after)
             items = [
-                {"id": id, "tries": tries, "error": error, "item": _shown(queue._format.salvage(value))}
+                {"id": id, "tries": tries, "error": error, "item": _display_json(queue._format.salvage(value))}
                 for id, tries, value, error in page
             ]
-            return {"count": len(items), "items": items, "after": following}
+            return {"count": len(items), "items": items, "after": next_page}
         case {"what": "retry items" | "drop items" as what, "ids": list()}:
-            ids = [id_of(id) for id in request["ids"]]
-            found, seen = await queue._session().operate(what.removesuffix(" items"), ids)
-            return {"count": len(found), "found": found, "seen": seen}
+            ids = [failed_item_id(id) for id in request["ids"]]
+            operation = what.removesuffix(" items")
+            found_ids, processed_count = await queue._session().operate(operation, ids)
+            return {"count": len(found_ids), "found": found_ids, "seen": processed_count}
         case {"what": "clear queue", "start": None | [str(), int()]}:
-            count, start = await queue._session().operate("clear", "waiting", request["start"])
-            return {"count": count, "start": start}
+            count, next_page = await queue._session().operate("clear", "waiting", request["start"])
+            return {"count": count, "start": next_page}
         case _:
             raise ValueError(
                 f"{request!r:.200} is not a valid request about a queue: "
@@ -51,10 +58,15 @@ async def answer(shared: Shared, request: dict[str, Any]) -> dict[str, Any]:
             )
 
 
-def _shown(item: object) -> str:
-    """Return an item as JSON text, which may be nested deeper than a control message."""
+def _display_json(item: object) -> str:
+    """Return a failed item as JSON text for the command to show. A very long one becomes a truncated string.
+
+    It is sent as text because an item may be nested more deeply than a reply to the command may be.
+    """
     try:
         text = json.dumps(plain(item))
     except (RecursionError, ValueError) as error:
         return json.dumps(f"cannot be shown: {error}")
-    return text if len(text) <= SHOWN_MAX else json.dumps(f"{text[:SHOWN_MAX]}…")
+    if len(text) > SHOWN_MAX:
+        return json.dumps(f"{text[:SHOWN_MAX]}…")
+    return text

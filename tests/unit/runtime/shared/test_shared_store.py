@@ -10,7 +10,7 @@ import pytest
 
 from ringcast import Node
 from ringcast.runtime.shared.items import MemoryItems
-from ringcast.runtime.shared.queues.ledger import CHECK
+from ringcast.runtime.shared.queues.ledger import OWNERSHIP_CHECK_INTERVAL
 from ringcast.runtime.shared.queues.queue_ledger import QueueLedger
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.shared.queues.test_ledger import ask
@@ -56,9 +56,9 @@ async def test_an_owner_that_only_reads_writes_once_another_has_used_its_row() -
     items = MemoryItems()
     ledger = QueueLedger(items)
     await ledger.load()
-    for now in (1000.0, 1001.0 + CHECK):
+    for now in (1000.0, 1001.0 + OWNERSHIP_CHECK_INTERVAL):
         await ledger.advance(now, {"b 1"})
         assert not items.changes
     await ask(items, 1, puts=[(1, [b"x", 0.0, None, None])])
-    await ledger.advance(1002.0 + 2 * CHECK, {"b 1"})
-    assert items.changes, "the store fences this write, which makes the owner load the row again"
+    await ledger.advance(1002.0 + 2 * OWNERSHIP_CHECK_INTERVAL, {"b 1"})
+    assert items.changes, "the store fences this write, which makes the owner reload the row"
