@@ -1,17 +1,18 @@
-"""Moves the wall clock of a simulation on by days, and stops wherever something falls due.
+"""Implements `Cluster.skip`: moves the wall clock of a simulation forward by days, and stops wherever work is due.
 
 Only the wall clock that applications read moves, `time.time`. The real clocks of `ringcast._timing.clock` do not, so no
-node sees a step, and leases, certificates and the loops' timers go on as before.
+node detects a clock jump, and leases, certificates and the loops' timers continue as before.
 
-At each stop the simulation runs until the nodes have done what fell due. Work that never ends is waited for less each
-time, and what keeps failing is tried ever more rarely, so that neither makes a skip slow.
+At each stop, virtual time runs until the nodes have done the work that was due. Two rules keep a long skip fast: work
+that never ends gets a shorter timeout at each stop, and work that keeps failing is retried at growing intervals.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ringcast.errors import StoreError
@@ -21,128 +22,219 @@ from ..durable.durable_cell import DurableCell
 from .machine import ProcessGone
 
 if TYPE_CHECKING:
+    from ..activation.cell import Cell
     from .simulation import SimulatedNode, Simulation
 
-TURNS_TIMEOUT, BACKGROUND_TIMEOUT = 30.0, 1.0
-"""Virtual seconds that the first stop waits for turns and takeovers, and for calls of background handlers."""
+FOREGROUND_TIMEOUT = 30.0
+"""Virtual seconds that the first stop waits for actors' turns, sent messages and failovers."""
 
-GLANCE = 0.002
-"""Virtual seconds in which a node notices that the clock has moved, and begins what is due."""
+BACKGROUND_TIMEOUT = 1.0
+"""Virtual seconds that the first stop waits for background handlers and jobs."""
 
-_PAST = 1e-4
-"""Seconds by which a stop lies behind its due time, against rounding."""
+TIMEOUT_DECAY = 0.7
+"""The factor by which such a timeout shrinks each time that it is reached."""
+
+RETRY_JUMP_GROWTH = 1.5
+"""The factor by which the distance between stops grows while they only serve retries."""
+
+REACTION_TIME = 0.002
+"""Virtual seconds in which a node notices that the clock has moved, and starts the work that is due."""
+
+_ROUNDING_MARGIN = 1e-4
+"""Seconds by which each jump overshoots, so that rounding cannot leave the clock just before a due time."""
+
+_FAR_FUTURE = 1e13
+"""A Unix time after all due times."""
+
+
+@dataclass(slots=True)
+class _AwaitedWork:
+    """A kind of work for which each stop waits, and the virtual seconds after which it gives up."""
+
+    is_running: Callable[[], bool]
+    timeout: float
 
 
 class Skip:
-    """One move of the wall clock."""
+    """One call of `Cluster.skip`."""
 
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
-        self._wait_limits = {self._has_turns: TURNS_TIMEOUT, self._has_background: BACKGROUND_TIMEOUT}
-        self._stride = 0.0
-        """The least seconds until the next stop that only serves a retry."""
+        self._awaited_work = [
+            _AwaitedWork(self._has_foreground_work, FOREGROUND_TIMEOUT),
+            _AwaitedWork(self._has_background_work, BACKGROUND_TIMEOUT),
+        ]
+        self._min_retry_jump = 0.0
+        """The shortest jump, in seconds, to a stop that only serves the retry of failed work."""
 
     async def run(self, seconds: float) -> None:
-        """Move the wall clock of every machine on by at least `seconds`, including the virtual time that this takes."""
+        """Move every machine's wall clock forward by at least `seconds`, running scheduled work at its due times."""
         world = self._sim.world
-        slowest = min([1.0, *(machine.clock.rate for machine in self._sim.machines.values())])
-        end = world.skipped + world.now * slowest + seconds
-        await self._rest()
-        while (left := end - world.skipped - world.now * slowest) > 0:
-            world.skipped += min(await self._next_stop(), left) + _PAST
-            for node in self._nodes():
+        # The virtual time that passes at the stops counts too. Clocks drift, so it counts at the slowest one's rate.
+        clock_rates = [machine.clock.rate for machine in self._sim.machines.values()]
+        slowest_rate = min([1.0, *clock_rates])
+        target = world.skipped + world.now * slowest_rate + seconds
+        while True:
+            await self._wait_until_idle()
+            remaining = target - world.skipped - world.now * slowest_rate
+            if remaining <= 0:
+                return
+            # `world.skipped` is added to every machine's wall clock.
+            world.skipped += min(await self._next_jump(), remaining) + _ROUNDING_MARGIN
+            for node in self._running_nodes():  # Their timers follow virtual time, so they must be told to check.
                 node.process.app.call_soon_threadsafe(node._host.wall_clock.announce)
-            await self._rest()
 
-    def _nodes(self) -> list[SimulatedNode]:
+    def _running_nodes(self) -> list[SimulatedNode]:
+        """Return the nodes that can do work. A skip ignores those whose processes the test has paused."""
         return [node for node in self._sim._nodes.values() if not node.process.is_paused]
 
     def _wall_time(self, node: SimulatedNode) -> float:
+        """Return what `time.time` shows on a node: its clock's origin, plus drifting virtual time, plus skips."""
         clock = node.process.machine.clock
         world = self._sim.world
         return clock.wall + world.now * clock.rate + world.skipped
 
-    async def _next_stop(self) -> float:
-        """Return the seconds until something falls due by the wall clock of some node."""
-        planned = retry = math.inf
-        for node in self._nodes():
-            wall_time = self._wall_time(node)
-            due_times = [await _next_row(node, wall_time), *_due_times_in_memory(node)]
-            planned = min([planned, *(due - wall_time for due in due_times if due > wall_time)])
-            retry = min(retry, node._parts.durable.alarms.earliest - wall_time)
-        if planned <= max(retry, self._stride) + GLANCE:
-            self._stride *= retry < planned - GLANCE
-            return planned
-        self._stride = max(retry, self._stride, GLANCE) * 1.5
-        return self._stride / 1.5
+    # ---- choosing the next stop ------------------------------------------------------------------
 
-    async def _rest(self) -> None:
-        """Let virtual time pass until the nodes are quiet. It does not count against the simulation's limit."""
+    async def _next_jump(self) -> float:
+        """Return the seconds by which the wall clock jumps to the next stop.
+
+        Scheduled work always gets a stop at its due time. Retries of failed work get stops at growing intervals, or a
+        reminder that keeps failing would cause a stop for each of its retries throughout a long skip.
+        """
+        until_scheduled, until_alarm = await self._seconds_until_work()
+        until_retry = max(until_alarm, self._min_retry_jump)
+        if until_scheduled <= until_retry + REACTION_TIME:
+            # An alarm that comes before all scheduled work is a retry. Without one, the intervals start over.
+            has_earlier_retry = until_alarm < until_scheduled - REACTION_TIME
+            if not has_earlier_retry:
+                self._min_retry_jump = 0.0
+            return until_scheduled
+        jump = max(until_retry, REACTION_TIME)  # an overdue retry must still move the clock
+        self._min_retry_jump = jump * RETRY_JUMP_GROWTH
+        return self._min_retry_jump / RETRY_JUMP_GROWTH  # this jump; only the next one is longer
+
+    async def _seconds_until_work(self) -> tuple[float, float]:
+        """Return the seconds until the next scheduled work on any node, and until the next alarm. Both may be infinite.
+
+        Scheduled work is a future reminder, workflow deadline or cron timer. An alarm is the timer by which a node
+        runs its reminders. It is also set for the retry of a failed one, and may be overdue.
+        """
+        until_scheduled = math.inf
+        until_alarm = math.inf
+        for node in self._running_nodes():
+            wall_time = self._wall_time(node)
+            next_stored = await _next_due_in_store(node, wall_time)
+            for due in (next_stored, *_due_times_in_memory(node)):
+                if due > wall_time:
+                    until_scheduled = min(until_scheduled, due - wall_time)
+            until_alarm = min(until_alarm, node._parts.durable.alarms.earliest - wall_time)
+        return until_scheduled, until_alarm
+
+    # ---- waiting at a stop -----------------------------------------------------------------------
+
+    async def _wait_until_idle(self) -> None:
+        """At a stop, let virtual time pass until each kind of work has finished or has reached its timeout."""
         world = self._sim.world
-        begun = world.now
-        await self._sleep(GLANCE)
-        while waits := [
-            is_busy for is_busy, most in self._wait_limits.items() if world.now - begun < most and is_busy()
-        ]:
-            await self._sleep(min(max(world.now - begun, GLANCE) / 2, *map(self._wait_limits.__getitem__, waits)))
-        for is_busy in self._wait_limits:
-            if world.now - begun >= self._wait_limits[is_busy] and is_busy():
-                self._wait_limits[is_busy] *= 0.7
+        started_at = world.now
+        await self._sleep(REACTION_TIME)  # lets the nodes start what is due
+        while True:
+            waited = world.now - started_at
+            timeouts = [work.timeout for work in self._awaited_work if waited < work.timeout and work.is_running()]
+            if not timeouts:
+                break
+            poll_interval = max(waited, REACTION_TIME) / 2  # it grows, so that a long wait takes few checks
+            await self._sleep(min(poll_interval, *timeouts))
+
+        # Work that outlasts its timeout may never end, and must not cost that much time at every stop.
+        for work in self._awaited_work:
+            if waited >= work.timeout and work.is_running():
+                work.timeout *= TIMEOUT_DECAY
 
     async def _sleep(self, seconds: float) -> None:
+        """Let virtual time pass, and extend the simulation's time limit by as much, so that a skip cannot exceed it."""
         self._sim.world.limit += seconds
         await asyncio.sleep(seconds)
 
-    def _has_turns(self) -> bool:
-        """Return whether a turn, a sent message or a takeover is under way."""
-        nodes = self._nodes()
-        ids = {node.id for node in nodes}
-        return any(
-            not self._sim.lease_left(node.process.machine.name)
-            or not ids.issuperset(node._host.members)
-            or node._parts.durable.alarms.earliest <= self._wall_time(node)
-            or node._parts.durable.runs.run_queues.is_busy
-            or any(
-                cell.task is not None or cell.queue or (isinstance(cell, DurableCell) and _has_mail(cell))
-                for cell in node._host.walk()
-            )
-            for node in nodes
-        )
+    def _has_foreground_work(self) -> bool:
+        """Return whether the clock must wait for a failover, a due reminder, a starting workflow or a message."""
+        nodes = self._running_nodes()
+        running_ids = {node.id for node in nodes}
+        for node in nodes:
+            # During a failover, work that is due may have no node to run on yet.
+            has_lease = bool(self._sim.lease_left(node.process.machine.name))
+            are_all_members_running = running_ids.issuperset(node._host.members)
+            if not has_lease or not are_all_members_running:
+                return True
+            durable = node._parts.durable
+            if durable.alarms.earliest <= self._wall_time(node):  # A reminder is due, and has not started.
+                return True
+            # No actor is busy while a concurrency slot passes to the next workflow.
+            if durable.runs.run_queues.is_busy:
+                return True
+            if any(_has_pending_messages(cell) for cell in node._host.walk()):
+                return True
+        return False
 
-    def _has_background(self) -> bool:
-        return any(
-            cell.has_background() or (isinstance(cell, DurableCell) and _has_running_job(cell))
-            for node in self._nodes()
-            for cell in node._host.walk()
-        )
-
-
-def _has_running_job(cell: DurableCell) -> bool:
-    """Return whether a job has a slot. While it waits for its worker process, no call of the actor shows that."""
-    return cell.runs is not None and any(run.is_job and run.status == "running" for run in cell.runs.table)
-
-
-def _has_mail(cell: DurableCell) -> bool:
-    is_enqueuing = cell.runs is not None and cell.runs.slots.is_enqueuing
-    return is_enqueuing or (cell.items is not None and cell.items.has_work)
+    def _has_background_work(self) -> bool:
+        """Return whether any actor runs a background handler or a job. These may never end, so a stop waits briefly."""
+        for node in self._running_nodes():
+            for cell in node._host.walk():
+                if cell.has_background() or _has_running_job(cell):
+                    return True
+        return False
 
 
-async def _next_row(node: SimulatedNode, wall_time: float) -> float:
-    """Return the first `due` in a node's store that lies behind `wall_time`."""
-    store = node._parts.store
-    if store.store_id is None or store._made is None:
+def _has_pending_messages(cell: Cell) -> bool:
+    """Return whether an actor has messages to handle or to send, which a skip waits for before it moves the clock."""
+    if cell.task is not None or cell.queue:  # It is in a turn, or its mailbox is not empty.
+        return True
+    if not isinstance(cell, DurableCell):
+        return False
+    if cell.runs is not None and cell.runs.slots.is_enqueuing:  # A workflow is on its way to its concurrency queue.
+        return True
+    return cell.items is not None and cell.items.has_work  # messages in its outbox, or stored items to delete
+
+
+def _has_running_job(cell: Cell) -> bool:
+    """Return whether an actor has a started job. While that waits for a worker process, the actor itself looks idle."""
+    if not isinstance(cell, DurableCell) or cell.runs is None:
+        return False
+    return any(run.is_job and run.status == "running" for run in cell.runs.table)
+
+
+async def _next_due_in_store(node: SimulatedNode, wall_time: float) -> float:
+    """Return the first time after `wall_time` at which a stored actor must be woken, or infinity if none is known.
+
+    This finds the reminders and workflow deadlines of actors that are not in memory.
+    """
+    access = node._parts.store
+    store = access._made
+    if access.store_id is None or store is None:  # The node has not opened a store.
         return math.inf
+    # The store pages through (due time, row id). Ask for one row, from just after the present.
+    page_start = (math.nextafter(wall_time, math.inf), "")
     try:
-        rows = await node.process.spawn(store._made.due(1e13, (math.nextafter(wall_time, math.inf), ""), 1))
-    except (StoreError, ProcessGone):
+        rows = await node.process.spawn(store.due(_FAR_FUTURE, page_start, 1))
+    except (StoreError, ProcessGone):  # A skip must end even while the store or the node is down.
         return math.inf
-    return rows[0][0] if rows else math.inf
+    if not rows:
+        return math.inf
+    due, _row_id = rows[0]
+    return due
 
 
 def _due_times_in_memory(node: SimulatedNode) -> Iterator[float]:
-    """Yield the next due times of the active actors. A row has only its first, and that of a spawned actor has none."""
+    """Yield the times of the next reminders, workflow deadlines and cron timers of a node's active actors.
+
+    A skip cannot learn these from the store, which has only the first due time of a keyed actor, and none of a spawned
+    actor or of a timer.
+    """
     for cell in node._host.walk():
         if isinstance(cell, DurableCell):
             yield cell.reminders.known.unfired.earliest()
-            yield from () if cell.runs is None else cell.runs.wakeups.deadlines()
-        yield from (timer.next_cron_time for timer in cell.timers or () if isinstance(timer, CellTimer))
+            if cell.runs is not None:
+                yield from cell.runs.wakeups.deadlines()
+        for timer in cell.timers or ():
+            if isinstance(timer, CellTimer):
+                yield timer.next_cron_time
