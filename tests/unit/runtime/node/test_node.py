@@ -77,7 +77,7 @@ async def start_and_leave(options: dict[str, Any]) -> None:
         ({"labels": {"gpu": 1}}, "labels"),
         ({"labels": ["gpu"]}, "labels"),
         ({"config": {"ask_timeout": 3}}, "config"),
-        ({"port": 7400}, "'port'"),
+        ({"port": 7400}, "'port'; it takes cluster, listen, .*, job_initializer$"),
     ],
     ids=str,
 )
