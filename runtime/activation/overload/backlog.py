@@ -92,7 +92,8 @@ class MailboxBacklog(Line):
             self._handler = handler
             return False
         turn_queue = cell.host.turn_queue
-        if turn_queue.line is None or not turn_queue.line.is_refusing:  # otherwise the cause is the whole node
+        # While the lanes refuse calls, the cause is the whole node.
+        if turn_queue.active_lanes is None or not turn_queue.active_lanes.is_refusing:
             turn_queue.diagnosis.warn_of_actor(cell.name, handler, cell.waiting)
         drop_head(cell, now, dropped_from_mailbox(cell, envelope.message, len(queue) - 1))
         return True

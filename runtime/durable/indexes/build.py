@@ -81,7 +81,8 @@ class Build:
         """Repair rows, and return those to look at again. One that has vanished needs nothing."""
         store = self._store
         entries = self._entries
-        rows = [row for row in await store.read_rows(ids, LIST) if not is_kept(entries.stamp, *row[1:4])]
+        stored = await store.read_rows(ids, LIST)
+        rows = [row for row in stored if not is_kept(entries.stamp, row.ver, row.owner, row.op_id)]
         writes: list[Write] = []
         for number, row in enumerate(rows, 1):
             writes.append(entries.repair(row)[0])
