@@ -13,9 +13,8 @@ from functools import lru_cache
 from ipaddress import ip_address
 
 from ringcast.errors import ConfigError
-
-from ..security.redaction import shown_address
-from ..security.text_files import unquoted
+from ringcast.security.redaction import shown_address
+from ringcast.security.text_files import unquoted
 
 __all__ = [
     "ADDRESS_BYTES_MAX",

@@ -17,9 +17,9 @@ from typing import Any
 
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
+from ringcast.security.channels import ALPN, MEMBERSHIP
+from ringcast.security.trust import Trust
 
-from ..security.channels import ALPN, MEMBERSHIP
-from ..security.trust import Trust
 from .address import is_loopback, is_wildcard, join_address, split_address
 from .agreement.waiting_reason import LogThrottle, WaitingReason
 from .cluster_row import REACHES, ClusterRowContents

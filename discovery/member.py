@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import Any, TypeAlias, TypeVar
 
-from ..security.signed_id import is_own_id
+from ringcast.security.signed_id import is_own_id
 
 __all__ = [
     "AMENDS",

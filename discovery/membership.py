@@ -22,9 +22,9 @@ from ringcast._timing.cancellation import shielded
 from ringcast._timing.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.logger import get_logger, load
+from ringcast.security.trust import Trust
 from ringcast.system.machine import machine_name
 
-from ..security.trust import Trust
 from .address import is_wildcard, split_address
 from .agreement.continuing import continues
 from .agreement.joining import Founding

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from ringcast.errors import ConfigError
+from ringcast.security.redaction import shown_address
 
-from ...security.redaction import shown_address
 from ..address import join_address, split_address
 
 __all__ = ["Announcement", "Seeds", "Source"]

@@ -13,9 +13,9 @@ from dataclasses import replace
 from typing import Any
 
 from ringcast.errors import StoreError
+from ringcast.security.trust import Trust
 from ringcast.system.machine import has_ended, process_name
 
-from ...security.trust import Trust
 from ..cluster_row import ClusterRowContents, Register
 from ..own_time import timeout_of_own_time
 from .row_json import counted_on, decode_row, encode_row

@@ -27,11 +27,11 @@ from functools import partial
 from typing import Any, Protocol, cast
 
 from ringcast.errors import HandshakeRefused
+from ringcast.security.channels import MEMBERSHIP
+from ringcast.security.identity import Identity
+from ringcast.security.trust import Trust, explained
+from ringcast.security.tunnel import Tunnel
 
-from ...security.channels import MEMBERSHIP
-from ...security.identity import Identity
-from ...security.trust import Trust, explained
-from ...security.tunnel import Tunnel
 from ..messages.sizes import FRAME_BYTES_MAX
 from .frames import Frames, FrameTooLarge, framed
 from .handshake_timer import HandshakeTimer

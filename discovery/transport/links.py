@@ -17,10 +17,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from ringcast.errors import HandshakeRefused
+from ringcast.security.channels import MEMBERSHIP
+from ringcast.security.identity import LIMITED_MAX, Identity
+from ringcast.security.trust import Trust
 
-from ...security.channels import MEMBERSHIP
-from ...security.identity import LIMITED_MAX, Identity
-from ...security.trust import Trust
 from ..messages.claims import MemberClaim
 from .admission import to_evict
 from .link import Ending, MembershipLink

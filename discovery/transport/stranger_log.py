@@ -8,10 +8,10 @@ from typing import Any
 
 from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import ConfigError, HandshakeRefused
+from ringcast.security.audit import audit_refusal
+from ringcast.security.private import usual_data
+from ringcast.security.trust import Trust
 
-from ...security.audit import audit_refusal
-from ...security.private import usual_data
-from ...security.trust import Trust
 from ..messages.agreement import OWN_CLUSTER
 from ..messages.codec import PROTOCOL
 from ..messages.membership import WrongCluster

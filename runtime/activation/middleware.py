@@ -19,7 +19,8 @@ from .messages.envelope import Envelope
 from .turns.handlers import Invoke
 
 if TYPE_CHECKING:
-    from ...security.identity import Identity
+    from ringcast.security.identity import Identity
+
     from .cell import Cell
 
 

@@ -17,8 +17,9 @@ from ..activation.context.activation_context import caller_of
 from ..activation.messages.envelope import Envelope
 
 if TYPE_CHECKING:
+    from ringcast.security.identity import Identity
+
     from ...actors.stored import Stored
-    from ...security.identity import Identity
     from ..activation.placement.hosted_classes import HostedClass, HostedClasses
     from ..activation.turns.carry import CarriedVariables
     from ..codec.codec import Codec

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
+from ringcast.security.private import path_of
 
 from ...discovery.sources.source import Seeds, Source
-from ...security.private import path_of
 from ..node.config_variable import VARIABLE, config_from_environment
 from ..node.node import Node
 from ..node.option_values import sources_named

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, TextIO
 import click
 
 from ringcast.errors import ConfigError, StoreError
+from ringcast.security.private import is_dry_run
 
-from ...security.private import is_dry_run
 from ..logs.printable import as_json as json_line
 from ..logs.printable import on_lines
 from ..node.store_option import store_option

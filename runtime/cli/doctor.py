@@ -7,7 +7,8 @@ import sys
 
 import click
 
-from ...security.variables import variable
+from ringcast.security.variables import variable
+
 from .environment import original_environment
 from .findings import Finding, Level, findings
 from .network_interfaces import Interface, addresses_in_use, interfaces

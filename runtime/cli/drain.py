@@ -8,7 +8,8 @@ from time import monotonic
 
 import click
 
-from ...security.audit import operator
+from ringcast.security.audit import operator
+
 from .inquiry import Answer, Inquiry, NoAnswerError
 from .options import QueryOptions, print_json, query_options, run, wait_option
 from .tables import print_line

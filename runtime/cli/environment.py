@@ -13,9 +13,9 @@ from typing import cast
 import click
 
 from ringcast.errors import ConfigError
+from ringcast.security.secret import take_secret
+from ringcast.security.variables import variable
 
-from ...security.secret import take_secret
-from ...security.variables import variable
 from ..logs.setup import set_up_logs
 
 _ORIGINAL = "ringcast.environment"

@@ -16,11 +16,11 @@ from dataclasses import asdict, dataclass
 
 import ringcast
 from ringcast.errors import ConfigError
+from ringcast.security.redaction import shown, shown_address
+from ringcast.security.trust import Trust
+from ringcast.security.variables import KNOWN, variable
 
 from ...discovery.address import is_loopback, is_wildcard, split_address
-from ...security.redaction import shown, shown_address
-from ...security.trust import Trust
-from ...security.variables import KNOWN, variable
 from ..clients.announcements import Announced, announcements
 from ..reports.decider import decider_of
 from ..reports.throttling import THROTTLED, THROTTLING_ADVICE, throttling_text

@@ -14,12 +14,12 @@ from typing import Any, cast
 from weakref import WeakValueDictionary
 
 from ringcast.errors import HandshakeRefused
+from ringcast.security.channels import CONTROL
+from ringcast.security.streams import dialled
+from ringcast.security.trust import Trust, explained
 
 from ...discovery.address import split_address
 from ...discovery.transport.preamble import preamble
-from ...security.channels import CONTROL
-from ...security.streams import dialled
-from ...security.trust import Trust, explained
 from ..clients.announcements import discover_local
 from ..node.control import framed, opened
 from ..node.host_lists import SHARES_HOSTS, with_own_hosts

@@ -11,7 +11,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from ...security.audit import operator
+from ringcast.security.audit import operator
+
 from ..reports.errors import NoAnswerError
 from .inquiry import Answer, Inquiry
 from .options import QueryOptions

@@ -16,15 +16,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from ringcast.errors import HandshakeRefused
+from ringcast.security.channels import ALPN, CONTROL
+from ringcast.security.identity import identity_of
+from ringcast.security.streams import dialled
+from ringcast.security.trust import Trust, explained
 
 from ...discovery.address import split_address
 from ...discovery.transport.knock import TOKEN_BYTES, knock, knocker, token_in
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.seal import START_RANDOM_BYTES, Seal, start_of
-from ...security.channels import ALPN, CONTROL
-from ...security.identity import identity_of
-from ...security.streams import dialled
-from ...security.trust import Trust, explained
 from .inquiry import Answer, exchange
 
 KNOCKS = 3

@@ -9,8 +9,9 @@ from typing import Any, TypeVar
 
 import click
 
+from ringcast.security.audit import operator
+
 from ...actors.shared import checked_name
-from ...security.audit import operator
 from ..reports.wording import counted
 from .inquiry import Answer, answered, unanswered
 from .options import QueryOptions, print_json, query_options, raised_as, run

@@ -7,7 +7,8 @@ from time import monotonic
 
 import click
 
-from ...security.audit import operator
+from ringcast.security.audit import operator
+
 from ..reports.errors import RefusedError
 from ..reports.names import parse_actor
 from ..reports.why import explain

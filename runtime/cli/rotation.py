@@ -20,10 +20,10 @@ from pathlib import Path
 from typing import Any
 
 from ringcast.errors import ConfigError
+from ringcast.security.private import write_private
+from ringcast.security.secret import Key, Secret, new_key
 from ringcast.system.locks import replacing
 
-from ...security.private import write_private
-from ...security.secret import Key, Secret, new_key
 from .inquiry import Answer, NoAnswerError
 
 

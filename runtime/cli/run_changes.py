@@ -18,8 +18,8 @@ from typing import IO, Any, Literal
 import click
 
 from ringcast._timing.clock import monotonic
+from ringcast.security.audit import operator
 
-from ...security.audit import operator
 from ..durable.workflows.history.selector import RunSelector
 from ..logs.printable import on_one_line
 from ..node.control import MAX_REQUEST

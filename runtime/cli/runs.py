@@ -10,8 +10,8 @@ from typing import Any
 import click
 
 from ringcast.errors import EXECUTED, CallError
+from ringcast.security.audit import operator
 
-from ...security.audit import operator
 from ..durable.workflows.history.selector import RunSelector
 from ..reports.errors import RefusedError
 from ..reports.run_search import Row, RunSearch

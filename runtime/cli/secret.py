@@ -16,16 +16,16 @@ from pathlib import Path
 import click
 
 from ringcast.errors import ConfigError
+from ringcast.security.audit import audited, operator
+from ringcast.security.credential import Credential, is_credential, issue
+from ringcast.security.identity import CLIENT, NODE, Role
+from ringcast.security.material import Certificates, FromCertificates, FromSecret
+from ringcast.security.private import create_private, path_of, read_private, user_data, write_private
+from ringcast.security.redaction import holds_secret
+from ringcast.security.secret import Secret, new_key
+from ringcast.security.trust import Trust
+from ringcast.security.variables import variable
 
-from ...security.audit import audited, operator
-from ...security.credential import Credential, is_credential, issue
-from ...security.identity import CLIENT, NODE, Role
-from ...security.material import Certificates, FromCertificates, FromSecret
-from ...security.private import create_private, path_of, read_private, user_data, write_private
-from ...security.redaction import holds_secret
-from ...security.secret import Secret, new_key
-from ...security.trust import Trust
-from ...security.variables import variable
 from ..logs.printable import on_lines
 from ..logs.setup import set_up_logs
 from .environment import original_environment

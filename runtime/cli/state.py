@@ -12,7 +12,8 @@ from typing import Any
 
 import click
 
-from ...security.audit import operator
+from ringcast.security.audit import operator
+
 from ..logs.printable import on_one_line
 from ..node.control import MAX_REQUEST
 from ..reports.runs import date_text

@@ -26,15 +26,15 @@ from click.core import ParameterSource
 
 import ringcast
 from ringcast.errors import ConfigError, RingcastError
+from ringcast.security.redaction import shown_address
+from ringcast.security.secret import take_secret
+from ringcast.security.secret_passing import secret_file
 from ringcast.system import signals
 from ringcast.system.lifelines import take_lifeline, until_closed
 
 from ...actors.props import props
 from ...actors.supervisor import Supervisor
 from ...discovery.address import ListenOn, join_address, split_address
-from ...security.redaction import shown_address
-from ...security.secret import take_secret
-from ...security.secret_passing import secret_file
 from ..logs.setup import set_up_logs
 from ..node.config_variable import config_from_environment
 from ..node.node import Node

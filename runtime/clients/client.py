@@ -57,8 +57,9 @@ from .credentials import ClientCredentials
 from .uplink import IN_FLIGHT_BYTES, GatewayLink, Uplink
 
 if TYPE_CHECKING:
-    from ...security.credential import Credential
-    from ...security.secret import Where
+    from ringcast.security.credential import Credential
+    from ringcast.security.secret import Where
+
     from ..durable.indexes.finder import Finder
     from ..links.route import Route
     from .enqueue import ClientSender

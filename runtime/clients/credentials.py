@@ -19,15 +19,14 @@ from pathlib import Path
 
 from ringcast._timing.clock import unix_time
 from ringcast.errors import ConfigError, HandshakeRefused
-
-from ...security.credential import Credential, is_credential, issue
-from ...security.identity import CLIENT
-from ...security.material import FromSecret, derive_tags
-from ...security.private import path_of
-from ...security.redaction import shown
-from ...security.secret import Secret, Where, find_secret, take_secret, usual_secret
-from ...security.trust import SET_BACK
-from ...security.variables import variable
+from ringcast.security.credential import Credential, is_credential, issue
+from ringcast.security.identity import CLIENT
+from ringcast.security.material import FromSecret, derive_tags
+from ringcast.security.private import path_of
+from ringcast.security.redaction import shown
+from ringcast.security.secret import Secret, Where, find_secret, take_secret, usual_secret
+from ringcast.security.trust import SET_BACK
+from ringcast.security.variables import variable
 
 OWN_NAME = "local"
 """The name of a client that issues itself a credential."""

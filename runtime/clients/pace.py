@@ -31,8 +31,8 @@ from typing import Protocol, TypeVar
 
 from ringcast._timing.clock import monotonic
 from ringcast.interpreter.memory import collections_since_full
+from ringcast.security.tunnel import Tunnel
 
-from ...security.tunnel import Tunnel
 from .handshakes import HandshakeWorker
 
 T = TypeVar("T")

@@ -25,7 +25,8 @@ from ..links.sealed_calls import packed_caller
 from ..transport import rpc
 
 if TYPE_CHECKING:
-    from ...security.identity import Identity
+    from ringcast.security.identity import Identity
+
     from ..activation.host import Host
     from ..durable.indexes.indexing import Indexing
     from ..links.authorization import AuthorizationGuard

@@ -9,8 +9,9 @@ from ipaddress import ip_address
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from ringcast.security.audit import audit_refusal
+
 from ...discovery.address import host_and_port, is_loopback
-from ...security.audit import audit_refusal
 
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip")
 

@@ -12,12 +12,12 @@ import sys
 from collections.abc import Iterator
 
 from ringcast.errors import ConfigError
+from ringcast.security.private import user_data
+from ringcast.security.variables import variable
 from ringcast.system.locks import lock
 from ringcast.system.machine import network_name
 
 from ...discovery.address import join_address
-from ...security.private import user_data
-from ...security.variables import variable
 
 FEATURE = "http"
 """The feature under which a member announces its `port_identity`."""

@@ -6,11 +6,11 @@ import os
 import re
 
 from ringcast.errors import ConfigError
+from ringcast.security.private import path_of, read_private
+from ringcast.security.redaction import shown
+from ringcast.security.variables import variable
 
 from ...discovery.address import split_address
-from ...security.private import path_of, read_private
-from ...security.redaction import shown
-from ...security.variables import variable
 
 TokenFile = str | os.PathLike[str] | None
 

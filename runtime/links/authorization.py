@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import NotAllowed
 from ringcast.logger import get_logger
+from ringcast.security.audit import audit_refusal
+from ringcast.security.identity import NODE, Identity
 
 from ...actors.ref import display
 from ...actors.run_operations import RunVerb, split_operation
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.groups import BUILT_IN
-from ...security.audit import audit_refusal
-from ...security.identity import NODE, Identity
 from .credential_patterns import check_allowed, check_topic
 from .frame_filters import FrameFilter, HookFilter, LimitedFilter
 

@@ -30,16 +30,17 @@ from weakref import WeakKeyDictionary
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import HandshakeRefused
+from ringcast.security.channels import LINKS
+from ringcast.security.identity import Identity
+from ringcast.security.streams import dialled
 
 from ...discovery.address import split_address
 from ...discovery.transport.preamble import preamble
-from ...security.channels import LINKS
-from ...security.identity import Identity
-from ...security.streams import dialled
 from ..transport.frames import HEAD, MAX_HELLO, framed, hello_of
 
 if TYPE_CHECKING:
-    from ...security.trust import Trust
+    from ringcast.security.trust import Trust
+
     from ..transport.connection import Connection
 
 RETRY_INTERVAL = 2.0

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from ringcast.errors import NotAllowed
-
-from ...security.identity import Identity
-from ...security.patterns import allows_names, last_part, wider_pattern
+from ringcast.security.identity import Identity
+from ringcast.security.patterns import allows_names, last_part, wider_pattern
 
 
 def check_allowed(caller: Identity, class_name: str, method: str) -> None:

@@ -16,11 +16,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError, NotAllowed
+from ringcast.security.identity import NODE, Identity
 
 from ...actors.ref import unknown_messages
 from ...actors.run_operations import split_operation
 from ...discovery.partitions.groups import BUILT_IN
-from ...security.identity import NODE, Identity
 from ..transport import frames as wire
 from ..transport import rpc
 from .credential_patterns import check_allowed

@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NotAllowed
+from ringcast.security.identity import Identity
 
-from ...security.identity import Identity
 from ..activation.messages.envelope import Envelope, ReplyTarget, key_of
 from ..activation.messages.idempotency import IdempotentCall
 from .link import PeerLink

@@ -21,12 +21,13 @@ import socket
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 
+from ringcast.security.channels import LINKS
+
 from ...discovery.address import split_address
 from ...discovery.member import Member
 from ...discovery.transport.handshake_timer import TICKS, HandshakeTimer
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.sockets import UNREAD_SECONDS, connected, fail_fast, probe_often
-from ...security.channels import LINKS
 
 CallInThread = Callable[[Callable[[], None]], None]
 """Has a function called on another thread's event loop."""

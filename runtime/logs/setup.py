@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import ConfigError
 from ringcast.logger import before_first, set_default_config, set_relay
+from ringcast.security.variables import variable
 from ringcast.system.forks import notify_after_fork
 
-from ...security.variables import variable
 from .stderr import StderrLogger
 from .trace_ids import add_trace
 

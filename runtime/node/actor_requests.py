@@ -8,13 +8,15 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
+from ringcast.security.audit import audited
+
 from ...discovery.partitions.ring import Key
-from ...security.audit import audited
 from ..durable.rows.row_names import tuple_key
 from ..reports.reports import Reports
 
 if TYPE_CHECKING:
-    from ...security.identity import Identity
+    from ringcast.security.identity import Identity
+
     from .long_requests import OnProgress
     from .restart import Restarts
 

@@ -10,6 +10,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from ringcast.security.audit import audit
+from ringcast.security.channels import WATCHDOG
+
 from ...discovery.address import split_address
 from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.member import (
@@ -25,8 +28,6 @@ from ...discovery.member import (
 )
 from ...discovery.partitions.groups import digest_of
 from ...discovery.partitions.ring import precompute_node
-from ...security.audit import audit
-from ...security.channels import WATCHDOG
 from ..activation.eviction.fencing import fence_activations
 from ..flow.slices import Job, run_slice, run_to_end
 from ..reports.stalls import StallServer

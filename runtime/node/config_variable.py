@@ -12,8 +12,8 @@ import re
 from typing import Any, get_args, get_type_hints
 
 from ringcast.errors import ConfigError
+from ringcast.security.variables import variable
 
-from ...security.variables import variable
 from ..config import NodeConfig
 
 VARIABLE = "RINGCAST_CONFIG"

@@ -18,15 +18,16 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import msgpack
 
 from ringcast.errors import HandshakeRefused, RingcastError
+from ringcast.security.channels import CONTROL
+from ringcast.security.streams import accepted
 
 from ...discovery.msgpack_check import check_msgpack
-from ...security.channels import CONTROL
-from ...security.streams import accepted
 from ..transport.frames import HEAD
 
 if TYPE_CHECKING:
-    from ...security.identity import Identity
-    from ...security.trust import Trust
+    from ringcast.security.identity import Identity
+    from ringcast.security.trust import Trust
+
     from ..config import NodeConfig
     from .node_requests import NodeRequests
 

@@ -14,6 +14,8 @@ from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Any
 
+from ringcast.security.trust import Trust
+
 from ...actors.actor import Actor
 from ...actors.ref import ActorRef
 from ...discovery.agreement.continuing import all_continue
@@ -22,7 +24,6 @@ from ...discovery.lease_gate import Gate
 from ...discovery.profile import Profile
 from ...discovery.storage.disk import Disk
 from ...discovery.transport.sockets import UNREAD_SECONDS
-from ...security.trust import Trust
 from ..activation.host import Host
 from ..activation.middleware import Middleware, around
 from ..activation.placement.hosted_classes import HostedClasses

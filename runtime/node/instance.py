@@ -25,6 +25,7 @@ from ringcast._timing.clock import real_time
 from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 from ringcast.logger import get_logger
+from ringcast.security.channels import CLIENTS, CONTROL, LINKS
 from ringcast.system.accepting import accepting_in_turns
 from ringcast.system.forks import leave_to_parent
 
@@ -33,7 +34,6 @@ from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.address import split_address
 from ...discovery.lease_gate import NEVER
 from ...discovery.member import Event, ViewChanged
-from ...security.channels import CLIENTS, CONTROL, LINKS
 from ..activation.placement.hosted_classes import hosting_features
 from ..reports.reports import Reports
 from ..reports.stalls import StallServer

@@ -36,13 +36,13 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ringcast.errors import NotAllowed
+from ringcast.security.audit import audit, audit_refusal, audited
 from ringcast.version import __version__
 
 from ...actors.ref import display
 from ...discovery.address import join_address, split_address
 from ...discovery.partitions.ring import Key
 from ...discovery.transport.knock import TOKEN_BYTES
-from ...security.audit import audit, audit_refusal, audited
 from ..reports.reports import REQUESTS, ReportedNode, Reports
 from ..transport.frames import PROTOCOL
 from .actor_requests import AUDITED, ActorRequests, key_in
@@ -51,9 +51,10 @@ from .long_requests import LongRequests
 from .repair_requests import REPAIRS, repair
 
 if TYPE_CHECKING:
+    from ringcast.security.identity import Identity
+    from ringcast.security.trust import Trust
+
     from ...discovery.membership import Membership
-    from ...security.identity import Identity
-    from ...security.trust import Trust
     from ..activation.host import Host
     from .checkpoint_requests import CheckpointRequests
 

@@ -13,6 +13,12 @@ from types import ModuleType
 from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError
+from ringcast.security.material import Certificates
+from ringcast.security.private import is_dry_run
+from ringcast.security.redaction import shown, shown_address
+from ringcast.security.secret import REMOVED_BY_PARENT, was_removed_by_parent
+from ringcast.security.trust import Trust
+from ringcast.security.variables import variable
 
 from ...discovery.address import ListenOn, host_and_port, join_address
 from ...discovery.member import FEATURE
@@ -21,12 +27,6 @@ from ...discovery.sources.dns import Dns
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Seeds, Source
 from ...discovery.storage.disk import Folder
-from ...security.material import Certificates
-from ...security.private import is_dry_run
-from ...security.redaction import shown, shown_address
-from ...security.secret import REMOVED_BY_PARENT, was_removed_by_parent
-from ...security.trust import Trust
-from ...security.variables import variable
 
 if TYPE_CHECKING:
     from ...discovery.storage.archive import Archive

@@ -18,13 +18,13 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 
 from ringcast.errors import ConfigError
+from ringcast.security.material import Certificates
+from ringcast.security.secret import Where, take_secret
+from ringcast.security.trust import Trust
+from ringcast.security.variables import variable
 
 from ...discovery.address import ListenOn, is_loopback
 from ...discovery.sources.source import Source
-from ...security.material import Certificates
-from ...security.secret import Where, take_secret
-from ...security.trust import Trust
-from ...security.variables import variable
 from .. import framework
 from ..activation.middleware import Middleware, checked_middleware
 from ..activation.turns.carry import checked_variables

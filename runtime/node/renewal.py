@@ -10,11 +10,11 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from ringcast.errors import ConfigError
+from ringcast.security.trust import Trust
 
 from ...discovery.sources.dns import Dns
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Source
-from ...security.trust import Trust
 from ..stores import Store
 from .options import Options
 from .store_option import store_option

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from ...security.audit import audit, audited
+from ringcast.security.audit import audit, audited
+
 from ..jobs.schedules import enqueue_now
 
 if TYPE_CHECKING:
-    from ...security.identity import Identity
+    from ringcast.security.identity import Identity
+
     from ..reports.reports import Reports
 
 REPAIRS: Final = {

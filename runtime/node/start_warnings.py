@@ -9,9 +9,10 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from ringcast.security.secret import REMOVED_BY_PARENT, was_removed_by_parent
+from ringcast.security.variables import KNOWN, variable
+
 from ...actors.naming import main_module_name
-from ...security.secret import REMOVED_BY_PARENT, was_removed_by_parent
-from ...security.variables import KNOWN, variable
 
 if TYPE_CHECKING:
     from .options import Options

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from ringcast.errors import ConfigError
+from ringcast.security.private import user_data
+from ringcast.security.redaction import shown
+from ringcast.security.variables import variable
 
-from ...security.private import user_data
-from ...security.redaction import shown
-from ...security.variables import variable
 from ..stores import Store, store_at
 from ..stores.address import TAKES
 

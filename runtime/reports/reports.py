@@ -33,9 +33,10 @@ from .errors import NoAnswerError, RefusedError
 from .stalls import answer_within
 
 if TYPE_CHECKING:
+    from ringcast.security.trust import Trust
+
     from ...discovery.member import View
     from ...discovery.membership import Membership
-    from ...security.trust import Trust
     from ..activation.host import Host
     from ..activation.placement.hosted_classes import HostedClass
     from ..checkpoints.service import CheckpointService

@@ -15,17 +15,17 @@ from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Final, TypedDict
 
 from ringcast.errors import HandshakeRefused
+from ringcast.security.audit import audit_refusal
+from ringcast.security.channels import WATCHDOG
+from ringcast.security.streams import accepted, dialled
 
 from ...discovery.address import split_address
 from ...discovery.transport.preamble import preamble
-from ...security.audit import audit_refusal
-from ...security.channels import WATCHDOG
-from ...security.streams import accepted, dialled
 from .errors import BlockedError, NoAnswerError
 from .validation import validator
 
 if TYPE_CHECKING:
-    from ...security.trust import Trust
+    from ringcast.security.trust import Trust
 
 CONNECTIONS_MAX: Final = 4
 LIMIT: Final = 2.0

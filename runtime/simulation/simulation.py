@@ -38,13 +38,13 @@ from typing import Any, Protocol, TypeVar
 
 from ringcast.errors import ConfigError
 from ringcast.interpreter.memory import collect_garbage, pause_collections
+from ringcast.security.secret import Key, Secret
 
 from ...discovery.agreement.generation import GenerationState
 from ...discovery.agreement.quorum import is_quorum
 from ...discovery.member import View
 from ...discovery.partitions.table import PARTITIONS
 from ...discovery.profile import LAN, Profile
-from ...security.secret import Key, Secret
 from ..activation.cell import Cell
 from ..clients.client import Client
 from ..node.node import Node

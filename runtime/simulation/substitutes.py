@@ -31,6 +31,7 @@ import structlog
 from ringcast import logger
 from ringcast._timing import clock as real_clock
 from ringcast._timing.repeated_lines import RepeatedLines, repeated_lines
+from ringcast.security import authority
 from ringcast.system.hardware import Hardware, cpu_quota, hardware
 
 from ...actors.actor import defined_modules
@@ -40,7 +41,6 @@ from ...discovery.profile import Profile
 from ...discovery.storage import archive
 from ...discovery.storage.disk import Folder
 from ...discovery.threads import LoopThread, TickThread
-from ...security import authority
 from ..config import PROFILES
 from ..logs.setup import set_up_logs
 from ..node.gil_sharing import is_saturated

@@ -9,12 +9,12 @@ from collections.abc import Callable
 from typing import Any
 
 from ringcast.errors import HandshakeRefused, Unreachable
+from ringcast.security.tunnel import Tunnel
 from ringcast.system import host_names
 
 from ...discovery.address import split_address
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.sockets import fail_fast
-from ...security.tunnel import Tunnel
 from .connection import Connection
 from .frames import framed
 

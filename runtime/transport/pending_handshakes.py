@@ -11,10 +11,11 @@ import contextlib
 import socket
 from collections.abc import Callable, Iterator, Mapping
 
+from ringcast.security.tunnel import Tunnel
+
 from ...discovery.address import is_loopback
 from ...discovery.member import Member
 from ...discovery.transport.admission import Admission, Pending, origin_of
-from ...security.tunnel import Tunnel
 from ..config import NodeConfig
 from .connection import Connection
 

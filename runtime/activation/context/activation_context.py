@@ -34,10 +34,11 @@ from .explicit_turn import ExplicitTurn
 from .timers import CellTimer
 
 if TYPE_CHECKING:
+    from ringcast.security.identity import Identity
+
     from ....actors.actor import Actor
     from ....actors.messages import Message
     from ....actors.provided import Provided
-    from ....security.identity import Identity
     from ..cell import Cell
     from ..interfaces import TransactionPort
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from ....security.identity import Identity
+    from ringcast.security.identity import Identity
 
 DeliveryFailure = tuple[str, bool]
 """Why a delivery failed, and whether that counts as one of the message's limited tries."""

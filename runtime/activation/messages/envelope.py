@@ -16,7 +16,8 @@ from ....actors.messages import Message
 from ....actors.turn import ChainEntry
 
 if TYPE_CHECKING:
-    from ....security.identity import Identity
+    from ringcast.security.identity import Identity
+
     from ...flow.in_flight import Weight
 
 

@@ -25,11 +25,11 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from ringcast.errors import ConfigError
+from ringcast.security.trust import Trust
+from ringcast.security.variables import variable
 
 from ....discovery.sources.multicast import Zeroconf
 from ....discovery.sources.source import Seeds, Source
-from ....security.trust import Trust
-from ....security.variables import variable
 
 NOBODY, AROUND, BY_NAME = "nobody", "around", "by name"
 """Discovery modes: none, multicast only, or with explicitly configured sources."""

@@ -12,8 +12,8 @@ from starlette.requests import Request
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import ConfigError
+from ringcast.security.audit import audit, audit_refusal
 
-from ....security.audit import audit, audit_refusal
 from ...links.authorization import ActorName
 from ..access import is_local
 from .hooks import LOOPBACK_ONLY, Authenticate, AuthorizeUser, Default

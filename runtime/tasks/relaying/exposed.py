@@ -21,7 +21,8 @@ from ..dispatch.dispatcher import Dispatcher
 from ..options import declaration_of, declared
 
 if TYPE_CHECKING:
-    from ....security.identity import Identity
+    from ringcast.security.identity import Identity
+
     from ...config import NodeConfig
     from ...links.authorization import AuthorizationGuard
     from ...links.calls import OutstandingCall

@@ -11,10 +11,10 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import NOT_SENT, ApprovalClosed, CodecError, WrongArguments
+from ringcast.security.audit import audit
 
 from .....actors.approvals import APPROVAL_BYTES_MAX, BY_MAX
 from .....actors.serialization_marks import SECRET, marks_in
-from .....security.audit import audit
 from ....activation.context.activation_context import caller_of
 from ....activation.messages.idempotency import IdempotentCall
 from ...rows.printable import printable

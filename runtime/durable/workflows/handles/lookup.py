@@ -17,11 +17,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import NOT_SENT, RunCancelled, UnknownRun
+from ringcast.security.identity import HTTP_SIGNER
 
 from .....actors.job_target import is_job_class
 from .....actors.messages import Message, run_options
 from .....actors.run_handle import ID_MAX
-from .....security.identity import HTTP_SIGNER
 from ....activation.context.activation_context import caller_of
 from ....activation.messages.envelope import Envelope
 from ....activation.messages.idempotency import IdempotentCall

@@ -12,9 +12,9 @@ from contextvars import Context
 from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
+from ringcast.security.identity import HTTP_SIGNER
 
 from .....actors.run_operations import split_operation
-from .....security.identity import HTTP_SIGNER
 from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
 
 if TYPE_CHECKING:

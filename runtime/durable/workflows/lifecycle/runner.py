@@ -16,10 +16,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled, StoreError
+from ringcast.security.identity import Identity
 
 from .....actors.messages import run_options
 from .....actors.signatures import why_not_bound
-from .....security.identity import Identity
 from ....activation.messages.delivery import WorkflowReplyTarget
 from ....activation.messages.envelope import Envelope
 from ...rows.printable import printable
