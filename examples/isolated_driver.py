@@ -18,6 +18,7 @@ import time
 
 from ringcast import (
     Actor,
+    ActorStopped,
     Backoff,
     CallTimeout,
     ChildSpec,
@@ -56,7 +57,7 @@ class Scale(Actor, name="lab.Scale", restart_on=(OSError,)):
         return await self._driver.call(Driver.weigh, sample)
 
 
-# A device can stay broken for hours, so the supervisor must not give up after the default five restarts.
+# A device can stay broken for hours. By default, its sixth restart in a minute would restart all other children too.
 class Lab(Supervisor, name="lab.Lab", supervision=OneForOne(max_restarts=1_000_000, backoff=Backoff(limit=5))):
     def children(self) -> list[ChildSpec]:
         return [ChildSpec(props(Scale), name="scale", on=Labels(device="scale"))]
@@ -88,7 +89,7 @@ async def main() -> None:
         for sample in ("salt", "anvil", "sand", "feather", "sugar"):
             try:
                 print(f"{sample}: {await scale.weigh(sample)}")
-            except (WorkerLost, CallTimeout) as error:
+            except (WorkerLost, CallTimeout, ActorStopped) as error:  # a crash, a hang, or no device
                 print(f"{sample}: {type(error).__name__}")
 
 

@@ -63,7 +63,7 @@ class Reader(DurableActor[int], name="meters.Reader"):
         async with aclosing(self.log.read(partition, self.state)) as batches:
             async for batch in batches:
                 await self._deliver(partition, batch)
-                async with self.context.turn():
+                async with self.context.turn():  # a task changes the state only inside a turn
                     self.state = batch[-1][0]
 
     async def _deliver(self, partition: str, batch: Batch) -> None:

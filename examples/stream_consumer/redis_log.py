@@ -15,6 +15,7 @@ class RedisLog:
     async def read(self, partition: str, after: int) -> AsyncGenerator[Batch, None]:
         async with Redis.from_url(os.environ["REDIS_URL"], protocol=2, socket_timeout=10) as client:
             while True:
+                # An offset packs the two numbers of an entry's id into one.
                 last_id = b"%d-%d" % divmod(max(after, 0), 2**64)
                 streams: Any = await client.xread({partition: last_id}, count=500, block=1000)
                 # XREAD skips trimmed entries silently.

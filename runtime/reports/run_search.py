@@ -205,7 +205,10 @@ class RunSearch:
         if len(found) == 1:
             return found[0]
         if not found:
-            raise RefusedError(f"there is no run {id!r:.100}, or it is not kept any more; see `ringcast runs list`")
+            raise RefusedError(
+                f"there is no run {id!r:.100}, or it is not kept any more; see `ringcast runs list`. "
+                "If that is the name of a job or a class, give it with --class"
+            )
         some = ", ".join(f"{row['unique_id']} at {row['actor']}" for row in found[:10])
         raise RefusedError(f"{len(found)} runs have the id {id!r:.100}; name one by its unique id: {some}")
 

@@ -14,7 +14,8 @@ Terms:
 * An *entry* is a new message as it is sent: the encoded value, followed by its options.
 * A *grant* is what the owner hands to one consumer. The consumer's node then *holds* that message until it reports a
   result, releases the message, or is *lost*, which means removed from the *view*, the cluster's list of members.
-* An *account* is what a ledger stores about one incarnation of a node: its last request and put, and what it holds.
+* An *account* is what a ledger stores about one *incarnation* of a node, which lasts until that restarts or rejoins:
+  its last request and put, and what it holds.
 * A *group* identifies consumers that are interchangeable. For a queue, it is their limit on tries. For a log, it is the
   name of their cursor, or the next offset of a subscriber without a cursor.
 * An item that has used up its tries is *dead-lettered*: it is kept as a *failed* item, to be retried or dropped.

@@ -309,7 +309,7 @@ class _TakeBlock(Generic[T]):
         with suppress(ValueError):  # raised if the garbage collector closes the coroutine, in another context
             _try_numbers.reset(self._try_number_token)
         service.take_blocks.discard(received)
-        service.take_block_ended()
+        service.take_block_ended()  # The shutdown wakes only at the next await, when the result below is pending.
         if error is None:
             await received.acknowledge()
         elif isinstance(error, Exception):
