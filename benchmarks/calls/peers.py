@@ -26,6 +26,7 @@ class Peer:
         minor: The oldest minor version of Python 3 that it supports.
         packages: From PyPI. By default the one of its name and version.
         npm: The package that has its server, in the peer's version.
+        shared: The packages that it gets in the same versions as ringcast.
     """
 
     name: str
@@ -33,6 +34,7 @@ class Peer:
     minor: int
     packages: tuple[str, ...] = ()
     npm: str = ""
+    shared: tuple[str, ...] = ("uvloop", "pydantic")
 
     @property
     def folder(self) -> Path:
@@ -67,7 +69,7 @@ class Peer:
             print(f"{self.name} needs npm, which installs its server", file=sys.stderr)
             return False
         packages = list(self.packages or [f"{self.name}=={self.version}"])
-        packages += [f"{shared}=={version(shared)}" for shared in ("uvloop", "pydantic")]
+        packages += [f"{shared}=={version(shared)}" for shared in self.shared]
         steps = [
             [base, "-m", "venv", "--clear", str(self.folder)],
             [str(self.python), "-m", "pip", "install", "-q", "--no-compile", *packages],
@@ -89,6 +91,8 @@ PAGE_PEERS = {
     "dask": Peer("dask", "2026.11.0", 11, ("distributed==2026.11.0",)),
 }
 """Only ``page`` compares with these, and installs them."""
+QUIX = Peer("quixstreams", "3.28.1", 11, shared=())
+"""It uses no event loop, and requires an older pydantic."""
 _RESTATE = f"@restatedev/restate-server-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
 DURABLE_PEERS = {
     "dbos": Peer("dbos", "3.9.0", 11),

@@ -21,7 +21,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from benchmarks.calls.peers import DURABLE_PEERS, PAGE_PEERS, PEERS, ROOT, Peer
+from benchmarks.calls.peers import DURABLE_PEERS, PAGE_PEERS, PEERS, QUIX, ROOT, Peer
 from benchmarks.harness import page
 from benchmarks.harness.machine import machine
 from benchmarks.jobs.command import PEERS as JOB_PEERS
@@ -61,6 +61,8 @@ TABLES = {
     "dbos": Table("staged:dbos", (DURABLE_PEERS["dbos"],)),
     "restate": Table("staged:restate", (DURABLE_PEERS["restate"],)),
     "jobs": Table("stored_work:jobs", tuple(dict.fromkeys(JOB_PEERS.values()))),
+    "streams": Table("streams:table", (QUIX,), ("PostgreSQL", "asyncpg", "confluent-kafka")),
+    "tasks": Table("tasks:table", software=("dask",)),
     "nested": Table("nested:table", (PEERS["casty"],), ("PostgreSQL", "asyncpg", "pydantic")),
     "web": Table("staged:web", software=("PostgreSQL", "asyncpg", "FastAPI", "uvicorn", "httptools")),
     "queries": Table("queries:table"),
