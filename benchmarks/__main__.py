@@ -17,7 +17,6 @@ COMMANDS = {
     "state": "state",
     "peers": "calls.peers",
     "counts": "calls.counts",
-    "compute": "compute",
     "checkpoints": "costs.checkpoints",
     "gateway": "costs.gateway",
     "observing": "costs.observing",

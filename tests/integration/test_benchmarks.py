@@ -9,6 +9,7 @@ import pytest
 
 from benchmarks.calls.peers import ROOT
 from benchmarks.harness.page import section
+from benchmarks.report import streams
 from benchmarks.report.headlines import PAGE
 from tests import namespaces, servers
 
@@ -168,6 +169,21 @@ def test_the_page_keeps_a_table_that_fails_and_gets_the_next_one(tmp_path: Path)
     assert section(after, "restate") == section(before, "restate")
     assert section(after, "checkpoints").count("× |") == 2
     assert "page checkpoints --quick`: ringcast " in section(after, "checkpoints")
+
+
+def test_the_table_of_tasks_compares_each_row_with_both_alternatives(tmp_path: Path) -> None:
+    if namespaces.run_apart(["true"]) is None:
+        pytest.skip("namespaces cannot be made here")
+    done = command("page", "tasks", "--quick", "--output", str(tmp_path))
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("×)") == 8
+
+
+@pytest.mark.parametrize("system", ["ringcast", "sql"])
+def test_a_stream_consumer_reaches_the_expected_results(system: str) -> None:
+    """The consumer's process fails if its states or windows are wrong."""
+    servers.program("postgres")
+    assert streams._microseconds_per_event(system, keys=20, count=400) > 0
 
 
 def test_a_small_cluster_gets_through_all_steps() -> None:

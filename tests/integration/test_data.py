@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from benchmarks.compute._consumers import AT_ONCE, consumers
 from ringcast.runtime.shared.dicts.functions import pack_functions
+from tests.integration.consumers import AT_ONCE, consumers
 
 pytestmark = pytest.mark.slow
 
@@ -58,7 +58,7 @@ async def test_functions_reach_a_node_that_lacks_their_module(tmp_path: Path, mo
 
 SCRIPT = """
 import sys, ringcast
-from benchmarks.compute._consumers import consumers
+from tests.integration.consumers import consumers
 
 async def main():
     async with consumers(sys.argv[1], 1) as members:

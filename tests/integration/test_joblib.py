@@ -198,12 +198,12 @@ def test_a_daemon_process_without_an_executor_computes_in_place(monkeypatch: pyt
 
 @pytest.mark.slow
 def test_scikit_learn_gives_its_usual_answers(pool: Executor) -> None:
-    from benchmarks.compute._models import MODELS
+    from tests.integration.sklearn_workloads import MODELS
 
     for name, fit in MODELS.items():
         before = pool.node.stats()["tasks_run"]
         ours = fit(200)
-        with joblib.parallel_config(backend="sequential"):  # the benchmark compares with loky, which is slow to start
+        with joblib.parallel_config(backend="sequential"):  # loky is slow to start
             assert ours == fit(200), name
         assert name != "GridSearchCV" or pool.node.stats()["tasks_run"] > before
 

@@ -12,15 +12,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from ringcast import Actor, CallError, Node, Seeds, StoreError
+from ringcast import CallError, Node, Seeds, StoreError
 from ringcast.runtime.shared.queues.ledger_owner import LogOwner, QueueOwner
 
 AT_ONCE = 8
-
-
-class Echo(Actor):
-    async def echo(self, text: str) -> str:
-        return text
 
 
 async def member(cluster: str, seed: str, store: str) -> None:
@@ -49,7 +44,7 @@ async def member(cluster: str, seed: str, store: str) -> None:
 
 
 class Consumers:
-    """The measuring node and the other members."""
+    """The test's node and the other members."""
 
     def __init__(self, node: Node, store: str) -> None:
         self.node, self._store = node, store
