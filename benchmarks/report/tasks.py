@@ -6,13 +6,15 @@ are given chunks of 1,000 items. Every result is checked.
 
 import importlib
 import multiprocessing
+import pickle
 import time
 from collections.abc import Callable
 from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import ExitStack
+from dataclasses import dataclass
 from functools import partial
 from statistics import median
-from typing import Any, NamedTuple
+from typing import Any
 
 import ringcast
 from benchmarks.harness.comparison import duration, markdown, rate, relative_speed
@@ -21,7 +23,8 @@ WORKERS = 2
 CHUNK = 1_000
 
 
-class System(NamedTuple):
+@dataclass(frozen=True)
+class System:
     """`submit` returns a future, and `gather` the results of a list of them."""
 
     submit: Callable[..., Any]
@@ -35,6 +38,11 @@ def increment(number: int) -> int:
 
 def increment_all(numbers: range) -> list[int]:
     return [increment(number) for number in numbers]
+
+
+def increment_and_pickle(numbers: range) -> bytes:
+    """Dask transfers one pickle much faster than a list of many items."""
+    return pickle.dumps(increment_all(numbers))
 
 
 def increment_slowly(number: int) -> int:
@@ -83,7 +91,8 @@ def _start_dask(stack: ExitStack) -> System:
 
     def map_in_chunks(numbers: range) -> list[int]:
         chunks = [numbers[start : start + CHUNK] for start in range(0, len(numbers), CHUNK)]
-        return [result for chunk in client.gather(client.map(increment_all, chunks, pure=False)) for result in chunk]
+        pickles = client.gather(client.map(increment_and_pickle, chunks, pure=False))
+        return [result for chunk in pickles for result in pickle.loads(chunk)]
 
     return System(partial(client.submit, pure=False), client.gather, map_in_chunks)
 
@@ -109,7 +118,7 @@ def table(is_quick: bool) -> str:
             count = full_count // 10 if is_quick else full_count
             rounds = [
                 [_microseconds_per_item(workload, system, count) for system in systems]
-                for _ in range(1 if is_quick else 5)
+                for _ in range(1 if is_quick else 3)
             ]
             ours, *others = map(median, zip(*rounds, strict=True))
             cells = [f"{show(theirs)} ({relative_speed(ours, theirs)})" for theirs in others]

@@ -25,7 +25,7 @@ class Totals:
         """Count an event, and return the sum of the window that it closes, if any."""
         if not Totals.first_event_at:
             Totals.first_event_at = time.perf_counter()
-        reading = json.loads(value)
+        reading: dict[str, int] = json.loads(value)
         self.checksum = (self.checksum * 31 + reading["amount"]) % (2**31 - 1)
         self.window_sum += reading["amount"]
         if reading["time"] % WINDOW:
