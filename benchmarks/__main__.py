@@ -18,7 +18,6 @@ COMMANDS = {
     "peers": "calls.peers",
     "counts": "calls.counts",
     "checkpoints": "costs.checkpoints",
-    "gateway": "costs.gateway",
     "observing": "costs.observing",
     "operating": "costs.operating",
     "scraping": "costs.scraping",
