@@ -102,7 +102,7 @@ async def test_a_node_of_release_0_7_joins_and_leaves(tmp_path: Path, monkeypatc
     keys = list(range(50))
 
     async def owners_by_calls() -> list[str]:
-        return await asyncio.gather(*(nodes[0].ref(holder, key).where() for key in keys))
+        return list(await asyncio.gather(*(nodes[0].ref(holder, key).where() for key in keys)))
 
     async def keep_calling() -> None:
         while True:

@@ -73,7 +73,7 @@ async def with_other_name(error: str, number: int) -> None:
 async def fitting(order: int) -> None: ...
 
 
-@job(name="failing.order2", on_failure=cast("Any", with_other_name))
+@job(name="failing.order2", on_failure=cast("Any", with_other_name))  # type: ignore[untyped-decorator]
 async def misnamed(order: int) -> None:
     raise ValueError
 
@@ -90,7 +90,7 @@ async def with_unhosted(order: int) -> None: ...
 async def undelivered(order: int) -> None: ...
 
 
-@job(name="failing.sent2", on_failure=cast("Any", with_other_name))
+@job(name="failing.sent2", on_failure=cast("Any", with_other_name))  # type: ignore[untyped-decorator]
 async def undelivered_and_misnamed(order: int) -> None: ...
 
 

@@ -274,7 +274,7 @@ async def test_a_job_has_one_span_and_the_carried_variables(is_woken: bool, monk
 @both_forms
 @pytest.mark.parametrize("status", ["queued", "running", None])
 @simulated
-async def test_a_job_that_has_started_is_listed_as_running(work: Any, status: str | None) -> None:
+async def test_a_job_that_has_started_is_listed_as_running(work: Any, status: Any) -> None:
     async with cluster(3, hosts=[__name__]) as c:
         await c.degrade_store(delay=0.002)
         ids = [(await c.enqueue(work, number, 0.9)).id for number in range(5)]

@@ -11,8 +11,9 @@ from typing import Any, cast
 import pytest
 
 from ringcast import Actor, CallTimeout, Node, Unreachable, WrongArguments, tell
+from ringcast.runtime.activation.turns import timed
 from ringcast.runtime.node.watchdog import Stall
-from ringcast.runtime.reports import meter, shared_result, timed, walk
+from ringcast.runtime.reports import meter, shared_result, walk
 from ringcast.runtime.reports.shapes import NodeReport
 from ringcast.runtime.reports.validation import validator
 from ringcast.runtime.routing.node_calls import NodeCalls

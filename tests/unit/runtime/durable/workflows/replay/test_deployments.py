@@ -112,9 +112,9 @@ async def test_a_replay_that_is_interrupted_between_two_insertions_keeps_the_ord
         await tell(c.ref(Job, "one").run, changed_in_both_tasks)
         await asyncio.sleep(20)
         release.update(first="step", second=addition)
-        await c.until(lambda: calls["audit first"], 30, "the first insertion")
+        await c.until(lambda: calls["audit first"] > 0, 30, "the first insertion")
         await asyncio.sleep(4)  # The first has been saved, and the second is under way.
         await c.kill(0)
         await c.start(0)
-        await c.until(lambda: seen, 200, "the end")
+        await c.until(lambda: bool(seen), 200, "the end")
         assert seen == [["first", "second", "third"]]
