@@ -71,10 +71,10 @@ async def _attention(inquiry: Inquiry, replies: Replies, agreed: bool, *, as_jso
     answers += [(member, answer) for member, answer in members if isinstance(answer, NoAnswerError)]
     answers += [(member, Load(one, one)) for member, one in reports if not isinstance(one, NoAnswerError)]
     ready = {member["id"] for member, answer in answered(replies) if answer["ready"]}
-    findings = attention.of_cluster(answers, agreed, repeats_nodes=as_json) + _mixed_protocols(replies)
+    findings = attention.of_cluster(answers, agreed, for_scripts=as_json) + _mixed_protocols(replies)
     findings += _unfinished_indexes(replies)
     findings = [one for one in findings if one["rule"] != "not_ready" or one["node"] not in ready]
-    shown = attention.ranked(findings)
+    shown = attention.ranked(findings, for_scripts=as_json)
     received = [one for _, one in reports if not isinstance(one, NoAnswerError)]
     return {
         "run_queues": present_queues_in(received),

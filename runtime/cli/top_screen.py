@@ -123,7 +123,7 @@ class Screen:
 
     def everything(self, width: int) -> Group:
         """Return all tables that have rows, to be printed once."""
-        parts: list[RenderableType] = [*self._head(len(self.overview["attention"]))]
+        parts: list[RenderableType] = [*self._head(len(self.overview["causes"]["attention"]))]
         for name in filter(self._rows, TABLES):
             parts += self._table(name, width, PRINTED_ROWS.get(name, len(self._rows(name)) + 1))
         return Group(*parts)
@@ -151,7 +151,7 @@ class Screen:
     def _head(self, findings: int) -> Iterator[Text]:
         overview = self.overview
         totals = self.overview["totals"]
-        yield _line(f"cluster {overview['cluster']}: {overview['summary']}", "bold")
+        yield _line(f"cluster {overview['cluster']}: {overview['causes']['summary']}", "bold")
         if self.trouble is not None:
             yield _line(f"out of date, trying again: {self.trouble}", "bold red")
         figures = [f"{totals['rate']:,.0f} msg/s", messages_wait(int(totals["waiting"]))]
@@ -163,7 +163,7 @@ class Screen:
         if overview["retrying_total"]:
             figures.append(counted(overview["retrying_total"], "retrying job"))
         yield _line(", ".join(figures))
-        for one in overview["attention"][:findings]:
+        for one in overview["causes"]["attention"][:findings]:
             yield _line(f"! {one['what']}", "red" if one["grave"] else "yellow")
 
     def _table(self, name: str, width: int, height: int) -> Iterator[RenderableType]:

@@ -71,11 +71,13 @@ class LoopBridge:
             self._last = await on_loop(vitals, build)
         except BlockedError as error:
             last = self._last or build_overview([], time.time())
+            summary = f"the event loop of node {error.node} stands still (it is blocked)"
             return {
                 **last,
                 "cluster": vitals.reports.node.cluster,
-                "summary": f"the event loop of node {error.node} stands still (it is blocked)",
+                "summary": summary,
                 "attention": [blocked(error)],
+                "causes": {"summary": summary, "attention": [blocked(error)], "omitted": 0},
                 "omitted": {**last["omitted"], "attention": 0},
                 "blocked": error.stall,
             }

@@ -291,14 +291,15 @@ function tile(label, key) {
 }
 
 function showAttention() {
-  const { attention, omitted, blocked } = overview;
+  const { causes, blocked } = overview;
+  const { attention, omitted } = causes;
   $("attention").hidden = !attention.length;
   patch($("todo"),
     attention.map(one => el("li", { class: one.grave ? "bad" : "warn" },
       el("strong", {}, QUOTES_AN_ERROR.includes(one.rule) ? one.what : withCommands(one.what)),
       soft([withCommands(one.detail), " ", one.actor && link(one.actor, "Show")]),
       blocked && el("pre", {}, blocked.stack))),
-    omitted.attention && el("li", { class: "soft" }, `And ${count(omitted.attention)} more.`));
+    omitted && el("li", { class: "soft" }, `And ${count(omitted)} more.`));
 }
 
 function showHealth(sentence, tone) {
@@ -346,7 +347,8 @@ function show(next) {
   askForToken(false);
   $("name").textContent = next.cluster || "ringcast";
   $("live").textContent = `updated ${clock(next.at)}`;
-  showHealth(next.summary, next.attention.some(one => one.grave) ? "bad" : next.attention.length ? "warn" : "good");
+  const { summary, attention } = next.causes;
+  showHealth(summary, attention.some(one => one.grave) ? "bad" : attention.length ? "warn" : "good");
   next.blocked ? notify(age(), "blocked") : notify("");
   showAttention();
   patch($("tiles"), tile("messages a second", "rate"), tile("messages wait", "waiting"),

@@ -45,6 +45,10 @@ OWN_RULES = (
     *("failing", "no_node", "queue", "slow_turn", "overdue", "throttled", "backlog"),
 )
 """The rules that a node can apply to itself."""
+SHARED_RULES = ("store", "dead_letters", "put_aside")
+"""The rules whose causes usually affect every node."""
+ADDED_RULES = ("retrying", "refused_jobs", "blocked_jobs", "stopped")
+"""The rules that release 0.7 lacks. For scripts they rank last, so that they displace no finding of that release."""
 
 
 def of_cluster(
@@ -52,18 +56,17 @@ def of_cluster(
     agreed: bool,
     vanished: Iterable[MemberRow] = (),
     *,
+    for_scripts: bool = False,
     repeats_jobs: bool = True,
-    repeats_nodes: bool = False,
 ) -> list[Attention]:
     """Apply all rules. A cause that several nodes share gives one finding.
 
-    Scripts that read `ringcast status` rely on two repetitions. With `repeats_jobs`, the finding ``put_aside`` also
-    counts what the findings about jobs name already. With `repeats_nodes`, each node has its own finding for a shared
-    cause.
+    `for_scripts` gives the released form instead: each node has its own finding, and ``failed_runs`` names only the
+    largest group. There, and with `repeats_jobs`, ``put_aside`` also counts what the findings about jobs name already.
     """
     reports = {member["id"]: answer.report for member, answer in answers if isinstance(answer, Load)}
     findings = [] if agreed else [disagreement()]
-    findings += of_jobs(list(reports.values()))
+    findings += of_jobs(list(reports.values()), for_scripts=for_scripts)
     for member, answer in answers:
         if isinstance(answer, Load):
             findings += of_node(member["id"], member["address"], answer.report, is_leaving=member["leaving"])
@@ -71,9 +74,11 @@ def of_cluster(
             findings.append(blocked(answer))
         elif not isinstance(answer, RefusedError):
             findings.append(silent(member, str(answer)))
-    groups = [{node: report} for node, report in reports.items()] if repeats_nodes else [reports]
-    for group in groups:
-        findings += _of_all_nodes(group, repeats_jobs=repeats_jobs)
+    if not for_scripts:
+        findings = [one for one in findings if one["rule"] not in SHARED_RULES]
+        findings += _failing_store(reports)
+        findings += _dead_letters(reports)
+        findings += _put_aside(reports, repeats_jobs=repeats_jobs)
     return [*findings, *map(gone, vanished), *(found for entry in notable(answers) for found in of_actor(*entry))]
 
 
@@ -82,18 +87,18 @@ def of_own_report(load: Load) -> list[Attention]:
     report = load.report
     node = load.report["id"]
     of_actors = (found for row in report["actors"] for found in of_actor(row, node, load))
-    shared = _of_all_nodes({node: report}, repeats_jobs=True)
-    return [*of_node(node, report["address"], report, is_leaving=False), *shared, *of_actors]
+    return [*of_node(node, report["address"], report, is_leaving=False), *of_actors]
 
 
-def ranked(findings: Sequence[Attention]) -> list[Attention]:
+def ranked(findings: Sequence[Attention], *, for_scripts: bool = False) -> list[Attention]:
     """Put the first finding of each rule before the second of any, so that one problem cannot hide the others."""
     seen: dict[str, int] = {}
-    ranks: list[tuple[int, bool, int]] = []
+    ranks: list[tuple[bool, int, bool, int]] = []
     for at, one in enumerate(findings):
         seen[one["rule"]] = seen.get(one["rule"], 0) + 1
-        ranks.append((seen[one["rule"]], not one["grave"], at))
-    return sorted((findings[at] for _, _, at in sorted(ranks)[:SHOWN]), key=lambda one: not one["grave"])
+        is_last = for_scripts and one["rule"] in ADDED_RULES
+        ranks.append((is_last, seen[one["rule"]], not one["grave"], at))
+    return sorted((findings[at] for *_, at in sorted(ranks)[:SHOWN]), key=lambda one: not one["grave"])
 
 
 def silent(member: MemberRow, reason: str) -> Attention:
@@ -121,11 +126,12 @@ def disagreement() -> Attention:
 
 
 def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) -> Iterator[Attention]:
-    """Apply the rules whose causes lie in one node."""
+    """Apply the rules about a node and its store."""
     if not report["ready"] and not is_leaving:
         detail = f"It serves no calls, and waits for {clipped(report['waits_for']) or 'a lease'}."
         detail += " If that continues, run `ringcast doctor`."
         yield finding("not_ready", f"Node {node} ({address}) is not ready", detail, node, grave=True)
+    yield from _failing_store({node: report})
     throttled = report.get("cpu_throttled", 0.0)
     is_throttled = throttled >= THROTTLED
     if (overload := report.get("overload")) is not None:
@@ -149,6 +155,7 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
             what = f"No node can run {waiting} of {tasks['function']}; the oldest has waited {duration(tasks['age'])}"
             detail = f"The reason: {tasks['waits_for']}. Start a suitable node, or cancel the work on node {node}."
             yield finding("no_node", what, detail, node)
+    yield from _dead_letters({node: report})
     for backlog in report.get("backlogs", ()):
         what = (
             f"{backlog['actor_class']} has a backlog of {backlog['size']:,} on node {node}; "
@@ -160,6 +167,7 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
         )
         yield finding("backlog", what, detail, node)
     if "outbox" in report:
+        yield from _put_aside({node: report}, repeats_jobs=True)
         yield from _of_outbox(node, report["outbox"])
     for queue in report["usage"].get("queues", ()):
         if failed := queue["counts"].get("failed"):
@@ -170,8 +178,7 @@ def of_node(node: str, address: str, report: NodeReport, *, is_leaving: bool) ->
             yield finding("failed_items", f"Queue {queue['name']} has {counted(failed, 'failed item')}", detail, node)
 
 
-def _of_all_nodes(reports: Mapping[str, NodeReport], *, repeats_jobs: bool) -> Iterator[Attention]:
-    """Apply the rules whose causes usually affect every node. A finding's `node` is one of them."""
+def _failing_store(reports: Mapping[str, NodeReport]) -> Iterator[Attention]:
     store_errors = {node: error for node, one in reports.items() if (error := one["store"]["failing"]) is not None}
     if store_errors:
         node, error = next(iter(store_errors.items()))
@@ -180,8 +187,6 @@ def _of_all_nodes(reports: Mapping[str, NodeReport], *, repeats_jobs: bool) -> I
         if len(store_errors) > 1:
             detail += f" The nodes are {listed(list(store_errors), NODES_NAMED)}, and the error is that of the first."
         yield finding("store", f"The store fails on {where}: {clipped(error)}", detail, node, grave=True)
-    yield from _dead_letters(reports)
-    yield from _put_aside(reports, repeats_jobs=repeats_jobs)
 
 
 def _dead_letters(reports: Mapping[str, NodeReport]) -> Iterator[Attention]:

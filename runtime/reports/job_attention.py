@@ -16,9 +16,10 @@ from .shapes import NodeReport, RefusedJobsRow, RunQueueRow
 from .wording import clipped, counted
 
 
-def of_jobs(reports: list[NodeReport]) -> Iterator[Attention]:
-    """Apply all rules about jobs."""
-    yield from map(_failed, _by_exception(failures_in(reports)))
+def of_jobs(reports: list[NodeReport], *, for_scripts: bool) -> Iterator[Attention]:
+    """Apply all rules about jobs. Scripts get one ``failed_runs``, for the largest group, as in release 0.7."""
+    failures = failures_in(reports)
+    yield from map(_failed, _by_exception(failures[:1] if for_scripts else failures))
     yield from map(_retrying, _by_exception(retrying_in(reports)))
     yield from _refused(reports)
     for queue in sorted(run_queues_in(reports), key=lambda queue: queue["name"]):

@@ -95,6 +95,14 @@ class QueueRow(TypedDict):
     wait_s: float | None
 
 
+class Causes(TypedDict):
+    """The findings as the page and `ringcast top` show them: one for each cause."""
+
+    summary: str
+    attention: list[Attention]
+    omitted: int
+
+
 class Overview(TypedDict):
     """A cluster at one moment."""
 
@@ -104,6 +112,8 @@ class Overview(TypedDict):
     agreed: bool
     summary: str
     attention: list[Attention]
+    """The findings for scripts, which repeat a shared cause for each node."""
+    causes: Causes
     totals: dict[str, float]
     """``nodes``, ``actors``, ``waiting`` and ``rate``, including what the lists omit."""
     rate: list[float]
@@ -146,7 +156,9 @@ def build_overview(
     nodes = [_node(member, answer, now) for member, answer in answers]
     nodes.sort(key=lambda node: (node["state"] == "ready", node["address"]))
     agreed = all(report["view"] == reports[0]["view"] for report in reports)
-    findings = attention.of_cluster(answers, agreed, gone, repeats_jobs=False)
+    vanished = list(gone)
+    findings = attention.of_cluster(answers, agreed, vanished, for_scripts=True)
+    causes = attention.of_cluster(answers, agreed, vanished, repeats_jobs=False)
     rate = round(sum(node["rate"] for node in nodes), 1)
     waiting = sum(node["waiting"] for node in nodes)
     failures = failures_in(reports)
@@ -159,7 +171,12 @@ def build_overview(
         "view": reports[0]["view"] if reports else None,
         "agreed": agreed,
         "summary": _summary(len(nodes), len(reports), agreed, len(findings)),
-        "attention": attention.ranked(findings),
+        "attention": attention.ranked(findings, for_scripts=True),
+        "causes": {
+            "summary": _summary(len(nodes), len(reports), agreed, len(causes)),
+            "attention": attention.ranked(causes),
+            "omitted": max(len(causes) - attention.SHOWN, 0),
+        },
         "totals": {"nodes": len(nodes), "actors": sum(n["actors"] for n in nodes), "waiting": waiting, "rate": rate},
         "rate": [rate],
         "waiting": [waiting],

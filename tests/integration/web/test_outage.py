@@ -93,7 +93,8 @@ def check_many_queues(page: Page) -> None:
 def check_error_with_a_command(page: Page) -> None:
     """An application's error stays as it is, even if it reads like advice."""
     error = "no user `ringcast runs drop --yes`"
-    page.evaluate("what => show({ ...overview, attention: [{ rule: 'retrying', what, detail: '' }] })", error)
+    findings = [{"rule": "retrying", "what": error, "detail": ""}]
+    page.evaluate("attention => show({ ...overview, causes: { ...overview.causes, attention } })", findings)
     expect(page.locator("#todo strong")).to_have_text(error)
     assert page.evaluate("error => runNotes({ error })[0].textContent", error) == error
 

@@ -68,7 +68,7 @@ def queue(found: Overview, name: str) -> QueueActivity:
 
 
 def findings(found: Overview) -> list[tuple[str, str]]:
-    return [(one["rule"], one["what"]) for one in found["attention"]]
+    return [(one["rule"], one["what"]) for one in found["causes"]["attention"]]
 
 
 @simulated
@@ -147,7 +147,12 @@ async def test_each_cause_has_one_finding_for_all_nodes_and_handlers() -> None:
             ),
             ("failed_runs", "3 runs of shown.export.run failed with builtins:ValueError: wrong"),
         ]
-        assert "`ringcast runs retry --error '^builtins:ConnectionError:' --dead-lettered`" in str(found["attention"])
+        assert "`ringcast runs retry --error '^builtins:ConnectionError:' --dead-lettered`" in str(found["causes"])
+
+        # Scripts get what release 0.7 gave them.
+        failed, *of_nodes = found["attention"]
+        assert failed["what"] == "12 runs of shown.export.run failed with builtins:ConnectionError: down"
+        assert {(one["rule"], one["node"]) for one in of_nodes} == {("put_aside", node.id) for node in c.nodes}
 
         # `ringcast status` keeps the total, as a single finding.
         members = c.node(0).node._instance.reports.member_rows()
@@ -193,13 +198,22 @@ async def test_blocked_jobs_a_stopped_queue_and_the_troubles_of_all_nodes_are_na
     }
     answers: list[Any] = [({**member, "id": node}, Load(troubled, troubled)) for node in "abc"]
     found = build_overview(answers, healthy["at"])
-    assert "The nodes are a, b, c," in found["attention"][0]["detail"]
+    assert "The nodes are a, b, c," in found["causes"]["attention"][0]["detail"]
     assert findings(found) == [
         ("store", "The store fails on 3 nodes: the disk is full"),
         ("stopped", "The job queue Shop.ship has stopped, because blocked runs hold all of its slots"),
         ("blocked_jobs", "12 jobs of mail are blocked"),
         ("dead_letters", "3 nodes had dead letters in the last minute"),
     ]
+    # Scripts get each node's findings, and the rules about jobs displace none of them.
+    assert [(one["rule"], one["node"]) for one in found["attention"]] == [
+        ("store", "a"),
+        ("store", "b"),
+        ("dead_letters", "a"),
+        ("put_aside", "a"),
+        ("dead_letters", "b"),
+    ]
+    assert (found["omitted"]["attention"], found["causes"]["omitted"]) == (6, 0)
     blocked = [one for one in node_series(troubled) if one["name"] == "ringcast_run_queue_blocked"]
     assert [(one["labels"]["queue"], *one["values"]) for one in blocked] == [("mail.run", 5), ("Shop.ship", 2)]
 
