@@ -24,7 +24,7 @@ class Isolated(ABC, Generic[T_co]):
     async def call(self, function: Callable[Concatenate[T_co, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run ``function(the_object, *args, **kwargs)`` in the process, and return its result or raise its exception.
 
-        For an abstract method, or a method of a protocol, the object's own method of that name runs instead.
+        For an abstract or protocol method without an implementation, the object's own method runs instead.
 
         If the caller is cancelled, a call that has begun still runs to its end, and the next one waits for it.
 

@@ -60,3 +60,54 @@ async def test_an_ordinary_method_runs_as_it_is_given(device: Device) -> None:
     supply = await device.context.isolate(BenchSupply)
     assert await supply.call(Supply.make) == "unknown"
     assert await supply.call(lambda it: it.make()) == "bench"
+
+
+class Meter(ABC):
+    @abstractmethod
+    def documented(self) -> str:
+        """Have only a docstring."""
+
+    @abstractmethod
+    async def awaited(self) -> str:
+        pass
+
+    @abstractmethod
+    def raising(self) -> str:
+        raise NotImplementedError(f"{type(self)} lacks it")
+
+    @abstractmethod
+    def implemented(self) -> str:
+        return "declared"
+
+    @abstractmethod
+    def partly_implemented(self, channel: int = 0) -> str:
+        if channel:
+            raise NotImplementedError
+        return "declared"
+
+
+class BenchMeter:
+    def __getattr__(self, name: str) -> object:
+        return lambda: "own"
+
+
+@with_device()
+async def test_an_abstract_method_is_replaced_only_if_it_has_no_implementation(device: Device) -> None:
+    meter: Any = await device.context.isolate(BenchMeter)
+    assert await meter.call(Meter.documented) == "own"
+    assert await meter.call(Meter.awaited) == "own"
+    assert await meter.call(Meter.raising) == "own"
+    assert await meter.call(Meter.implemented) == "declared"
+    assert await meter.call(Meter.partly_implemented) == "declared"
+
+
+@with_device()
+async def test_a_protocols_implementation_runs_on_an_object_that_does_not_inherit_it(device: Device) -> None:
+    class Branded(Protocol):
+        def make(self) -> str: ...
+
+        def label(self) -> str:
+            return self.make().upper()
+
+    supply: Any = await device.context.isolate(BenchSupply)
+    assert await supply.call(Branded.label) == "BENCH"
