@@ -44,11 +44,16 @@ def own_scope(tags: dict[str, str]) -> Generator[None]:
     scope = isolation.__enter__()
     try:
         scope.clear_breadcrumbs()
-        scope.set_tags(tags)
+        scope.add_event_processor(lambda event, _hint: _with_tags(event, tags))
         yield
     finally:
         with contextlib.suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.
             isolation.__exit__(None, None, None)
+
+
+def _with_tags(event: dict[str, Any], tags: dict[str, str]) -> dict[str, Any]:
+    """Add tags to an event. The application may have its own of the same names, and those stay."""
+    return event | {"tags": tags | event.get("tags", {})}
 
 
 def describe(error: BaseException) -> EventDetails | None:
@@ -101,6 +106,7 @@ def adding_details(details: EventDetails | None, tags: dict[str, str], message: 
         return
 
     def complete(event: dict[str, Any], _exc_info: object) -> dict[str, Any] | None:
+        event = _with_tags(event, tags)
         if details is None:
             event["exception"]["values"][-1]["value"] = message
             return event
@@ -110,7 +116,6 @@ def adding_details(details: EventDetails | None, tags: dict[str, str], message: 
         return event | details | merged
 
     with sentry.new_scope() as scope:
-        scope.set_tags(tags)
         # Error processors run before all event processors, so those which remove private data see the details too.
         scope.add_error_processor(complete)
         yield

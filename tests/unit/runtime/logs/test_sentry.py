@@ -70,6 +70,16 @@ def test_the_event_has_the_frames_and_the_scope_of_the_original(events: list[Any
     assert not later.get("tags")
 
 
+def test_the_applications_own_tags_are_not_replaced(events: list[Any]) -> None:
+    own = {"job": "nightly", "job_id": "7"}
+    sentry_sdk.set_tags(own)
+    with sentry.own_scope({"job": "export"}):
+        sentry_sdk.capture_message("inside")
+    log_copy(fail_in_own_scope())
+    log_copy(None)
+    assert [event["tags"] for event in events] == [own] * 3
+
+
 def test_the_nodes_processors_see_the_details(events: list[Any]) -> None:
     details = fail_in_own_scope()
     scope = sentry_sdk.get_isolation_scope()
