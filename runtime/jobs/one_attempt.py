@@ -7,6 +7,7 @@ import contextlib
 import inspect
 import os
 from collections.abc import Callable
+from types import TracebackType
 from typing import Any, NamedTuple
 
 from ringcast.interpreter.frames import skip_modules
@@ -15,6 +16,9 @@ from ..codec.exceptions import text_of, type_name_of
 from ..framework import around_attempt
 from ..logs import sentry
 from .current import CurrentJob, FollowUp, as_current_job
+
+_KNOWN_KINDS = (Exception, SystemExit, BaseExceptionGroup, KeyboardInterrupt, GeneratorExit, asyncio.CancelledError)
+"""The exceptions that fail a step, and those by which Python stops one."""
 
 
 class AttemptFacts(NamedTuple):
@@ -70,10 +74,20 @@ class AttemptScope:
         """Describe a failure while its scope is still there, and end the attempt."""
         with self._entered:
             # A child that the job has forked shares the connection to the node, and must not report its own exit.
-            if isinstance(error, Exception | SystemExit) and os.getpid() == self._pid:
-                # Its traceback should begin in the job.
-                error.with_traceback(skip_modules(error.__traceback__, ("ringcast.", "asyncio.")))
-                self._on_error(FailureDetails(type_name_of(error), text_of(error), sentry.describe(error)))
+            if error is None or os.getpid() != self._pid:
+                return
+            if isinstance(error, Exception | SystemExit):
+                self._report(error, error.__traceback__)
+            elif not isinstance(error, _KNOWN_KINDS) and not type(error).__module__.startswith("ringcast."):
+                # No step catches an application's own `BaseException`, so the job would hold its slot for ever.
+                failure = RuntimeError(f"the job raised {type_name_of(error)}: {text_of(error)}")
+                self._report(failure, error.__traceback__)
+                raise failure from error
+
+    def _report(self, error: BaseException, traceback: TracebackType | None) -> None:
+        """Pass a failure to `on_error`, with a traceback that begins in the job."""
+        error.with_traceback(skip_modules(traceback, ("ringcast.", "asyncio.")))
+        self._on_error(FailureDetails(type_name_of(error), text_of(error), sentry.describe(error)))
 
 
 def attempt_in_worker(

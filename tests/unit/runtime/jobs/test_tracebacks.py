@@ -46,7 +46,11 @@ class FrozenError(Exception):
         return f"invalid: {self.text}"
 
 
-ERRORS = {cls.__name__: cls for cls in (ValueError, SelfContainingError, LockedError, FrozenError)}
+class Abort(BaseException):
+    """Like the timeout of gevent, it is no `Exception`."""
+
+
+ERRORS = {cls.__name__: cls for cls in (ValueError, SelfContainingError, LockedError, FrozenError, Abort)}
 
 
 def validate(kind: str) -> None:
@@ -205,3 +209,13 @@ async def test_the_error_about_a_subclass_of_str_has_a_remedy_that_works() -> No
         with pytest.raises(CodecError, match=r"convert it to a plain str with `str\.__str__\(value\)`"):
             await c.enqueue(plain, str(value))
         await c.enqueue(plain, str.__str__(value))
+
+
+@both_forms
+@simulated
+async def test_a_base_exception_fails_the_job(work: Any) -> None:
+    async with cluster(1) as c:
+        handle = await c.enqueue(work, "Abort")
+        with pytest.raises(RuntimeError, match="Abort: address"):
+            await handle.result(timeout=30)
+        assert await handle.status() == "failed"
