@@ -40,11 +40,15 @@ def own_scope(tags: dict[str, str]) -> Generator[None]:
     if sentry is None:
         yield
         return
+
+    def add_tags(event: dict[str, Any], _hint: object) -> dict[str, Any]:
+        return _with_tags(event, tags)
+
     isolation = sentry.isolation_scope()
     scope = isolation.__enter__()
     try:
         scope.clear_breadcrumbs()
-        scope.add_event_processor(lambda event, _hint: _with_tags(event, tags))
+        scope.add_event_processor(add_tags)
         yield
     finally:
         with contextlib.suppress(ValueError):  # The garbage collector closes an abandoned coroutine in another context.
