@@ -57,7 +57,7 @@ BURSTS = {
     "plain": "Plain `@job`",
     "workflow": "Workflow",
     "pgqueuer": "PgQueuer",
-    "pgqueuer-shared": "PgQueuer, same guarantees",
+    "pgqueuer-shared": "PgQueuer (same guarantees)",
     "celery": "Celery",
     "procrastinate": "Procrastinate",
     "dbos": "DBOS",
