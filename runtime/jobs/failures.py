@@ -46,7 +46,8 @@ class JobFailures:
         host = cell.host
         # The arguments are decoded again, because an async function may have changed those that it got.
         stored = dataclasses.replace(run, call=run.call or run.job_call)
-        call = decode_call(stored, cell.actor_class.message(run.header.method), cell.store.codec, host.node_id)
+        handler = cell.actor_class.message(run.header.method)
+        call = decode_call(stored, handler, cell.store.codec, host.node_id, checks_parameters=False)
         message = on_failure._to_send(host.classes.ref, call.kwargs or {})
         cell.services.relay.open(cell).send(message.method, (error, *call.args), message.kwargs)
 

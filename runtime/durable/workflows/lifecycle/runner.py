@@ -544,10 +544,13 @@ class CallMismatch(Exception):
     """The deployed code cannot take a run's call. The message is the reason for which the run is blocked."""
 
 
-def decode_call(run: WorkflowRun | StoredRun, handler: Message | None, codec: Codec, node_id: str) -> Envelope:
+def decode_call(
+    run: WorkflowRun | StoredRun, handler: Message | None, codec: Codec, node_id: str, *, checks_parameters: bool = True
+) -> Envelope:
     """Return a run's call as a message to `handler`, which is None if the class has none of the stored name.
 
-    ``ringcast check`` uses this too, so that it decides as an activation would.
+    ``ringcast check`` uses this too, so that it decides as an activation would. Without `checks_parameters`, the
+    arguments are only decoded, because they are meant for another function.
 
     Raises:
         CallMismatch: If the handler is no workflow, or the call is damaged or no longer fits it.
@@ -559,7 +562,7 @@ def decode_call(run: WorkflowRun | StoredRun, handler: Message | None, codec: Co
         args, kwargs, trace, caller = codec.unpack_stored(run.call, spare=lambda parts: parts)
         args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
         mismatch = None if handler.function is None else why_not_bound(handler.function, len(args), *kwargs)
-        if mismatch:
+        if mismatch and checks_parameters:
             raise TypeError(mismatch)
         if not isinstance(trace, str | None):
             raise TypeError("its stored call is damaged, so the run cannot resume")

@@ -13,7 +13,7 @@ from ringcast import Backoff, DurableActor, Labels, NodeConfig, current_job, job
 from ringcast.runtime.durable.workflows.history.status import CRASHES_MAX
 from ringcast.testing import Cluster, cluster, simulated
 from tests.job_paths import job_path as job_path
-from tests.simulation.jobs.operating import retry
+from tests.simulation.jobs.operating import deploy_parameters, retry
 from tests.unit.runtime.check.in_memory import check
 from tests.unit.runtime.check.test_stored_work import check_renamed
 
@@ -254,3 +254,16 @@ async def test_a_check_also_tries_the_jobs_that_are_not_delivered_yet() -> None:
         await c.kill(0)
         [(_, problem)] = (await check_renamed(c.sim.store, "failing.sent1", "failing.sent2")).problems
         assert "do not fit on_failure=failing.other_name" in problem.cause
+
+
+@simulated
+async def test_the_arguments_need_not_fit_the_failed_job_any_more() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.enqueue(on_loop, [0], seconds=3)
+        await c.until(lambda: len(attempts) == 2, 20, "the last attempt")
+        deploy_parameters(on_loop, removed=["seconds"])
+        try:
+            await asyncio.sleep(10)
+        finally:
+            deploy_parameters(on_loop)
+        assert [(args, kwargs) for _, args, kwargs in reports] == [(([0],), {"seconds": 3})]
