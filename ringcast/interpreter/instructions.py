@@ -8,7 +8,7 @@ from __future__ import annotations
 import dis
 import functools
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise
 from types import CodeType, FunctionType
 from typing import Literal
@@ -139,3 +139,24 @@ def _read_from(code: CodeType, offset: int, attribute: str) -> str | None:
         return None
     names: str | tuple[str, ...] = load.argval  # one step may name two variables
     return names if isinstance(names, str) else names[-1]
+
+
+def has_implementation(function: object) -> bool:
+    """Return False if a function's body is empty, or only raises `NotImplementedError`."""
+
+    def empty() -> None: ...
+
+    async def empty_async() -> None: ...
+
+    if not isinstance(function, FunctionType):
+        return True
+    # The source may be unavailable, as for a class that was sent by value.
+    instructions = _essential_instructions(function)
+    if function.__code__.co_names[:1] == ("NotImplementedError",):
+        return any(name in ("RETURN_VALUE", "RETURN_CONST") for name, _ in instructions)
+    return instructions not in (_essential_instructions(empty), _essential_instructions(empty_async))
+
+
+def _essential_instructions(function: Callable[..., object]) -> list[tuple[str, object]]:
+    """Return a function's bytecode, in a form to which a docstring, ``pass`` and ``...`` make no difference."""
+    return [(one.opname, one.argval) for one in dis.get_instructions(function) if one.opname != "NOP"]

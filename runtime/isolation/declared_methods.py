@@ -7,13 +7,14 @@ One that has an implementation runs as it is given, as in release 0.7.
 
 from __future__ import annotations
 
-import dis
 import functools
 import inspect
 import sys
 from collections.abc import Callable
 from types import FunctionType
 from typing import Any
+
+from ringcast.interpreter.instructions import has_implementation
 
 from ..tasks.options import unwrapped
 from .requests import call_method
@@ -42,7 +43,7 @@ def _is_method(function: object) -> bool:
 @functools.lru_cache(maxsize=1024)
 def _is_declaration(method: FunctionType) -> bool:
     """Return whether a method has no implementation, and is abstract or belongs to a protocol."""
-    if _has_implementation(inspect.unwrap(method)):
+    if has_implementation(inspect.unwrap(method)):
         return False
     if getattr(method, "__isabstractmethod__", False):
         return True
@@ -50,24 +51,3 @@ def _is_declaration(method: FunctionType) -> bool:
     modules = [sys.modules[name] for name in ("typing", "typing_extensions") if name in sys.modules]
     protocols: list[type] = [protocol for module in modules for protocol in module.Protocol.__subclasses__()]
     return any(vars(protocol).get(method.__name__) is method for protocol in protocols)
-
-
-def _has_implementation(function: object) -> bool:
-    """Return False if a function's body is empty, or only raises `NotImplementedError`."""
-
-    def empty() -> None: ...
-
-    async def empty_async() -> None: ...
-
-    if not isinstance(function, FunctionType):
-        return True
-    # The source may be unavailable, as for a class that was sent by value.
-    instructions = _instructions(function)
-    if function.__code__.co_names[:1] == ("NotImplementedError",):
-        return any(name in ("RETURN_VALUE", "RETURN_CONST") for name, _ in instructions)
-    return instructions not in (_instructions(empty), _instructions(empty_async))
-
-
-def _instructions(function: Callable[..., object]) -> list[tuple[str, object]]:
-    """Return a function's bytecode, in a form to which a docstring, ``pass`` and ``...`` make no difference."""
-    return [(one.opname, one.argval) for one in dis.get_instructions(function) if one.opname != "NOP"]

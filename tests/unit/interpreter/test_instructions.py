@@ -13,6 +13,7 @@ from ringcast.interpreter.instructions import (
     attributes_read_by,
     caller_has_just_read,
     first_use_of_attribute,
+    has_implementation,
     imports_in,
 )
 
@@ -100,3 +101,20 @@ def test_the_first_use_of_an_attribute_is_found(body: str, use: str | None) -> N
     names: dict[str, Any] = {}
     exec(f"def method(self, state): {body}", names)
     assert first_use_of_attribute(names["method"], "state") == use
+
+
+def test_a_declaration_has_no_implementation() -> None:
+    def described() -> None:
+        """Subclasses implement this."""
+
+    async def passing() -> None:
+        pass
+
+    def raising() -> None:
+        raise NotImplementedError("subclasses implement this")
+
+    def constant() -> int:
+        return 0
+
+    functions: list[object] = [described, passing, raising, constant, print]
+    assert [has_implementation(function) for function in functions] == [False, False, False, True, True]
