@@ -71,6 +71,8 @@ class JobFunction(JobTarget, Generic[P, Returned_co, Result_co]):
     __wrapped__: Callable[..., Any]
     __name__: str
     __qualname__: str
+    # A job that release 0.7 has sent by value lacks the newer attributes, so their defaults must be in the class.
+    _on_failure: AnyJob | None = None
 
     def __init__(self, function: Callable[P, Returned_co], name: str) -> None:
         """Wrap a function. Use `job` instead, which also sets the options and generates the class."""
@@ -78,7 +80,6 @@ class JobFunction(JobTarget, Generic[P, Returned_co, Result_co]):
         self.name = name
         self._policy = StepPolicy()
         self._schedule: Cron | Every | None = None
-        self._on_failure: AnyJob | None = None
         self._is_async = inspect.iscoroutinefunction(function)
         self._workflow = workflow_for(function)
         # These differ in the copies that `using` makes.
