@@ -28,6 +28,12 @@ _BARE = "bare"
 CAUSE = "__ringcast_cause__"
 """The attribute in which a failure carries the wire form of its ``__cause__``."""
 
+RESTORED = "__ringcast_restored__"
+"""The attribute that names those of a failure's attributes which could not be sent, and which its receiver has remade.
+
+They are left out again when the exception is passed on, so that a caught failure can still be sent as a value.
+"""
+
 REMOTE_HEADING = "Remote traceback, from node "
 
 _FIELD_DEFAULTS: dict[str, Any] = {"certainty": MAYBE_EXECUTED, **dict.fromkeys(("actor", "method", "node", "place"))}
@@ -141,6 +147,9 @@ def content_of_error(error: BaseException) -> list[Any]:
         )
     attributes = {} if has_custom_reduce(type(error)) else slot_values(error, slot_names(type(error)))
     attributes.update(state[0] if state and state[0] else {})
+    restored = attributes.pop(RESTORED, None)
+    if isinstance(restored, list):
+        attributes = {name: value for name, value in attributes.items() if name not in restored}
     if "__notes__" in vars(error):  # even if a custom `__reduce__` omits them
         attributes["__notes__"] = vars(error)["__notes__"]
     return [list(args), attributes, *maker]

@@ -23,7 +23,7 @@ from ringcast.interpreter.frames import skip_modules
 
 from .decoder import Decoder
 from .django_errors import MESSAGE_ATTRIBUTES, restore_messages
-from .error_parts import CAUSE, REMOTE_HEADING, EditedError, bare_parts, has_custom_reduce, own_notes
+from .error_parts import CAUSE, REMOTE_HEADING, RESTORED, EditedError, bare_parts, has_custom_reduce, own_notes
 from .extensions import Code
 
 _CONTROL_FLOW = (
@@ -183,6 +183,7 @@ def _unpacked(wire: Sequence[Any], codec: Serializer) -> BaseException:
     for name in [name for name, part in attributes.items() if type(part) is _LeftOut]:
         attributes["__notes__"] = [*own_notes(attributes), f"{LEFT_OUT}{name} {attributes.pop(name)}"]
     if restore_messages(error, str(message)):
+        attributes[RESTORED] = list(MESSAGE_ATTRIBUTES)
         outdated = tuple(LEFT_OUT + name for name in (*MESSAGE_ATTRIBUTES, "args"))
         attributes["__notes__"] = [note for note in own_notes(attributes) if not str(note).startswith(outdated)]
     return error

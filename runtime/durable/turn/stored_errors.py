@@ -21,6 +21,7 @@ from ringcast.errors import CodecError, RemoteError, RingcastError
 
 from ....actors.run_handle import FINAL
 from ....actors.supervision import Fatal
+from ...codec.error_parts import RESTORED
 from ...codec.exceptions import LEFT_OUT, error_from_wire, error_to_wire
 from ..rows.printable import printable
 
@@ -137,7 +138,9 @@ def _constructed_again(error: BaseException, message: str) -> BaseException:
         complete = type(error)(*error.args)
         if str(complete) == message:
             vars(complete).update(vars(error))
-            complete.__notes__ = [note for note in error.__notes__ if not str(note).startswith(LEFT_OUT)]
+            vars(complete)[RESTORED] = [name for name in vars(complete) if name not in vars(error)]
+            notes = getattr(error, "__notes__", ())
+            complete.__notes__ = [note for note in notes if not str(note).startswith(LEFT_OUT)]
             complete.__cause__ = error.__cause__
             return complete
     return error

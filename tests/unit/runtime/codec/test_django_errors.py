@@ -12,7 +12,7 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.utils.functional import lazystr
 
-from ringcast import job
+from ringcast import DurableActor, handler, job
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.exceptions import error_from_wire, error_to_wire
 from ringcast.testing import cluster, simulated
@@ -77,3 +77,45 @@ async def test_a_jobs_caller_gets_the_messages_on_every_node() -> None:
             with pytest.raises(ValidationError) as raised:
                 await node.job_handle(save, run.id).result()
             assert raised.value.message_dict == {"email": ["ann@ isn't valid."]}
+
+
+class SelfListingError(Exception):
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.errors = [self]
+
+    def __str__(self) -> str:
+        return str(self.errors[0].args[0])
+
+
+async def reject(row: int) -> None:
+    raise [ValidationError("It is empty.", code="blank"), as_from_full_clean(), SelfListingError("It is odd.")][row]
+
+
+class RowImport(DurableActor[None]):
+    def initial_state(self) -> None:
+        return None
+
+    @handler(resumable=True)
+    async def collect(self) -> Any:
+        steps = [self.context.step(f"row {row}", reject, row) for row in range(3)]
+        return await asyncio.gather(*steps, return_exceptions=True)
+
+    @handler(resumable=True)
+    async def pass_on(self, row: int) -> None:
+        await self.context.step("row", reject, row)
+
+
+@simulated
+async def test_a_workflow_can_return_the_failures_that_it_has_caught() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        errors = await c.ref(RowImport, 1).collect()
+        assert [type(error) for error in errors] == [ValidationError, ValidationError, SelfListingError]
+        assert errors[0].code == "blank"
+
+
+@simulated
+async def test_a_failure_that_a_workflow_does_not_catch_keeps_its_messages() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        with pytest.raises(ValidationError, match="isn't valid"):
+            await c.ref(RowImport, 1).pass_on(1)
