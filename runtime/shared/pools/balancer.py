@@ -10,7 +10,7 @@ While some actors are loading, every ask or stream that takes its actor's turn w
 Otherwise a burst would collect in the mailboxes of those that have started first, and the others would stay idle.
 Two kinds of message cannot wait for a free actor, and are spread in other ways:
 
-* Concurrent calls, such as `read_only` ones, that have waited for the first start. Each started actor takes only its
+* Concurrent asks, such as `read_only` ones, that have waited for the first start. Each started actor takes only its
   share of that burst at a time; see `begin_share`.
 * Tells. No reply shows how busy they keep an actor, so the loading actors get theirs in turn; see `choose_for_tell`.
 """
@@ -77,6 +77,7 @@ class Balancer:
         """How many calls waited for the first start, when the last of them arrived."""
         self._burst_line = asyncio.Lock()
         """Orders the calls in `begin_share`, so that a reply wakes only the first of them."""
+        self._last_end_in_burst = -math.inf
         self._line: Line | None = None
         self.fetching = asyncio.Lock()
         self._least = 1
@@ -193,12 +194,17 @@ class Balancer:
         """Count a concurrent call that has waited for the first start, once an actor has less than its share of those.
 
         A loading actor may never start, and the others may have room for any number of calls. So a call waits for at
-        most half of the time that it has left.
+        most half of the time that it has left. It stops waiting if no call ends for a tenth of that time, because
+        such long calls may need nearly all of it.
         """
+        began = monotonic()
+        seconds = deadline - began
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout((deadline - monotonic()) / 2), self._burst_line:
+            async with asyncio.timeout(seconds / 2), self._burst_line:
                 while self._is_rest_for_loading_actors:
-                    await self._changed.wait()
+                    quiet_seconds = monotonic() - max(began, self._last_end_in_burst)
+                    async with asyncio.timeout(seconds / 10 - quiet_seconds):
+                        await self._changed.wait()
         # A rotation would give further calls to the actors that have their share already.
         return self.begin(self._next_actor(rotates=False))
 
@@ -306,6 +312,7 @@ class Balancer:
             del self._unanswered[actor]
         self._streak = min(self._streak + 1, STREAK * DEPTH_MAX - 1) if seconds < QUICK else self._streak // 2
         if self._burst_line.locked():
+            self._last_end_in_burst = monotonic()
             self._announce_change()
         self._dispatch()
         if not self._unanswered:

@@ -239,7 +239,8 @@ async def _wait_and_begin(balancer: Balancer, attempts: PoolAttempts) -> ActorRe
     if not attempts.needs_free_actor(balancer):
         await balancer.wait_for_start(attempts.deadline, or_failure=message.streams)
         if not attempts.needs_free_actor(balancer):  # That has changed if only some of the actors have started.
-            if message.options.background:  # It is meant to take long, and all of a burst are meant to run at once.
+            # These are meant to take long, and all of a burst are meant to run at once.
+            if message.options.background or message.streams:
                 return balancer.begin(balancer.choose())
             return await balancer.begin_share(attempts.deadline)
     is_returned = attempts.refused_by is not None

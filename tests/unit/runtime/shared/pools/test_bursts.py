@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -45,6 +46,11 @@ class StaggeredModel(Actor):
     async def fetch(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
+    @handler(read_only=True)
+    async def follow(self) -> AsyncIterator[None]:
+        yield
+        await asyncio.sleep(100)
+
     async def convert(self) -> None:
         await asyncio.sleep(1)
         converted[self._name] += 1
@@ -70,7 +76,9 @@ async def test_a_burst_of_concurrent_asks_ends_as_soon_as_with_equal_shares(
     ("loads", "calls", "seconds", "limit"),
     [
         ([1, 1, 1, NEVER], 40, 1, 3.5),  # the last quarter takes the room that the first replies leave
-        ([1, NEVER, NEVER, NEVER], 40, 12, 29),  # four rounds would take too long, so the rest goes at half-time
+        ([1, NEVER, NEVER, NEVER], 40, 12, 17),  # no reply comes for a tenth of the time, so the rest goes
+        ([1, 1, 1, NEVER], 12, 25, 29.5),  # these calls need most of their time
+        ([1, 12, 12, 12], 12, 20, 24.5),
         ([1, NEVER, NEVER, NEVER], 4, 5, 6.5),  # no burst
         ([1, FAILS, FAILS, FAILS], 40, 5, 6.5),
     ],
@@ -103,6 +111,22 @@ async def test_tells_reach_the_loading_actors_but_not_one_that_fails_to_start(
             await tell(pool.convert)
         await asyncio.sleep(15)
         assert [converted[name] for name in "0123"] == shares
+
+    async with cluster(1) as c:
+        await c.node(0).run(use)
+
+
+@simulated
+async def test_a_burst_of_streams_does_not_wait_for_a_loading_actor() -> None:
+    async def use(node: Node) -> None:
+        pool = using(await node.pool(props(StaggeredModel, [1, 1, 1, NEVER]), size=4), timeout=3600)
+        began = now()
+
+        async def read() -> None:
+            [waited] = [now() - began async for _ in pool.follow()]
+            assert waited < 2
+
+        await asyncio.gather(*(read() for _ in range(12)))
 
     async with cluster(1) as c:
         await c.node(0).run(use)
