@@ -12,7 +12,7 @@ Two kinds of message cannot wait for a free actor, and are spread in other ways:
 
 * Concurrent asks, such as `read_only` ones, that have waited for the first start. Each started actor takes only its
   share of that burst at a time; see `begin_share`.
-* Tells. No reply shows how busy they keep an actor, so the loading actors get theirs in turn; see `choose_for_tell`.
+* Tells. With `RoundRobin`, the loading actors get theirs in turn; see `choose_for_tell`.
 """
 
 from __future__ import annotations
@@ -225,8 +225,11 @@ class Balancer:
         return self._next_actor(rotates=self._rotates)
 
     def choose_for_tell(self) -> ActorRef:
-        """Return the actor for a tell, which can wait in the mailbox of one that is loading."""
-        if not self.has_loading_actor:
+        """Return the actor for a tell. With `RoundRobin`, it can wait in the mailbox of one that is loading.
+
+        There it becomes a dead letter if the start fails. `LeastBusy` promises no equal shares, and avoids that risk.
+        """
+        if not (self.is_round_robin and self.has_loading_actor):
             return self.choose()
         candidates = set(self._candidates)
         actors = [actor for actor in self.actors if actor in candidates or self._is_expected(actor)] or self.actors

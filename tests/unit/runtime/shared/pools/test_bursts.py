@@ -97,16 +97,25 @@ async def test_actors_that_do_not_start_fail_no_call_of_a_burst(
         await c.node(0).run(use)
 
 
-@pytest.mark.parametrize("route", ROUTES, ids=repr)
-@pytest.mark.parametrize(("loads", "shares"), [([1, 2, 3, 4], [6, 6, 6, 6]), ([1, 2, 3, FAILS], [8, 8, 8, 0])])
+@pytest.mark.parametrize(
+    ("route", "loads", "shares"),
+    [
+        (RoundRobin(), [1, 2, 3, 4], [6, 6, 6, 6]),
+        (RoundRobin(), [1, 2, 3, FAILS], [8, 8, 8, 0]),
+        (LeastBusy(), [1, 1, 1, 1], [6, 6, 6, 6]),
+        (LeastBusy(), [1, 1, 1, FAILS], [8, 8, 8, 0]),
+        (LeastBusy(), [1, 1, 1, NEVER], [8, 8, 8, 0]),
+    ],
+)
 @simulated
-async def test_tells_reach_the_loading_actors_but_not_one_that_fails_to_start(
+async def test_tells_reach_loading_actors_only_in_a_rotation_and_never_one_that_fails_to_start(
     route: LeastBusy | RoundRobin, loads: list[float], shares: list[int]
 ) -> None:
     async def use(node: Node) -> None:
         converted.clear()
         pool = await node.pool(props(StaggeredModel, loads), size=4, route=route)
         await pool.ping()
+        await asyncio.sleep(0.1)  # for those that start at the same moment
         for _ in range(24):
             await tell(pool.convert)
         await asyncio.sleep(15)
