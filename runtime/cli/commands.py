@@ -37,7 +37,7 @@ from .secret import secret
 from .state import state
 from .status import status
 from .store import store
-from .tables import print_line, show
+from .tables import console, print_line, show
 from .tasks import tasks
 from .top import top
 from .tree import tree
@@ -81,13 +81,14 @@ cli.add_command(checkpoints)
 def members(options: QueryOptions) -> None:
     """List the members of the cluster.
 
-    Shows the membership as one node sees it, most senior member first. Only --json lists more than 20 classes.
+    Shows the membership as one node sees it, most senior member first. A terminal gets at most 20 classes of each.
     """
     seen = run(options.inquiry().first())
     if options.as_json:
         by = {"id": seen["id"], "address": seen["address"]}
         print_json({"cluster": seen["cluster"], "seen_by": by} | {k: seen[k] for k in ("view", "members")})
         return
+    is_terminal = console().is_terminal  # A script may search the table for a class.
     show(
         ("node", "address", "since", "state", "labels", "classes"),
         (
@@ -97,7 +98,7 @@ def members(options: QueryOptions) -> None:
                 datetime.fromtimestamp(member["started_ms"] / 1000).strftime("%Y-%m-%d %H:%M:%S"),
                 "leaving" if member["leaving"] else "up",
                 ", ".join(f"{name}={value}" for name, value in sorted(member["labels"].items())),
-                listed(member["hosts"], NAMES_SHOWN),
+                listed(member["hosts"], NAMES_SHOWN) if is_terminal else ", ".join(member["hosts"]),
             )
             for member in seen["members"]
         ),

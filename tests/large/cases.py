@@ -12,6 +12,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
+from unittest import mock
 from urllib.parse import urlencode, urlsplit
 
 from tests.large.deployment import eventually
@@ -69,7 +70,8 @@ def overview(operator: Operator) -> None:
     operator.text("status", exits=UNHEALTHY, lines=100)
     operator.text("top --once", exits=UNHEALTHY, lines=300)
     assert len(operator.json("top --once", exits=UNHEALTHY)["nodes"]) == size.nodes
-    operator.text("members")
+    with mock.patch.dict(os.environ, FORCE_COLOR="1", TERM="xterm", COLUMNS="180"):  # A pipe gets all classes.
+        operator.text("members")
     assert all(len(member["hosts"]) > size.jobs for member in operator.json("members")["members"])
 
 

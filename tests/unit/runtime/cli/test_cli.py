@@ -225,6 +225,17 @@ def test_differing_views_are_a_problem_once_there_was_time_to_spread(monkeypatch
     assert "the members do not agree: they are in the views l/3, l/4" in result.output
 
 
+def test_a_members_classes_are_cut_short_only_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    hosts = [f"shop.job{number}" for number in range(30)]
+    with listening(lambda _: seen) as node:
+        seen = status_of("one", node.at, [member("one", node.at, hosts=hosts)])
+        assert ", ".join(hosts) in ringcast_("members", "--node", node.at).output
+        monkeypatch.setenv("FORCE_COLOR", "1")
+        shown = ringcast_("members", "--node", node.at).output
+    assert "shop.job19" in shown
+    assert "shop.job20" not in shown
+
+
 def test_members_are_listed_with_labels_and_state() -> None:
     with listening(lambda _: seen) as node:
         seen = status_of("one", node.at, [member("one", node.at), member("two", "127.0.0.1:2", leaving=True)])
