@@ -78,6 +78,7 @@ async def test_a_burst_of_concurrent_asks_ends_as_soon_as_with_equal_shares(
         ([1, 1, 1, NEVER], 40, 1, 3.5),  # the last quarter takes the room that the first replies leave
         ([1, NEVER, NEVER, NEVER], 40, 12, 17),  # no reply comes for a tenth of the time, so the rest goes
         ([1, 1, 1, NEVER], 12, 25, 29.5),  # these calls need most of their time
+        ([1, *[NEVER] * 15], 32, 2.5, 19),  # sixteen rounds would take too long, so the rest goes at half-time
         ([1, 12, 12, 12], 12, 20, 24.5),
         ([1, NEVER, NEVER, NEVER], 4, 5, 6.5),  # no burst
         ([1, FAILS, FAILS, FAILS], 40, 5, 6.5),
@@ -88,7 +89,7 @@ async def test_actors_that_do_not_start_fail_no_call_of_a_burst(
     loads: list[float], calls: int, seconds: float, limit: float
 ) -> None:
     async def use(node: Node) -> None:
-        pool = await node.pool(props(StaggeredModel, loads), size=4)
+        pool = await node.pool(props(StaggeredModel, loads), size=len(loads))
         began = now()
         await asyncio.gather(*(pool.fetch(seconds) for _ in range(calls)))
         assert now() - began < limit
