@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import copyreg
 import dataclasses
+import importlib
 import threading
 import traceback
+from types import TracebackType
 from typing import Any
 
 import pytest
@@ -143,6 +146,20 @@ async def test_the_log_and_the_caller_get_only_the_jobs_frames(work: Any, logged
             await run.result()
         assert "in validate" in vars(raised.value)["remote_traceback"]
         assert "step_driver" not in vars(raised.value)["remote_traceback"]
+
+
+@pytest.mark.slow  # tblib comes with Dask, in the extra `dev`
+@simulated
+async def test_frames_that_tblib_has_pickled_are_not_repeated(logged: Logged, monkeypatch: pytest.MonkeyPatch) -> None:
+    # This is what its `install` does, which cannot be undone.
+    tblib = importlib.import_module("tblib.pickling_support")
+    monkeypatch.setitem(copyreg.dispatch_table, ValueError, tblib.pickle_exception)
+    monkeypatch.setitem(copyreg.dispatch_table, TracebackType, tblib.pickle_traceback)
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.enqueue(plain, "ValueError")
+        error, _ = await logged_error(logged)
+        assert functions_of(error) == ["plain", "validate"]
+        assert not error.__notes__
 
 
 @both_forms
