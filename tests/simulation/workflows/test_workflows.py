@@ -74,7 +74,7 @@ def test_a_cancelled_step_that_one_deployment_adds_and_the_next_removes_is_no_vi
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "rivals"), [(324847025, 5), (324847029, 5), (324847052, 0)])
+@pytest.mark.parametrize(("seed", "rivals"), [(324847025, 5), (324847029, 5), (324847052, 0), (238012882, 0)])
 def test_a_step_that_is_added_before_the_latest_or_a_cancelled_one_is_no_violation(seed: int, rivals: int) -> None:
     assert not violations(seed, rivals=rivals)
 
@@ -108,9 +108,15 @@ def test_workflows_that_compete_for_a_semaphore_end(seed: int) -> None:
 
 @pytest.mark.slow
 def test_a_run_that_stands_still_for_its_slots_is_caught(monkeypatch: Patch) -> None:
-    monkeypatch.setattr(Reacquisition, "_pause_limit", Mock(return_value=math.inf))
-    found = (violations(seed, ("move", "kill"), count=0, extra=0, rivals=8) for seed in range(10))
-    assert any("run-stopped" in dict(one) for one in found)
+    def play(seed: int) -> dict[str, str]:
+        # The deadlock needs two runs that take their slots back at once, so many rivals move many times.
+        return dict(violations(seed, ("move", "move", "move"), count=0, extra=0, rivals=16))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Reacquisition, "_pause_limit", Mock(return_value=math.inf))
+        stuck_seed = next((seed for seed in range(20) if "run-stopped" in play(seed)), None)
+    assert stuck_seed is not None
+    assert not play(stuck_seed)
 
 
 def outcomes_come_as_they_are_reached(patch: Patch) -> None:

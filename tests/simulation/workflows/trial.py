@@ -202,7 +202,15 @@ class Trial:
             ended = [step for step, what in trace.seen if "CancelledError" not in what]
             calls = [step for step in ended if self.log.nodes[step].kind in CALLS]
             candidates.update(calls[-1:])
-        skipped = {entry.values["step"] for entry in self.c.sim.log if entry.event.startswith("a run skips a record")}
+        skips = [entry for entry in self.c.sim.log if entry.event.startswith("a run skips a record")]
+        # A step that ends while its node leaves is recorded, although no pass has seen its outcome.
+        own_steps = {step for trace in passes for step, _ in trace.seen}
+        ends = [(time, step) for time, step, what in self.log.timeline if what == "ends" and step in own_steps]
+        for skip in skips:
+            ended_before = [step for time, step in ends if time < skip.now]
+            if ended_before[-1:] == [skip.values["step"]]:
+                candidates.add(ended_before[-1])
+        skipped = {skip.values["step"] for skip in skips}
         return {step for step in candidates & skipped if self.log.nodes[step].release}
 
     def _effects(self) -> Iterator[Violation]:
