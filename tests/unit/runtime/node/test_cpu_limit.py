@@ -129,6 +129,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
+@pytest.mark.alone  # on a busy machine, its threads do not get even their quarter of a core
 def test_a_real_limit_is_diagnosed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     try:
         cgroup = Cgroup(0.25)
