@@ -99,7 +99,8 @@ class WatchBackups:
         """Make a record the current one for its id, and delete its predecessor from former backups."""
         old = self._own.get(record.id)
         self._own[record.id] = record
-        if old is not None:
+        # During a fence this node has no view, and so finds no backups. The former ones need their copies just then.
+        if old is not None and self._registry.has_view:
             self._delete_from(record, set(old.backups) - set(record.backups))
 
     def _delete_from(self, record: BackupRecord, backups: Iterable[Identity]) -> None:

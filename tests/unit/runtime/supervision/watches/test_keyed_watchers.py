@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import PERMANENT, TEMPORARY, Actor, Restart, props
+from ringcast import PERMANENT, TEMPORARY, Actor, Restart, props, tell
 from ringcast.actors.placement import Near
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
@@ -222,3 +222,23 @@ async def test_unwatch_ends_a_watch_for_good_and_another_may_follow() -> None:
         await c.node(0).stop(quarry)
         await asyncio.sleep(2)
         assert [(again._key, "stopped")] == NOTICES
+
+
+class BusyHunter(Hunter, idle_after=None):
+    async def work_forever(self) -> None:
+        await asyncio.Event().wait()
+
+
+@simulated
+async def test_a_waiting_notice_survives_a_node_that_steps_aside_without_its_store() -> None:
+    """Such a node is still a member when its mailboxes are emptied, so its backups do what it asks."""
+    async with cluster(3, split_brain="store") as c:
+        quarry = await spawned(c, c.node(0), TEMPORARY)
+        hunter, *others = owned(c, BusyHunter, c.node(2))
+        await hunter.watch(quarry)
+        await tell(hunter.work_forever)
+        # With these actors the fence takes several slices, between which the notice is backed up again.
+        await asyncio.gather(*(other.ping() for other in others))
+        await c.node(0).stop(quarry)
+        await c.cut_store(c.node(2))
+        await notices(c, "ended")
