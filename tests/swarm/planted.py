@@ -367,6 +367,13 @@ def turns_are_answered_although_their_write_has_failed(real: Method, *args: Any)
 
 
 @bug("index", "indexes", in_store)
+async def new_entries_are_lost(real: Method, store: MemoryStore, write: Write) -> Any:
+    # A stale entry would not do: `find` notices that itself, and raises before the check has a result to compare.
+    removals = tuple((key, is_added) for key, is_added in write.entries if not is_added)
+    return await real(store, write._replace(entries=removals))
+
+
+@bug("error-logged:an-index-disagrees-with-the-states", "indexes", in_store)
 async def old_entries_stay(real: Method, store: MemoryStore, write: Write) -> Any:
     return await real(store, write._replace(entries=tuple(entry for entry in write.entries if entry[1])))
 
