@@ -4,6 +4,9 @@ The promises, whenever the application spawns its actors again:
 
 * A named actor never starts beside a living one of its name, and one whose node survives keeps its memory.
 * An unnamed child ends if its parent is lost, unless that parent is temporary. Otherwise it keeps running.
+
+If the hosts vanish while the view is changing, a takeover may found a new generation, which unloads all actors
+(docs/operations/containers.md). All earlier activations must then end, and the permanent shops must start again.
 """
 
 from __future__ import annotations
@@ -26,6 +29,7 @@ class Activation:
 
     shop: int
     node: str
+    generation: str
     parent: Activation | None
 
 
@@ -53,12 +57,16 @@ class Branch(Actor):
         self._seen = OBSERVATIONS[-1]
         self._depth = depth
         parent = None if parent_index is None else self._seen.started[parent_index]
-        self._activation = Activation(shop, self._seen.cluster.here().name, parent)
+        here = self._seen.cluster.here()
+        assert isinstance(here, ClusterNode), "a client runs no actors"
+        self._activation = Activation(shop, here.name, here.node.view.lineage, parent)
 
     async def on_start(self) -> None:
         seen = self._seen
         me = self._activation
-        if me.parent is None and any(one.parent is None and one.shop == me.shop for one in seen.live):
+        # An actor of an earlier generation has no lease, but its `on_stop` waits until its node learns of the takeover.
+        living_shops = {one.shop for one in seen.live if one.parent is None and one.generation == me.generation}
+        if me.parent is None and me.shop in living_shops:
             seen.twins.append(me)
         seen.live.add(me)
         seen.started.append(me)
@@ -84,8 +92,11 @@ async def spawn_shops(node: ClusterNode) -> None:
     await asyncio.gather(*map(spawn, range(SHOPS)))
 
 
-async def lose_hosts(c: Cluster, rng: Random, history: list[str]) -> None:
-    """Lose three or more hosts, while nodes join, a survivor is busy, and the shops are spawned again."""
+async def lose_hosts(c: Cluster, rng: Random, history: list[str]) -> bool:
+    """Lose three or more hosts, while nodes join, a survivor is busy, and the shops are spawned again.
+
+    Return whether they were lost one after another, so that one may have vanished during the removal of another.
+    """
     seen = OBSERVATIONS[-1]
     victims = rng.sample(c.running, rng.randint(3, len(c.running) - 2))
     survivors = [node for node in c.running if node not in victims]
@@ -107,13 +118,14 @@ async def lose_hosts(c: Cluster, rng: Random, history: list[str]) -> None:
     spawner = await c.add() if rng.random() < 0.5 else rng.choice(survivors)
     history.append(f"{spawner.name} spawns the shops")
     await spawn_shops(spawner)
+    return gap > 0
 
 
-def should_run(one: Activation, nodes: set[str]) -> bool:
-    """Return whether an activation must still run, if only these nodes are left."""
-    if one.node not in nodes:
+def should_run(one: Activation, nodes: set[str], generation: str) -> bool:
+    """Return whether an activation must still run, if only these nodes are left, in this generation."""
+    if one.node not in nodes or one.generation != generation:
         return False
-    if one.parent is None or should_run(one.parent, nodes):
+    if one.parent is None or should_run(one.parent, nodes, generation):
         return True
     is_child_of_shop = one.parent.parent is None
     return is_child_of_shop and is_temporary(one.shop)
@@ -127,16 +139,22 @@ async def tell_story(rng: Random, history: list[str]) -> None:
         await spawn_shops(c.node(0))
         await asyncio.sleep(1.0)
         before = list(seen.started)
-        await lose_hosts(c, rng, history)
+        were_lost_in_turn = await lose_hosts(c, rng, history)
         await asyncio.sleep(HEALING_SECONDS)
 
         nodes = {node.name for node in c.running}
+        [generation] = {node.node.view.lineage for node in c.running}
+        were_all_unloaded = generation != before[0].generation
+        assert were_lost_in_turn or not were_all_unloaded, "all actors were unloaded, although no view was changing"
         assert not seen.twins, f"started twice: {seen.twins}"
-        ended = [one for one in before if should_run(one, nodes) and one not in seen.live]
+        ended = [one for one in before if should_run(one, nodes, generation) and one not in seen.live]
         assert not ended, f"lost their memory: {ended}"
-        left_over = [one for one in seen.started if one in seen.live and not should_run(one, nodes)]
+        left_over = [one for one in seen.started if one in seen.live and not should_run(one, nodes, generation)]
         assert not left_over, f"outlive their parents: {left_over}"
-        assert {one.shop for one in seen.live if one.parent is None} == set(range(SHOPS))
+        missing = set(range(SHOPS)) - {one.shop for one in seen.live if one.parent is None}
+        if were_all_unloaded:  # a spawn may have found a temporary shop that the takeover has ended since
+            missing = {shop for shop in missing if not is_temporary(shop)}
+        assert not missing, f"do not run: {missing}"
 
 
 def check(seed: int) -> None:

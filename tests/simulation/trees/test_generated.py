@@ -15,6 +15,6 @@ def test_a_tree_is_what_the_model_says_after_each_healing(seed: int) -> None:
     check(seed)
 
 
-@pytest.mark.parametrize("seed", [4])
+@pytest.mark.parametrize("seed", [4, 635166752])
 def test_actors_run_once_after_three_or_more_hosts_are_lost_at_once(seed: int) -> None:
     mass_loss.check(seed)
