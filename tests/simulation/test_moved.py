@@ -9,7 +9,7 @@ from tests.simulation.schedules import recover, settled
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", [*range(24), 479307019])
 def test_members_that_restart_with_other_addresses_are_found(seed: int) -> None:
     try:
         run_story(seed)

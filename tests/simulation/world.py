@@ -553,7 +553,9 @@ class World:
 
     def _hear(self, machine: Machine, process: Process, message: object, sender: MemberClaim) -> list[Effect]:
         if isinstance(message, Drained | DrainedSeen):
-            self.hand_over(machine, process, process.handoff.receive(message, sender.identity))
+            # A report to the member that had this address before comes back. `Participant.receive` drops it too.
+            if sender.identity != process.who:
+                self.hand_over(machine, process, process.handoff.receive(message, sender.identity))
             return []
         assert isinstance(message, AgreementMessage)
         return process.core.receive(message, sender, self.local(machine))

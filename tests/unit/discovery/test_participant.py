@@ -217,6 +217,16 @@ def test_partitions_open_when_the_other_member_has_spoken() -> None:
     assert words(bench.run(5.0), Drained) == []
 
 
+def test_a_node_does_not_wait_for_itself_when_its_own_old_report_comes_back() -> None:
+    moved = replace(C, address=ME.address)  # it had this node's address before
+    bench = member(B)
+    effects = bench.hear(B, Decided(X, (view(6, ME, B, moved),)))
+    [report] = [sent.message for sent in words(effects, Drained) if sent.address == ME.address]
+    bench.hear(B, Decided(X, (view(7, ME, replace(B, leaving=True)),)))
+    bench.hear(ME, report)
+    assert of(Open, bench.hear(B, Drained(X, 7, 1, 0))) == [Open("Actor", ALL)]
+
+
 def test_a_draining_partition_is_reported_when_empty() -> None:
     bench = member(B)
     bench.hear(B, Decided(X, (view(6, ME, replace(B, leaving=True)),)))
