@@ -199,7 +199,7 @@ async def test_a_node_whose_loop_is_slow_or_blocked_keeps_its_place() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", [*range(24), 270536975])
 def test_every_key_answers_whichever_path_breaks(seed: int) -> None:
     rng = Random(seed)
 
@@ -226,6 +226,9 @@ def test_every_key_answers_whichever_path_breaks(seed: int) -> None:
                 await asyncio.sleep(5)
             assert len(ready(c)) >= len(c) - 1
             await assert_every_key_answers(c)
+            if not is_cut:
+                # One direction works, so an end that those calls have removed joins again after 6 s, with a new view.
+                await c.until(lambda: len(ready(c)) == len(c), 3, "the return of the removed end")
             await assert_view_stays(c, 20)
             await c.heal()
             await c.settled()
