@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from typing import Any, Self
 
 from ringcast import NodeStopped, RingcastError, tell, using
+from ringcast.discovery.reachability import unreached_ids
 from ringcast.errors import NOT_SENT, CallError
 from ringcast.runtime.node.node import Node
 from ringcast.runtime.simulation import Process, ProcessGone, Simulation
@@ -293,9 +294,14 @@ class Harness:
 
     async def _serving(self, within: float) -> None:
         begun = self.sim.now
-        while trouble := self._missing() or self.sim.serves():
+        while trouble := self._missing() or self.sim.serves() or self._unreached():
             assert self.sim.now - begun < within, f"not within {within} s: {trouble}"
             await asyncio.sleep(0.1)
+
+    def _unreached(self) -> str:
+        """Report the members that joined before all had connected to them. One more view gives them their keys."""
+        names = [name for name, node in self.sim.nodes.items() if node.id in unreached_ids(node.view)]
+        return f"{names} have not been reached by all members" if names else ""
 
     def _missing(self) -> str:
         """Report the nodes that have not joined yet; raise if a start has failed."""

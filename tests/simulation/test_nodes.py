@@ -62,6 +62,8 @@ FOUND = [
     ("trees", 1023),
     # Nodes that had met just before a partition founded two clusters, and did not dial each other for 30 s.
     ("crowded", 35248248),
+    # The harness took the cluster for settled while a member that had rejoined still waited for its keys.
+    ("crowded", 903324845),
 ]
 
 BY_STORIES = {
