@@ -126,7 +126,8 @@ async def test_two_thousand_runs_survive_kills(tmp_path: Path) -> None:
 
     async def until_noted(what: str, count: int) -> None:
         async with asyncio.timeout(300):
-            while len(noted(what)) < count:  # noqa: ASYNC110
+            # Counting lines is far cheaper than parsing them, but includes the steps that were repeated.
+            while diary.read_text().count(f" {what} ") < count or len(noted(what)) < count:  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
 
     with postgresql_server() as server:

@@ -19,7 +19,7 @@ from tests.unit.runtime.reports.office import report
 
 EVEN, PLAIN = NodeConfig(even_loads=True), NodeConfig()
 NAME = "even.Seat"
-HOSTS, WAVE = 18, 9
+HOSTS, WAVE = 8, 4
 
 active: dict[object, str] = {}
 """The node on which each key is active."""
@@ -144,6 +144,7 @@ async def test_spawned_actors_with_a_placement_follow_the_setting() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_few_hosts")  # integration/test_even_loads_beside_release.py has the real threshold
 @simulated
 async def test_no_key_has_two_owners_while_the_setting_is_rolled_out_and_back() -> None:
     keys = list(range(20))

@@ -85,7 +85,8 @@ async def pause_store(made: Service, _: float) -> list[Figure]:
 
 async def small_plan(made: Service, _: float, *, is_redis: bool) -> list[Figure]:
     """Three replicas of four workers have few connections, and each is replaced once its successor is ready."""
-    database, changes = made.database, {"REPLICA_PAUSE": "2"}  # so many processes fill two cores
+    database = made.database
+    changes = {"REPLICA_PAUSE": "2", "REPLICA_WATCH_INTERVAL": "0.5"}  # so many processes fill two cores
     if is_redis:
         await database.use_redis(30)
     else:

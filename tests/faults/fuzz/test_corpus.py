@@ -44,8 +44,10 @@ def test_corpus_inputs_raise_only_documented_errors(file: Path) -> None:
     importlib.util.find_spec("atheris") is None, reason="atheris has wheels for CPython on Linux and x86-64 only"
 )
 def test_the_harness_runs() -> None:
+    # Modules that are imported first are not instrumented, which saves most of the time. .ci/search instruments all.
+    program = "from ringcast import Node; from tests.faults.fuzz.run import main; raise SystemExit(main())"
     done = subprocess.run(
-        [sys.executable, "-m", "tests.faults.fuzz.run", "--seconds", "1", "preamble"],
+        [sys.executable, "-c", program, "--seconds", "1", "preamble"],
         cwd=HERE.parents[2],
         capture_output=True,
         text=True,

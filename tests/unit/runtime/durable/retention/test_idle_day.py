@@ -94,9 +94,8 @@ async def fill(node: Node, numbers: range) -> None:
             await asyncio.sleep(0.01)
 
 
-@pytest.mark.parametrize(
-    "size", [40, pytest.param(1000, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.slow)]
-)
+# The larger size fills several pages of the store's walks, and more than one of a listing.
+@pytest.mark.parametrize("size", [40, pytest.param(3000, marks=pytest.mark.slow)])
 @testing.simulated
 async def test_an_idle_day_costs_requests_by_pages(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each hour is skipped but for ten seconds, which have the hourly pass and two of the 720 polls.

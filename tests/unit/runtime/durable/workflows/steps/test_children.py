@@ -45,7 +45,8 @@ async def parent(job: Job) -> None:
     await job.context.step("close", job.note, outcome)
 
 
-@pytest.mark.parametrize("count", [5, pytest.param(10_000, marks=pytest.mark.slow)])
+# With the larger count, more children become due at once than `poll.LARGE_BACKLOG`.
+@pytest.mark.parametrize("count", [5, pytest.param(3000, marks=pytest.mark.slow)])
 @simulated(limit=10_000)
 async def test_parents_that_wait_for_days_are_not_activated(count: int) -> None:
     async with cluster(1, hosts=[MODULE]) as c:
