@@ -84,6 +84,8 @@ class Runner(DurableActor[Marks], name="swarm.Runner", idle_after=0.5, supervisi
                 await context.step(name, _call, context, errand, name, tries=3, once=kind == "once")
             except StepInterrupted:
                 errand.interrupted.add(name)
+        if name not in errand.passed:
+            record.worked()  # A run that only waits makes progress too, and the checks must not begin before its end.
         errand.passed.add(name)
 
 
