@@ -222,7 +222,7 @@ class Parent:
 
 def free_shared_memory_at_exit() -> None:
     """Have this worker unlink the `SharedMemory` that it creates from now on. Windows does that by itself."""
-    if MEMORY_FOLDER is not None:
+    if sys.platform != "win32" and MEMORY_FOLDER is not None:
         atexit.register(SharedSegments(MEMORY_FOLDER).free, process_groups.kill_own_group_except)
 
 
