@@ -49,7 +49,6 @@ async def write(node: Node, name: str, chance: random.Random) -> None:
             try:
                 await ref.apply(operation)
             except StoreError:
-                await asyncio.sleep(chance.uniform(0, 0.05))  # or two writers of one key keep fencing each other
                 continue
             break
         os.write(1, f"{key} {operation}\n".encode())
