@@ -9,7 +9,7 @@ from dataclasses import dataclass
 Effects = dict[str, list[str]]
 """The lines that say what each program of a seed has done, by the program's name."""
 
-TIMINGS = 16
+TIMINGS = 32
 """How often the release plays a seed at most, each time with its races decided in another way."""
 DIFF_LINES = 30
 

@@ -64,10 +64,12 @@ def record(seed: int, timing: int) -> Effects:
     """
     rng = Random(seed)
     lines: list[str] = []
+    # Some races go one way only on a fast network, so the odd timings are close to timing 0, or faster than it.
+    slowness = timing / 20 if timing % 2 else 1 + timing // 2
 
     async def main() -> None:
         async with cluster(2, config=CONFIG, hosts=[Watcher.__module__]) as c:
-            c.sim.network.quality = Quality(jitter=0.0002 * (1 + timing))
+            c.sim.network.quality = Quality(jitter=0.0002 * slowness)
             await RecordedStory(c, rng, lines).tell()
 
     try:
