@@ -216,10 +216,15 @@ class Alarms:
                 self._host,
                 self._intakes.of(actor_class),
                 activate=partial(self._activate, actor_class),
-                after_due_ticks=lambda callback: self.call_at(self._host.wall_clock.now(), callback),
+                after_due_ticks=self._call_for_next_batch,
                 find_handlers=partial(self._find_handlers, actor_class),
             )
         self._held[actor_class].add(key)
+
+    def _call_for_next_batch(self, callback: Callable[[], None]) -> None:
+        """Schedule a callback that activates `BATCH` held actors. While the store is behind, it waits for each one."""
+        pause = 0.0 if self._store.paced < STORE_REQUESTS_MAX else BATCH * MIN_DELAY
+        self.call_at(self._host.wall_clock.now() + pause, callback)
 
     def _held_since(self, actor_class: HostedClass) -> dict[Any, float]:
         """Return the keys of a class's held actors, with the monotonic time since when each is held."""

@@ -11,6 +11,7 @@ from typing import Any
 import msgpack
 
 from ringcast import At, DurableActor, Node, testing
+from ringcast.runtime.durable.reminders.alarms import MIN_DELAY, STORE_REQUESTS_MAX
 from ringcast.runtime.durable.reminders.held_actors import BATCH
 from ringcast.runtime.durable.reminders.reminders import TICKS_MAX
 from ringcast.runtime.durable.rows.reminder_table import Reminder, ReminderTable
@@ -95,3 +96,28 @@ async def test_actors_that_are_due_together_are_served_a_few_per_loop_iteration(
             await asyncio.sleep(0)
             assert len(fired) - before <= 2 * BATCH
     assert set(fired) == set(range(MANY))
+
+
+@testing.simulated
+async def test_held_actors_are_activated_no_faster_than_others_while_the_store_is_behind() -> None:
+    """A store answers in groups, and all actors of a group resume in one loop iteration."""
+    fired.clear()
+    async with testing.cluster(1, hosts=[__name__]) as nodes:
+        due = time.time() + 60
+        await asyncio.gather(*(nodes.ref(Planner, key).plan(due, 1) for key in range(3 * MANY)))
+        await nodes.leave(0)
+        successor = await nodes.add()
+        await nodes.degrade_store(delay=1)
+
+        async def count_loading(node: Node) -> int:
+            await asyncio.sleep(due - time.time() - 0.1)
+            durable = node._parts.durable
+            planners = node._parts.host.classes.named("test.Planner")
+            for key in range(3 * MANY):
+                durable.alarms.wake(planners, key)  # Those beyond the first burst are held.
+            await asyncio.sleep(0.03)
+            return durable.store.paced
+
+        assert await successor.run(count_loading) <= STORE_REQUESTS_MAX + 0.03 / MIN_DELAY + 2 * BATCH
+        await asyncio.sleep(30)
+        assert len(fired) == 3 * MANY
