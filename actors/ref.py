@@ -82,6 +82,13 @@ class CallOptions:
     idempotency_key: str | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class PoolTellOptions(CallOptions):
+    """The options of a tell that a pool gives to a loading actor. `fallback` is the key of one that has started."""
+
+    fallback: Any = None
+
+
 class PendingCall(Protocol):
     """The future for an ask's reply."""
 

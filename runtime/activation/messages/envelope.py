@@ -139,6 +139,17 @@ class TimerTick(Envelope):
     has_outlasted_lease: bool = False
 
 
+@dataclass(slots=True, eq=False)
+class PoolTell(Envelope):
+    """A tell that a pool has given to a loading actor.
+
+    Attributes:
+        fallback: The key of the pool's actor that gets it if the start fails.
+    """
+
+    fallback: Any = None
+
+
 _field_values = attrgetter(*Envelope.__slots__)
 
 

@@ -227,7 +227,7 @@ class Balancer:
     def choose_for_tell(self) -> ActorRef:
         """Return the actor for a tell. With `RoundRobin`, it can wait in the mailbox of one that is loading.
 
-        There it becomes a dead letter if the start fails. `LeastBusy` promises no equal shares, and avoids that risk.
+        That lasts until the start succeeds or fails. `LeastBusy` promises no equal shares, and avoids the wait.
         """
         if not (self.is_round_robin and self.has_loading_actor):
             return self.choose()

@@ -18,7 +18,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import ActorStopped, CallError, CallTimeout, Unreachable
 
 from ....actors.call_limits import limited_calls
-from ....actors.ref import POOL, ActorRef, UnknownRef, ref_class
+from ....actors.ref import POOL, ActorRef, CallOptions, PoolTellOptions, UnknownRef, ref_class
 from ....actors.turn import running_turn
 from ....actors.verbs import message_parts, tell, using
 from ...links.calls import SCALARS
@@ -96,7 +96,7 @@ class PoolCaller:
         while True:
             balancer, actor, has_waited = await self._acquire(attempts)
             began = monotonic()
-            target = _with_options(actor, ref)
+            target = _with_options(actor, ref._options)
             answered: str | None = message.name
             try:
                 if has_waited:
@@ -196,7 +196,7 @@ class PoolCaller:
         returnable = self._shared.service(Pools).returnable
         while True:
             balancer, actor, _ = await self._acquire(attempts)
-            items = self._shared.router.stream(_with_options(actor, ref), message, args, kwargs)
+            items = self._shared.router.stream(_with_options(actor, ref._options), message, args, kwargs)
             # A stream may have no time limit. So if no actor can start, it gets the outcome of the next attempt to.
             if not balancer.have_all_failed:
                 returnable.add(items)
@@ -216,8 +216,13 @@ class PoolCaller:
 
     async def tell(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """See `Caller.tell`. A tell is not counted, because it has no reply."""
-        actor = _with_options((await self.balancer()).choose_for_tell(), ref)
-        await tell(getattr(actor, message.name), *args, **kwargs)
+        balancer = await self.balancer()
+        actor = balancer.choose_for_tell()
+        options = ref._options
+        if actor in balancer.starting and balancer.can_answer:
+            given = options or CallOptions()
+            options = PoolTellOptions(given.timeout, given.detached, given.idempotency_key, balancer.choose()._key)
+        await tell(getattr(_with_options(actor, options), message.name), *args, **kwargs)
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
         """See `Caller.watch`."""
@@ -247,10 +252,10 @@ async def _wait_and_begin(balancer: Balancer, attempts: PoolAttempts) -> ActorRe
     return balancer.try_begin() or await balancer.wait(message.name, attempts.deadline, is_returned=is_returned)
 
 
-def _with_options(actor: ActorRef, ref: ActorRef) -> ActorRef:
-    if ref._options is None:
+def _with_options(actor: ActorRef, options: CallOptions | None) -> ActorRef:
+    if options is None:
         return actor
-    return type(actor)(actor._caller, actor._type_name, actor._key, actor._node, ref._options)
+    return type(actor)(actor._caller, actor._type_name, actor._key, actor._node, options)
 
 
 def pool_ref(shared: Shared, key: Any, node: str | None) -> ActorRef:

@@ -7,6 +7,8 @@ the offer, and their calls keep waiting. Calls to an actor that has started cost
 A node that has got an offer skips the actor. The offer is repeated until the start is over, so that the skipping
 expires by itself if this node is lost.
 
+A tell cannot be returned. If its pool knows that the actor is loading, it names a fallback for a start that fails.
+
 An actor that only finishes its streams on a leaving node also counts as starting, since it begins no further call here.
 """
 
@@ -18,7 +20,8 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import ActorStopped, CallTimeout, RingcastError, Unreachable
 
-from ...activation.messages.envelope import Envelope, key_of
+from ...activation.messages.envelope import Envelope, PoolTell, key_of
+from ...activation.messages.mailbox import uncharge
 from ...codec.exceptions import error_to_wire
 from ...links.link import PeerLink
 from ...routing.local_replies import LocalReplyTarget
@@ -58,9 +61,26 @@ class StartingActor:
         self._schedule_check()
 
     def failed(self, error: BaseException) -> None:
-        """Keep the error of an attempt for the callers."""
+        """Keep the error of an attempt for the callers, and save the pool's tells from becoming dead letters."""
         host = self._cell.host
         self.failure = error_to_wire(error, host.node_id, host.codec)
+        self._pass_on_tells()
+
+    def _waiting(self) -> list[Envelope]:
+        cell = self._cell
+        return [*(cell.queue or ()), *(envelope for envelope, _ in (cell.parked or {}).values())]
+
+    def _pass_on_tells(self) -> None:
+        """Send each waiting tell that has a fallback there."""
+        cell = self._cell
+        locator = self._pools.shared.router.routes.locator
+        for envelope in self._waiting():
+            # A peer was authorized for this actor, and must not reach one outside its pool.
+            if type(envelope) is PoolTell and _are_siblings(envelope.fallback, cell.key) and cell.withdraw(envelope):
+                uncharge(envelope)
+                cell.use_freed_room()  # queues the next parked message, which this loop reaches later
+                # The copy has no fallback, so a tell is passed on only once.
+                locator.seek(None, cell.actor_class, envelope.fallback, envelope.copy(), 0, None)
 
     def end(self) -> None:
         """Stop returning calls, and tell the nodes that skip the actor."""
@@ -92,7 +112,9 @@ class StartingActor:
         offers: dict[str, list[Envelope]] = {
             node: [] for node, offered_at in self._offered_at.items() if now - offered_at > REPEAT_AFTER
         }
-        waiting = [*(cell.queue or ()), *(envelope for envelope, _ in (cell.parked or {}).values())]
+        if self.failure is not None:
+            self._pass_on_tells()  # Their senders had not heard of the failure yet.
+        waiting = self._waiting()
         self._offered.intersection_update(waiting)
         for envelope in waiting:
             # Tells have no reply target. Calls of clients, and those with an idempotency key, have one of another type.
@@ -132,3 +154,8 @@ class StartingActor:
             call.reply_to.fail(
                 call.number, cell.error(ActorStopped, call.message, f"{cell.name} is still starting; retry shortly")
             )
+
+
+def _are_siblings(key: tuple[Any, str], other: tuple[Any, str]) -> bool:
+    """Return whether the keys of two spawned actors have the same parent in their paths."""
+    return key[1].rpartition("/")[0] == other[1].rpartition("/")[0]

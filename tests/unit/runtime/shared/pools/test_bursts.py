@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 
-from ringcast import Actor, LeastBusy, Node, RoundRobin, handler, props, tell, using
+from ringcast import Actor, DurableActor, LeastBusy, Node, RoundRobin, handler, props, tell, using
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.shared.one_node import now
 
@@ -139,4 +140,52 @@ async def test_a_burst_of_streams_does_not_wait_for_a_loading_actor() -> None:
         await asyncio.gather(*(read() for _ in range(12)))
 
     async with cluster(1) as c:
+        await c.node(0).run(use)
+
+
+handled: list[object] = []
+
+
+class CrowdedModel(Actor, mailbox=4):
+    """Only the first copy fits into the device's memory, which the others notice late."""
+
+    async def on_start(self) -> None:
+        if self.context.key != "0":
+            await tell(self.context.me.convert, "meant for this actor alone")
+            await asyncio.sleep(5)
+            raise MemoryError
+
+    async def ping(self) -> None:
+        """Show the caller which actors are loading."""
+
+    async def convert(self, file: object) -> None:
+        handled.append(file)
+
+
+class Feeder(DurableActor[int]):
+    async def feed(self, pool: Any, file: int) -> None:
+        self.state += 1
+        await tell(pool.convert, file)
+
+
+@pytest.mark.parametrize(("nodes", "is_durable"), [(1, False), (1, True), (3, False)])
+@pytest.mark.parametrize(("count", "pause"), [(9, 0), (600, 0), (200, 0.03)])
+@simulated
+async def test_the_tells_of_a_rotation_go_to_a_started_actor_if_a_start_fails(
+    nodes: int, is_durable: bool, count: int, pause: float
+) -> None:
+    async def use(node: Node) -> None:
+        handled.clear()
+        pool = await node.pool(props(CrowdedModel), size=3, route=RoundRobin())
+        await asyncio.gather(*(pool.ping() for _ in range(3)))
+        for file in range(count):
+            if is_durable:
+                await node.ref(Feeder, 0).feed(pool, file)
+            else:
+                await tell(pool.convert, file)
+            await asyncio.sleep(pause)
+        await asyncio.sleep(8)
+        assert Counter(handled) == Counter(range(count))
+
+    async with cluster(nodes) as c:
         await c.node(0).run(use)
