@@ -144,10 +144,12 @@ class PoolTell(Envelope):
     """A tell that a pool has given to a loading actor.
 
     Attributes:
-        fallback: The key of the pool's actor that gets it if the start fails.
+        fallback: The key of the pool's actor that gets it if this one does not start, or not in time.
+        seen_at: The monotonic time at which it was first found waiting.
     """
 
     fallback: Any = None
+    seen_at: float = math.inf
 
 
 _field_values = attrgetter(*Envelope.__slots__)

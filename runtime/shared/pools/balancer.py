@@ -62,7 +62,9 @@ class Balancer:
         fetching: Held while the roster is fetched.
     """
 
-    def __init__(self, is_on_leaving_node: Callable[[ActorRef], bool]) -> None:
+    def __init__(
+        self, is_on_leaving_node: Callable[[ActorRef], bool], room_for_tells: Callable[[ActorRef], int]
+    ) -> None:
         self.actors: list[ActorRef] = []
         self.starting: dict[ActorRef, list[Any] | None] = {}
         self._skipped: dict[ActorRef, asyncio.TimerHandle] = {}
@@ -70,6 +72,9 @@ class Balancer:
         self._candidates: list[ActorRef] = []
         """The actors that get calls now."""
         self._is_on_leaving_node = is_on_leaving_node
+        self._room_for_tells = room_for_tells
+        self._told: Counter[ActorRef] = Counter()
+        """The tells that each starting actor has got."""
         self._changed = asyncio.Event()
         self.waiting: deque[_Place] = deque()
         self._waiting_for_start = 0
@@ -121,6 +126,7 @@ class Balancer:
         if actor in self._skipped:
             self._skipped.pop(actor).cancel()
             self.starting.pop(actor, None)
+            self._told.pop(actor, None)
             self.update()
 
     def update(self) -> None:
@@ -235,11 +241,15 @@ class Balancer:
         actors = [actor for actor in self.actors if actor in candidates or self._is_expected(actor)] or self.actors
         # Asks rotate through fewer actors, so with one counter, alternating asks and tells could always skip some.
         self._tell_turn += 1
-        return actors[self._tell_turn % len(actors)]
+        chosen = actors[self._tell_turn % len(actors)]
+        if chosen in self.starting:
+            self._told[chosen] += 1
+        return chosen
 
     def _is_expected(self, actor: ActorRef) -> bool:
-        """Return whether an actor is loading, has not failed to, and is on a node that stays."""
-        return actor in self.starting and self.starting[actor] is None and not self._is_on_leaving_node(actor)
+        """Return whether an actor is loading, has not failed to, is on a node that stays, and has room for a tell."""
+        is_loading = actor in self.starting and self.starting[actor] is None
+        return is_loading and not self._is_on_leaving_node(actor) and self._told[actor] < self._room_for_tells(actor)
 
     def _next_actor(self, *, rotates: bool) -> ActorRef:
         actors = self._candidates or self.actors

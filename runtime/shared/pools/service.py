@@ -61,7 +61,7 @@ class Pools(SharedObjectService):
         if key not in self.balancers:
             if len(self.balancers) >= KNOWN_MAX:
                 del self.balancers[next(iter(self.balancers))]
-            self.balancers[key] = Balancer(self._is_on_leaving_node)
+            self.balancers[key] = Balancer(self._is_on_leaving_node, self._room_for_tells)
         return self.balancers[key]
 
     def view_changed(self, view: View) -> None:
@@ -73,10 +73,21 @@ class Pools(SharedObjectService):
         """Have the rosters fetched again: in another generation, a pool has other actors."""
         self.balancers.clear()
 
+    def _node_of(self, actor: ActorRef) -> str:
+        return self.shared.router.routes.locations.node_of(actor._type_name, actor._key, actor._node or "") or ""
+
     def _is_on_leaving_node(self, actor: ActorRef) -> bool:
-        node = self.shared.router.routes.locations.node_of(actor._type_name, actor._key, actor._node or "")
-        member = self.host.members.get(node or "")
+        member = self.host.members.get(self._node_of(actor))
         return member is not None and member.leaving
+
+    def _room_for_tells(self, actor: ActorRef) -> int:
+        """Return how many tells a loading actor may get: what fits into its mailbox, if its node would pass them on."""
+        node = self._node_of(actor)
+        if node != self.host.node_id:
+            link = self.shared.router.routes.peers.links.get(node)
+            if link is None or not link.reads_fallbacks:
+                return 0
+        return self.host.classes.named(actor._type_name).bound
 
     async def _claim_calls(self, key: Any, actor: ActorRef, failure: list[Any] | None, numbers: list[int]) -> list[int]:
         """Skip an actor that is starting. Of the calls that wait for it, name those that it should return."""

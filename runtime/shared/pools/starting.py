@@ -71,12 +71,18 @@ class StartingActor:
         return [*(cell.queue or ()), *(envelope for envelope, _ in (cell.parked or {}).values())]
 
     def _pass_on_tells(self) -> None:
-        """Send each waiting tell that has a fallback there."""
+        """Send tells to their fallbacks if the start has failed, the actor is ending, or half their time is over."""
         cell = self._cell
+        now = monotonic()
+        is_hopeless = self.failure is not None or cell.life.is_ending
         locator = self._pools.shared.router.routes.locator
         for envelope in self._waiting():
             # A peer was authorized for this actor, and must not reach one outside its pool.
-            if type(envelope) is PoolTell and _are_siblings(envelope.fallback, cell.key) and cell.withdraw(envelope):
+            if type(envelope) is not PoolTell or not _are_siblings(envelope.fallback, cell.key):
+                continue
+            envelope.seen_at = min(envelope.seen_at, now)
+            is_late = now + CHECK_INTERVAL > (envelope.seen_at + envelope.deadline) / 2
+            if (is_hopeless or is_late) and cell.withdraw(envelope):
                 uncharge(envelope)
                 cell.use_freed_room()  # queues the next parked message, which this loop reaches later
                 # The copy has no fallback, so a tell is passed on only once.
@@ -90,6 +96,8 @@ class StartingActor:
         self._timer.cancel()
         del self._pools.starting[self._cell]
         if self._cell.host.ended is None:
+            if self._cell.life.is_ending:
+                self._pass_on_tells()
             for node in self._offered_at:
                 self._cell.host.background(self._announce_end(node))
 
@@ -112,8 +120,7 @@ class StartingActor:
         offers: dict[str, list[Envelope]] = {
             node: [] for node, offered_at in self._offered_at.items() if now - offered_at > REPEAT_AFTER
         }
-        if self.failure is not None:
-            self._pass_on_tells()  # Their senders had not heard of the failure yet.
+        self._pass_on_tells()
         waiting = self._waiting()
         self._offered.intersection_update(waiting)
         for envelope in waiting:
