@@ -83,10 +83,10 @@ class Pools(SharedObjectService):
     def _room_for_tells(self, actor: ActorRef) -> int:
         """Return how many tells a loading actor may get: what fits into its mailbox, if its node would pass them on."""
         node = self._node_of(actor)
-        if node != self.host.node_id:
-            link = self.shared.router.routes.peers.links.get(node)
-            if link is None or not link.reads_fallbacks:
-                return 0
+        if node not in self.host.members:
+            return 0
+        if node != self.host.node_id and not self.shared.router.routes.peers.link(node).reads_fallbacks:
+            return 0
         return self.host.classes.named(actor._type_name).bound
 
     async def _claim_calls(self, key: Any, actor: ActorRef, failure: list[Any] | None, numbers: list[int]) -> list[int]:

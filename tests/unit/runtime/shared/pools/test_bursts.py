@@ -201,7 +201,7 @@ async def test_a_loading_actor_neither_loses_a_rotations_tells_nor_holds_up_thei
         pool = await node.pool(props(CrowdedModel), per_node=1, route=RoundRobin())
         await asyncio.gather(*(pool.ping() for _ in range(3)))
         if trouble == "release 0.7":
-            for link in node._parts.router.routes.peers.links.values():
+            for link in node._parts.peers.links.values():
                 link.reads_fallbacks = False
         began = now()
         for file in range(count):
