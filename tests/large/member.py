@@ -230,6 +230,11 @@ async def main(seeds: list[str]) -> None:
 
 if __name__ == "__main__":
     poll.FIRST_PRUNE = 86_400.0, 86_400.0  # At a random time, its cost would count for some command.
+    with contextlib.suppress(ImportError):  # Release 0.7 lacks it.
+        from ringcast.runtime.durable.workflows.lifecycle import retrying_jobs
+
+        # So would this repetition of the search that each change of the members is charged for.
+        retrying_jobs.SECOND_SEARCH_AFTER = 86_400.0
     count_statements()
     count_requests()
     ringcast.run(main(sys.argv[1:]))
