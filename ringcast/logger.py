@@ -28,12 +28,23 @@ __all__ = ["Logger", "before_first", "get_logger", "load", "recent_warnings", "s
 
 _waiting: list[Callable[[], None]] = []
 _default_config: Callable[[], dict[str, Any]] | None = None
-_relay: Callable[[Any, str, str, str, dict[str, Any]], bool] | None = None
+_relay: Callable[[Any, LoggedError], None] | None = None
 _configuring = Lock()
 """Keeps one thread from logging while another is configuring structlog."""
 
 WARNINGS_KEPT = 50
 _KEPT_LEVELS = {"warning": "warning", "error": "error", "exception": "error", "critical": "critical"}
+
+
+class LoggedError(NamedTuple):
+    """A call of `method`, which is ``error``, ``exception`` or ``critical``, on the logger with the name `logger`."""
+
+    logger: str
+    method: str
+    event: Any
+    args: tuple[Any, ...]
+    fields: dict[str, Any]
+    bound_fields: dict[str, Any]
 
 
 class LoggedWarning(NamedTuple):
@@ -101,13 +112,10 @@ class Logger:
 
     def _write(self, method: str, event: Any, args: tuple[Any, ...], fields: dict[str, Any], **more: Any) -> None:
         fields = fields | more
-        values = self._values | fields
-        if method != "warning" and _relay is not None:
-            with contextlib.suppress(Exception):  # a failing handler or `__str__` must not fail the node
-                text = str(event % args if args else event)
-                if _relay(getattr(self._bound, "_logger", None), self._name, method, text, values):
-                    return
-        getattr(self._bound, method)(event, *args, **fields)
+        if method == "warning" or _relay is None:
+            getattr(self._bound, method)(event, *args, **fields)
+        else:
+            _relay(self._bound, LoggedError(self._name, method, event, args, fields, self._values))
 
 
 def write_sparingly(name: str, method: str, event: Any, values: dict[str, Any], write: Callable[..., None]) -> None:
@@ -166,8 +174,8 @@ def set_default_config(config: Callable[[], dict[str, Any]]) -> None:
     _default_config = config
 
 
-def set_relay(relay: Callable[[Any, str, str, str, dict[str, Any]], bool]) -> None:
-    """Have errors passed to ``relay(output, logger's name, method, event, fields)``. True stops the event there."""
+def set_relay(relay: Callable[[Any, LoggedError], None]) -> None:
+    """Have errors written by ``relay(bound structlog logger, error)``."""
     global _relay
     _relay = relay
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import importlib
 import logging
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from io import StringIO
 from typing import Any, cast
 
 from .printable import on_one_line
 from .quoting import print_traceback
+from .reporters import handlers_of, reporting_to, with_guarded_handlers
 from .sentry import active_sdk
 
 _SUBJECTS = ("actor", "method", "handler", "node", "error", "why", "reason")
@@ -19,7 +20,7 @@ _SUBJECTS = ("actor", "method", "handler", "node", "error", "why", "reason")
 logging.getLogger("ringcast").addHandler(logging.NullHandler())  # or `logging` would print each error once more
 
 
-def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool:
+def relay(name: str, method: str, event: str, fields: Mapping[str, Any], *, skips_handlers: bool = False) -> bool:
     """Log an event of level error or critical; return whether a handler has printed it to stderr.
 
     Args:
@@ -27,18 +28,23 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
         method: ``error``, ``exception`` or ``critical``.
         event: The fixed text of the event.
         fields: Its values, perhaps with ``exc_info``.
+        skips_handlers: Tell only Sentry, because the handlers get the event from structlog.
     """
     logger = logging.getLogger(name)
     level = logging.CRITICAL if method == "critical" else logging.ERROR
     if not logger.isEnabledFor(level):
         return False
     record = _record(logger, level, event, {"exc_info": method == "exception", **fields})
+    if skips_handlers:
+        if active_sdk() is not None and logger.filter(record):
+            _report_to_sentry(record)
+        return False
     raised = record.exc_info
-    handlers = [one for one in _handlers(logger) if one.level <= level and not isinstance(one, logging.NullHandler)]
+    handlers = [one for one in handlers_of(logger) if one.level <= level and not isinstance(one, logging.NullHandler)]
     if handlers and raised is not None:  # formatters use this text, in which a caller's input cannot forge a line
         print_traceback(printed := StringIO(), raised)
         record.exc_text = printed.getvalue().lstrip("\n")
-    logger.handle(record)
+    with_guarded_handlers(logger).handle(record)
     if not logger.filter(record):
         return False
     _report_to_sentry(record)
@@ -91,10 +97,5 @@ def _report_to_sentry(record: logging.LogRecord) -> None:
 
 
 def _make_sentry_event(record: logging.LogRecord) -> None:
-    importlib.import_module("sentry_sdk.integrations.logging").EventHandler().handle(record)
-
-
-def _handlers(logger: logging.Logger | None) -> Iterator[logging.Handler]:
-    while logger is not None:
-        yield from logger.handlers
-        logger = logger.parent if logger.propagate else None
+    with reporting_to("Sentry"):
+        importlib.import_module("sentry_sdk.integrations.logging").EventHandler().handle(record)

@@ -31,7 +31,9 @@ def frames_in(text: str) -> TracebackType | None:
     frames = _FRAME.findall(text.rpartition(_HEADING)[2])
     traceback: TracebackType | None = None
     for file, line, function in reversed(frames[-FRAMES_MAX:]):
-        traceback = TracebackType(traceback, made_up_frame(_module_in(file), file, int(line), function), -1, int(line))
+        frame = made_up_frame(_module_in(file), file, int(line), function)
+        # The instruction must exist, because reporters such as Django's look up its position.
+        traceback = TracebackType(traceback, frame, tb_lasti=0, tb_lineno=int(line))
     return traceback
 
 

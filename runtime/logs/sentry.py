@@ -17,6 +17,8 @@ import sys
 from collections.abc import Generator
 from typing import Any
 
+from .reporters import reporting_to
+
 EventDetails = dict[str, Any]
 """Fields of a Sentry event, as values of JSON's types. It is empty if the application's code has dropped the event."""
 
@@ -66,20 +68,21 @@ def describe(error: BaseException) -> EventDetails | None:
     if sentry is None:
         return None
     attributes = dict(vars(error))
-    try:
-        return _event_of(sentry, error)
-    except Exception:
-        return None  # The event then gets its frames from the text of the traceback.
-    finally:
-        # The SDK marks an exception that it has seen. That mark would travel, and hide the event on the node.
-        for name in vars(error).keys() - attributes.keys():
-            del vars(error)[name]
+    details = None  # If the SDK fails, the event gets its frames from the text of the traceback.
+    with reporting_to("Sentry"):
+        details = _event_of(sentry, error)
+    # The SDK marks an exception that it has seen. That mark would travel, and hide the event on the node.
+    for name in vars(error).keys() - attributes.keys():
+        del vars(error)[name]
+    return details
 
 
 def _event_of(sentry: Any, error: BaseException) -> EventDetails:
     options = sentry.get_client().options
+    # Without the options, version 2 includes local variables whatever they say. Version 3 looks them up itself.
+    for_version_2 = {"client_options": options} if sentry.VERSION.startswith("2.") else {}
     event, hint = importlib.import_module("sentry_sdk.utils").event_from_exception(
-        error, mechanism={"type": "ringcast", "handled": False}
+        error, mechanism={"type": "ringcast", "handled": False}, **for_version_2
     )
     merged = sentry.Scope()
     for scope in (sentry.get_global_scope(), sentry.get_isolation_scope(), sentry.get_current_scope()):

@@ -8,12 +8,15 @@ from typing import Any
 
 import pytest
 import sentry_sdk
+import structlog
 from sentry_sdk.envelope import Envelope
 from sentry_sdk.integrations.dedupe import DedupeIntegration
 from sentry_sdk.transport import Transport
 
+from ringcast.logger import get_logger
 from ringcast.runtime.logs import sentry
 from ringcast.runtime.logs.relay import relay, relay_to_sentry, would_relay
+from ringcast.runtime.logs.setup import set_up_logs
 
 
 @pytest.fixture
@@ -116,3 +119,45 @@ def test_another_process_can_send_what_the_filters_let_pass(events: list[Any], m
     assert would_relay("ringcast", "it has failed", {"actor": "wanted"})
     relay_to_sentry("ringcast", "it has failed", {"actor": "wanted"})
     assert [event["logentry"]["params"] for event in events] == [["actor=wanted"]]
+
+
+def test_the_client_decides_on_local_variables(events: list[Any]) -> None:
+    transport = sentry_sdk.get_client().transport
+    for is_included in (True, False):
+        options: dict[str, Any] = {"include_local_variables": is_included}
+        if not sentry_sdk.VERSION.startswith("2."):
+            options = {"data_collection": {"stack_frame_variables": is_included}}
+        client = sentry_sdk.Client(
+            "http://key@127.0.0.1/1", transport=transport, release="test", default_integrations=False, **options
+        )
+        sentry_sdk.get_isolation_scope().set_client(client)
+        log_copy(fail_in_own_scope())
+        [frame] = events.pop()["exception"]["values"][0]["stacktrace"]["frames"]
+        assert bool(frame.get("vars")) == is_included
+        client.close()
+
+
+@pytest.mark.parametrize("ends_in_logging", [False, True])
+def test_a_failing_handler_is_reported_and_stops_no_other_reporter(
+    ends_in_logging: bool,
+    events: list[Any],
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setattr(logging.getLogger("ringcast"), "handlers", [logging.Handler()])  # Its `emit` raises.
+    before = structlog.get_config()
+    structlog.reset_defaults()
+    set_up_logs()
+    if ends_in_logging:
+        structlog.configure(
+            processors=[structlog.processors.KeyValueRenderer()], logger_factory=structlog.stdlib.LoggerFactory()
+        )
+    try:
+        get_logger("ringcast").error("it broke", exc_info=KeyError("currency"))
+    finally:
+        structlog.configure(**before)
+    assert [event["exception"]["values"][0]["type"] for event in events] == ["KeyError"]
+    assert len(caplog.records) == 1
+    [line] = [line for line in capsys.readouterr().err.splitlines() if "an error reporter has failed" in line]
+    assert "NotImplementedError" in line
