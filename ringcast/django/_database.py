@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 from urllib.parse import quote, urlencode
 
 from django.db import connection
+
+from ringcast.errors import ConfigError
 
 from ..security.variables import variable
 from ..system.sockets import HAS_UNIX_SOCKETS
@@ -41,10 +44,35 @@ def database_address() -> str:
     if "port" in parameters and _has_default_host(parameters):  # A store takes a port alone to mean TCP.
         parameters["host"] = _PACKAGED_SOCKETS if os.path.isdir(_PACKAGED_SOCKETS) else "/tmp"
     if ":" in parameters.get("host", ""):  # Django takes IPv6 addresses without brackets.
-        parameters["host"] = ",".join(f"[{host}]" if ":" in host else host for host in parameters["host"].split(","))
+        parameters["host"] = ",".join(map(_with_brackets, parameters["host"].split(",")))
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         parameters["role"] = role
     return "postgresql://?" + urlencode(parameters, quote_via=quote)
+
+
+def configured_databases() -> dict[str, str]:
+    """See `Framework.databases`.
+
+    Both Django's database and that of ``RINGCAST_STORE`` count: that variable may be set only for the worker, and
+    projects with different databases may share a store.
+    """
+    from ..runtime.stores.postgresql.address import PostgreSQLAddress
+
+    databases: dict[str, str] = {}
+    own = database_address() if connection.vendor == "postgresql" else None
+    for address in (named_store(), own):
+        if address is not None and address.startswith("postgres"):
+            with contextlib.suppress(ConfigError):  # Django accepts options that no store does.
+                parsed = PostgreSQLAddress(address)
+                servers = ["the default host" if place is None else f"{place[0]}:{place[1]}" for place in parsed.places]
+                if name := parsed.driver["database"]:  # It may be only in a service file.
+                    databases[name] = ",".join(servers)
+    return databases
+
+
+def _with_brackets(host: str) -> str:
+    """Put an IPv6 address into brackets. The path of a socket can have colons too, as that of Cloud SQL does."""
+    return f"[{host}]" if ":" in host and "/" not in host else host
 
 
 def _has_default_host(parameters: dict[str, str]) -> bool:

@@ -28,6 +28,7 @@ from ..reports.errors import RefusedError
 from ..reports.shapes import MemberRow
 from ..reports.stalls import answer_within
 from ..transport.frames import HEAD
+from .same_database import require_same_database
 
 MAX_ANSWER = 64 << 20
 
@@ -235,8 +236,7 @@ class Inquiry:
             raise NoAnswerError(
                 f"no multicast on this machine ({error}), so no node can be found: name one with --node host:port"
             ) from None
-        asked = (self.ask(address, "status") for address in addresses)
-        answers = await asyncio.gather(*asked, return_exceptions=True)
+        answers = await asyncio.gather(*map(self._status_of_discovered, addresses), return_exceptions=True)
         statuses = [answer for answer in answers if isinstance(answer, dict)]
         if not statuses:
             silent = "".join(f"; {at}: {why}" for at, why in zip(addresses, answers, strict=True))
@@ -246,3 +246,8 @@ class Inquiry:
                 "name it with --node host:port"
             )
         return statuses
+
+    async def _status_of_discovered(self, address: str) -> Answer:
+        status = await self.ask(address, "status")
+        require_same_database(status)
+        return status

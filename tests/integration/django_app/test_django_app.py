@@ -1,30 +1,16 @@
 """`ringcast.django`, with real Django on real PostgreSQL."""
 
 import json
-from collections.abc import Iterator
-from pathlib import Path
 from urllib.parse import unquote
 
 import pytest
 
-from tests import servers
-from tests.integration.django_app.project import Project
+from tests.integration.django_app.project import SQLITE, Project
+from tests.integration.django_app.project import project as project
+from tests.integration.django_app.project import server as server
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[servers.Server]:
-    with servers.postgresql_server() as running:
-        yield running
-
-
-@pytest.fixture
-def project(tmp_path: Path, server: servers.Server) -> Project:
-    return Project(tmp_path, server)
-
-
-SQLITE = "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'shop.db'}}\n"
 
 # ---- a worker ----------------------------------------------------------------------------------------
 
