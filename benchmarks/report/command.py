@@ -33,7 +33,7 @@ from . import headlines
 from .headlines import CHART, PAGE, README
 
 OVERLOAD_PLOT = Path("docs/pictures/goodput.svg")
-TABLE_SECONDS = 480
+TABLE_SECONDS = 720
 """A table that takes longer has failed."""
 
 
@@ -61,6 +61,7 @@ TABLES = {
     "dbos": Table("staged:dbos", (DURABLE_PEERS["dbos"],)),
     "restate": Table("staged:restate", (DURABLE_PEERS["restate"],)),
     "jobs": Table("stored_work:jobs", tuple(dict.fromkeys(JOB_PEERS.values()))),
+    "fleet": Table("fleet:table", (JOB_PEERS["celery"],)),
     "streams": Table("streams:table", (QUIX,), ("PostgreSQL", "asyncpg", "confluent-kafka")),
     "tasks": Table("tasks:table", software=("dask",)),
     "nested": Table("nested:table", (PEERS["casty"],), ("PostgreSQL", "asyncpg", "pydantic")),

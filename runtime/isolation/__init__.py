@@ -8,8 +8,8 @@ take over this node's actors, all links are *revoked*, which ends their processe
 * `service` is what the node talks to. It loads the rest on first use.
 * `isolated_object` and `streams` implement `Context.isolate`. `declared_methods` finds the method that a call means,
   and `grace` lets a revoked object finish, where two copies of an actor are allowed.
-* `job_workers` lends processes to jobs, in the order that `job_turns` decides. `job_code` says how a job's function
-  gets there, and `inline_jobs` uses threads instead, for tests.
+* `job_workers` lends processes to jobs, which wait in the `job_line` in the order that `job_turns` decides. `job_code`
+  says how a job's function gets there, and `inline_jobs` uses threads instead, for tests.
 * `links` keeps the node's links, and follows its lease.
 * `process` starts a process and exchanges messages with it. `requests` is the other end, which runs in the process.
 """

@@ -19,5 +19,6 @@ On a node:
 * `attempts` makes the attempts, and `child_step` lets a workflow wait for a job.
 * `failures` acts when a job has failed for good, and `failure_log` reports that to the log and to Sentry.
 * `short` runs the jobs that succeed quickly, without their actors.
+* `moves` brings a job that waits for a process to a node that has a free one.
 * `schedules` keeps the stored schedules in line with the code.
 """

@@ -13,7 +13,10 @@ from .failures import FailureGroup, failures_in, retry_command, retrying_in
 from .finding import Attention, finding
 from .run_queues import run_queues_in
 from .shapes import NodeReport, RefusedJobsRow, RunQueueRow
-from .wording import clipped, counted
+from .wording import clipped, counted, duration
+
+HELD_BACK_AFTER = 60.0
+"""Seconds for which a limit may keep a job from idle processes before that is reported."""
 
 
 def of_jobs(reports: list[NodeReport], *, for_scripts: bool) -> Iterator[Attention]:
@@ -24,6 +27,7 @@ def of_jobs(reports: list[NodeReport], *, for_scripts: bool) -> Iterator[Attenti
     yield from _refused(reports)
     for queue in sorted(run_queues_in(reports), key=lambda queue: queue["name"]):
         yield from _of_queue(queue)
+        yield from _held_back(queue, reports)
 
 
 def _by_exception(groups: list[FailureGroup]) -> list[list[FailureGroup]]:
@@ -101,6 +105,30 @@ def _of_queue(queue: RunQueueRow) -> Iterator[Attention]:
             "or use `ringcast runs cancel ID --force`."
         )
         yield finding("stopped", what, detail)
+
+
+def _held_back(queue: RunQueueRow, reports: list[NodeReport]) -> Iterator[Attention]:
+    """Report a plain function whose jobs wait for slots, although its hosts could run more of them."""
+    limit = queue["limit"]
+    if limit is None or queue.get("paused") or queue["oldest_wait_seconds"] < HELD_BACK_AFTER:
+        return
+    blocked_holders = queue["blocked"] - queue.get("blocked_without_slot", 0)
+    if queue["running"] < limit or blocked_holders >= limit:
+        return  # Its jobs wait for `per_group`, or for blocked ones.
+    of_nodes = [report["idle_processes"] for report in reports if "idle_processes" in report]
+    idle = sum(processes["count"] for processes in of_nodes if queue["name"] in processes["queues"])
+    if not idle:
+        return
+    function, _, _ = queue["name"].rpartition(".")
+    what = (
+        f"The limit of {limit} keeps {counted(queue['queued'], 'job')} of {clipped(function)} queued, "
+        f"while its hosts have {counted(idle, 'idle process', 'idle processes')}"
+    )
+    detail = (
+        f"The oldest has waited for {duration(queue['oldest_wait_seconds'])}, and further workers would not help. "
+        "Unless the limit protects another service, use `@job(concurrency=None)`, which has a slot for each process."
+    )
+    yield finding("held_back", what, detail)
 
 
 def _are(number: int) -> str:

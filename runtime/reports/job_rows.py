@@ -6,14 +6,16 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ...actors.job_target import KEYED_PREFIX
+from ...actors.job_target import KEYED_PREFIX, has_slot_per_process, needs_job_workers
 from ...actors.messages import concurrency_of
+from ..activation.placement.class_names import stored_name
+from ..durable.workflows.run_queue.slot_counts import processes_for, slots_of
 from ..jobs.definition import defined_jobs
-from .shapes import EndedJobsRow, RefusedJobsRow, ScheduleRow
+from .shapes import EndedJobsRow, FailedJobsRow, IdleProcesses, RefusedJobsRow, ScheduleRow, WaitingJobsRow
 from .wording import clipped, duration
 
 if TYPE_CHECKING:
-    from ..activation.placement.hosted_classes import HostedClass
+    from ..activation.placement.hosted_classes import HostedClass, HostedClasses
     from ..durable.rows.reminder_table import Reminder
     from ..durable.workflows.run_queue.ended_jobs import RecentJobs
 
@@ -41,6 +43,35 @@ def ended_rows(queues: Iterable[RecentJobs], classes: Mapping[str, HostedClass])
         if any(recent.failed):
             row["failed"] = recent.failed
         yield row
+
+
+def _plain_functions(classes: HostedClasses) -> dict[str, HostedClass]:
+    """Return the classes of the plain-function jobs that a node has imported, by the names of their queues."""
+    return {
+        f"{stored_name(actor_class.actor)}.{_JOB_HANDLER}": actor_class
+        for actor_class in classes.by_name.values()
+        if actor_class.is_here and needs_job_workers(actor_class.actor.cls)
+    }
+
+
+def set_current_limits(rows: Iterable[EndedJobsRow | FailedJobsRow | WaitingJobsRow], classes: HostedClasses) -> None:
+    """Give the rows of functions with ``concurrency=None`` the number of slots that these have in the present view."""
+    functions = _plain_functions(classes)
+    for row in rows:
+        actor_class = functions.get(row["name"])
+        if actor_class is not None and has_slot_per_process(actor_class.actor.cls):
+            row["limit"] = processes_for(classes, actor_class)
+
+
+def idle_processes(count: int, node_id: str, classes: HostedClasses) -> IdleProcesses:
+    """Describe a node's free processes, with the queues whose limits could keep jobs from them."""
+    queues: list[str] = []
+    for name, actor_class in _plain_functions(classes).items():
+        if count and node_id in classes.hosts(actor_class):
+            slots = slots_of(classes, actor_class, _JOB_HANDLER)
+            if slots is not None and slots < processes_for(classes, actor_class):
+                queues.append(name)
+    return {"count": count, "queues": queues}
 
 
 def schedule_row(job_name: str, reminder: Reminder) -> ScheduleRow:

@@ -19,6 +19,7 @@ from ringcast.runtime.stores.sql_views import JSON_ITEM
 from ringcast.runtime.transport import frames
 from ringcast.runtime.transport.turn_effects import outline
 from ringcast.testing import ClusterNode
+from tests.job_probes import JobProbe
 
 from .record import IsolatedProcess, record
 from .workload.ballast import is_ballast
@@ -60,6 +61,7 @@ def probes() -> Generator[None]:
         mock.patch.object(recovery, "queue_again", note_repetition),
         mock.patch.object(PeerLink, "refuse", note_refusal),
         mock.patch.object(MemoryStore, "read_rows", note_reads),
+        JobProbe(lambda: record.cluster, second_activations=record.jobs_active_twice).watching(),
     ):
         yield
 

@@ -544,6 +544,7 @@ class Record:
         self.transfers: dict[int, Transfer] = {}
         self.enqueued: dict[int, Enqueued] = {}
         self.function_jobs: dict[int, FunctionJob] = {}
+        self.jobs_active_twice: list[str] = []
         self.limited_jobs: dict[int, LimitedJob] = {}
         self.bookings: dict[int, Booking] = {}
         self.booked_rows: FakeTables[int] = FakeTables()

@@ -104,7 +104,7 @@ def _hosts() -> list[str]:
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
-    hosts = [*hosts, job_functions.__name__] if "functions" in record.on else hosts
+    hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet"} else hosts
     hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 
@@ -136,6 +136,7 @@ def _config(**options: Any) -> NodeConfig:
         "in_flight_bytes": record.random("limits").choice([few, 1 << 20]),
     }
     options |= limits if "limits" in record.on else {}
+    options |= {"job_workers": 1} if "fleet" in record.on else {}
     options["tracing"] = "tracing" in record.on
     options["even_loads"] = "even_loads" in record.on
     return NodeConfig(ask_timeout=TIMEOUT, dead_letters=LETTERS, root=actors.TIRELESS, **options)

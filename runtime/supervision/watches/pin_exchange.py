@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ....actors.keys import plain_key
 from ....discovery.member import Identity
-from ....discovery.partitions.pins import Update
+from ....discovery.partitions.pins import Key, Update
 from ...routing.node_calls import AT_ONCE, TryAgain
 from ...transport import rpc
 
@@ -44,17 +44,22 @@ class PinExchange:
         host.lingering.is_limited = lambda: node_calls.peers.is_limited(host.node_id)
         node_calls.serve(rpc.PINS, self._on_update)
 
-    def _pins_changed(self, has_moved: bool) -> None:
-        """Update the members that lack a change. If a key `has_moved` to another node, routes and watches follow it."""
+    def _pins_changed(self, moved: list[Key]) -> None:
+        """Update the members that lack a change. Routes and watches follow the keys that have `moved`."""
         for member in self._pins.behind():
             if member not in self._sending_to:
                 self._sending_to.add(member)
                 self._host.background(self._send_updates(member))
-        if has_moved and self._pins.me is not None:
+        if moved and self._pins.me is not None:
             self._routes.view_changed(self._routes.view_number)  # the view is the same, but all routes become stale
-            if not self._is_review_scheduled:
+            if not self._is_review_scheduled and any(map(self._may_be_in_watch, moved)):
                 self._is_review_scheduled = True
                 self._host.loop.call_later(REVIEW_DELAY, self._review_watches)
+
+    def _may_be_in_watch(self, actor: Key) -> bool:
+        """Return False if no watch can concern an actor. Jobs move all the time, and must not cause a review each."""
+        type_name, _ = actor
+        return type_name in self._watchers.table.class_names
 
     def _review_watches(self) -> None:
         """Have all watches check where their actors are, as they do in a new view."""
@@ -93,6 +98,7 @@ class PinExchange:
         # These are the keys whose holders have changed; None if either node's view is behind.
         moved_keys = self._pins.receive((sender[0], sender[1]), (to[0], to[1]), update)
         if moved_keys:
-            self._watchers.unpinned.update(actor for actor, is_pinned in update.changes if not is_pinned)
+            released = (actor for actor, is_pinned in update.changes if not is_pinned)
+            self._watchers.unpinned.update(filter(self._may_be_in_watch, released))
             self._host.lingering.follow(moved_keys)
         return moved_keys is not None

@@ -98,6 +98,8 @@ class WatchTable:
         self.by_number: dict[int, Watch] = {}
         self.by_watcher: dict[ActorId, dict[ActorId, Watch]] = {}
         """The watches of actors, by watcher and then by target."""
+        self.class_names: set[str] = set()
+        """The classes of all targets and watchers that the table has ever had."""
         self._ended_up_to_view: OrderedDict[tuple[ActorId, ActorId], int] = OrderedDict()
         """By keyed watcher and target: the last view whose watches have ended, by a notice or by ``unwatch``."""
 
@@ -114,6 +116,7 @@ class WatchTable:
     def add(self, watch: Watch) -> None:
         """Add a watch. Unless it comes from another node, it begins in the current view."""
         self.by_number[watch.number] = watch
+        self.class_names.update(type_name for type_name, _ in filter(None, (watch.target, watch.watcher)))
         if not watch.began_in_view:
             watch.began_in_view = self.view_number
         if watch.watcher is not None:

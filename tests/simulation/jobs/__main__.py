@@ -4,12 +4,13 @@ import sys
 
 from tests.seed_runs import run_seeds
 
-from . import function_story, story
+from . import fleet_story, function_story, story
 
 
 def play(seed: int) -> None:
     story.play(seed)
     function_story.play(seed)
+    fleet_story.play(seed)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from . import function_story
+from . import fleet_story, function_story
 from .story import play
 
 
@@ -16,3 +16,9 @@ def test_exactly_the_runs_of_the_model_start(seed: int) -> None:
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 10))])
 def test_functions_keep_their_promises(seed: int) -> None:
     function_story.play(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(10))
+def test_moved_jobs_end_as_on_their_own_nodes(seed: int) -> None:
+    fleet_story.play(seed)

@@ -20,6 +20,8 @@ def one_at_a_time() -> Iterator[Violation]:
         for earlier, later in itertools.pairwise(sorted(of_actor, key=lambda run: run.step)):
             if later.life.born < earlier.life.born:
                 yield Violation("two-activations", f"{name}: {later} after {earlier}")
+    for job in record.jobs_active_twice:
+        yield Violation("two-activations:job", job)
     lives: defaultdict[Name, list[Life]] = defaultdict(list)
     for life in record.lives:
         lives[life.name].append(life)

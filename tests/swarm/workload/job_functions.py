@@ -23,6 +23,11 @@ def convert(id: int, failures: int, seconds: float) -> None:
         raise ValueError("planned")
 
 
+@job(name="swarm.spread", concurrency=None, tries=3, backoff=Backoff(0.2))
+def spread(id: int, failures: int) -> None:
+    convert(id, failures, 0.4)
+
+
 @job(name="swarm.report")
 async def report(id: int, by_attempt: int) -> None:
     running = current_job()
@@ -49,6 +54,15 @@ async def enqueue(node: Node, rng: Random) -> None:
     record.function_jobs[planned.id] = planned
     with attempt(planned):
         await node.enqueue(convert.using(delay=planned.delay), planned.id, planned.failures, rng.choice([0, 0.3]))
+
+
+async def enqueue_burst(node: Node, rng: Random) -> None:
+    """Enqueue enough jobs that the ring gives some of them to a busy worker."""
+    for _ in range(3):
+        planned = FunctionJob(failures=rng.choice([0, 0, 0, 1]), delay=0)
+        record.function_jobs[planned.id] = planned
+        with attempt(planned):
+            await node.enqueue(spread, planned.id, planned.failures)
 
 
 async def wait_for_jobs() -> None:

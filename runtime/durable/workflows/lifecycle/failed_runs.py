@@ -42,7 +42,9 @@ class RunFailure(NamedTuple):
 def _queue_and_limit(actor_class: HostedClass, method: str) -> tuple[str, int] | None:
     actor = actor_class.actor
     concurrency = concurrency_of(actor_class.message(method))
-    return None if concurrency is None else (f"{stored_name(actor)}.{queue_of(actor, method)}", concurrency.limit)
+    if concurrency is None or concurrency.limit is None:
+        return None
+    return f"{stored_name(actor)}.{queue_of(actor, method)}", concurrency.limit
 
 
 def cause_of(actor_class: HostedClass, method: str, error: str) -> FailureCause:

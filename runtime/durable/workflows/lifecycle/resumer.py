@@ -109,6 +109,8 @@ class RunResumer:
             self._runner.start_run(run)
             # This writes only if the index has the run under another status, and the run does not wait for that.
             self._list_if_unlisted(run)
+        elif not run.header.is_cancelled and self._runner.node.moving_jobs.is_excused(self._cell):
+            self._runner.start_run(run)  # It has only changed nodes while it waited for a process.
         else:
             self._resume_running(run)
 

@@ -16,7 +16,7 @@ freed only after its run's end is in the store, so no timing can break a limit.
 * `node_queues` carries the requests between nodes.
 * `keeper` is the activation of one queue, and `actor` its class.
 * `stored_tickets` reads what the row of a run says about its ticket.
-* `declared` finds a run's queue, group and priority in the deployed code.
+* `declared` finds a run's queue, group and priority in the deployed code, and `slot_counts` the queue's limit.
 * `rules` decides which runs start, and `head_cache` keeps the next ones in memory.
 * `ended_jobs` counts the runs that end on a node, for operators.
 

@@ -51,7 +51,7 @@ def test_a_job_is_still_its_function() -> None:
         {"placement": "gpu"},
         {"expose": "yes"},
         {"keep": 0},
-        {"concurrency": None},
+        {"concurrency": 0},
         {"concurrency": Concurrency(2, group_by="tenant")},
         {"tries": 0},
         {"timeout": -1},
