@@ -180,6 +180,10 @@ class CellState(Mailbox):
         """Return whether calls of `background` handlers are running."""
         return self.side is not None and self.side.background > 0
 
+    def has_task_work(self) -> bool:
+        """Return whether a deactivation would lose the work of a task that a handler has started."""
+        return bool(self.tasks)
+
     def is_running(self, turn: int) -> bool:
         """Return whether the turn of this number has begun and not ended."""
         if self.turn == turn and self.current is not None:

@@ -38,6 +38,7 @@ METRICS = {
     "handler_loop_seconds_total": "Time that handlers spent on the event loop, without their waits. Sampled.",
     "handler_errors_total": "Turns whose handler raised an exception, also one that its caller expects.",
     "actor_failures_total": "Failures of actors.",
+    "actor_limit_deactivations_total": "Deactivations of actors because their class was at its limit, max_active.",
     "actor_restarts_total": "Restarts of actors, by reason.",
     "actors_without_node": "Spawned actors that no member can run.",
     "call_errors_total": "Calls from this node that failed in the runtime, by error class.",

@@ -228,6 +228,8 @@ def _counters(one: ClassReport) -> Iterator[tuple[str, list[float]]]:
     yield "turns_total", [one["turns"]]
     yield "handler_loop_seconds_total", [one["loop_seconds"]]
     yield "actor_failures_total", [one["failures"]]
+    if "limit_deactivations" in one:
+        yield "actor_limit_deactivations_total", [one["limit_deactivations"]]
     if "errors" in one:
         yield "handler_errors_total", [one["errors"]]
     if one["calls"] is not None:

@@ -70,6 +70,7 @@ class Census:
             "turns": actor_class.ended_turns,
             "failures": actor_class.failures,
             "errors": actor_class.handler_errors,
+            "limit_deactivations": actor_class.limit_deactivations,
             "remote_messages": actor_class.remote_messages,
             "waiting": 0,
             "waiting_max": 0,

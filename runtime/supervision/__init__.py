@@ -19,5 +19,6 @@ To *halt* an actor is to end its activation and keep its cell and mailbox, for a
 * `spawning` creates actors, stops them, and reports their ends to the registry.
 * `trees` carries reports from children to supervisors, and orders back, also across nodes.
 * `watches` tells watchers of an actor's end, and keeps always-on keyed actors running.
+* `rebalancing` moves running actors to nodes that have fewer.
 * `rejoining` brings actors back after their node was fenced.
 """

@@ -6,6 +6,7 @@ but pass these texts on unchanged. So later facts are stored as texts with a pre
 | Text | Meaning |
 | --- | --- |
 | ``\0declared``, ``\0added <rank>``, ``\0shutdown <seconds>``, ``\0provisional`` | The actor's own `ChildOptions` |
+| ``\0move <JSON>`` | Its last move by rebalancing, which `registry.move_marks` encodes |
 | ``\1<restart policy> <class> <name>`` | A declaration of this supervisor is *completed* |
 | ``\1/<row id as JSON><text>`` | A text that this supervisor *carries* for the inner supervisor with that row id |
 | ``/topic <subscription>`` | A subscription to a topic |

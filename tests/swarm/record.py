@@ -485,6 +485,8 @@ class Record:
         self.callers: list[ClusterNode] = []
 
         self.faults: list[Fault] = []
+        self.rebalanced: list[tuple[float, object]] = []
+        """The time of each move by rebalancing, and the key of its actor."""
         self.views: list[float] = []
         self.generations: set[str] = set()
         self.most_lost = 0

@@ -13,6 +13,7 @@ from tests.job_paths import short_jobs
 
 from . import checks
 from .checks.promises import Violation
+from .class_keywords import class_keywords
 from .faults import STORE_DELAY, Faults, first_size
 from .lasting_faults import lasting_faults
 from .probes import even_loads_for_few_hosts, probes
@@ -88,6 +89,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             traces.provider(),
             ends.frequent_walks(),
             probes(),
+            class_keywords(),
             even_loads_for_few_hosts(),
             short_jobs("job_actors" not in on),
         ):

@@ -38,6 +38,8 @@ FEATURES = {
     "trees": 0.5,
     "watches": 0.5,
     "stops": 0.25,
+    "rebalance": 0.4,  # for the spawned actors
+    "max_active": 0.3,  # for all classes
     "queues": 0.3,
     "topics": 0.3,
     "ticker": 0.3,  # a topic that keeps nothing

@@ -79,6 +79,7 @@ def fail_by_task(cell: Cell, error: BaseException) -> None:
     if cell.spawn_state is not None:
         cell.spawn_state.has_failed_task = True
     cell.fail(error)
+    cell.host.supervision.return_if_on_trial(cell, error)
 
 
 def _cancel_turns_if_stuck(cell: Cell, error: BaseException) -> None:

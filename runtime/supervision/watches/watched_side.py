@@ -168,6 +168,21 @@ class WatchedSide:
         """Drop the watches on a spawned actor that moves. The watchers register again once this node has left."""
         self._watchers.pop((type_name, key), None)
 
+    def actor_rebalanced(self, type_name: str, key: Any, handover: asyncio.Task[None]) -> None:
+        """Drop the watches on an actor that moves while this node stays. They register again after its `handover`."""
+        watches = self._watchers.pop((type_name, key), {})
+
+        def send_notices() -> Job:
+            for node, number in watches:
+                self._node_calls.post(node, rpc.TARGET_MOVED(number), repeat_while=lambda: True)
+                yield TASK
+
+        def on_handed_over(_: object) -> None:
+            if self._host.ended is None:
+                self._host.run_in_slices(send_notices())
+
+        handover.add_done_callback(on_handed_over)
+
     def keyed_cell_removed(self, type_name: str, key: Any, reason: str) -> None:
         """Handle the removal of a keyed activation. Going idle or moving does not count as an end.
 

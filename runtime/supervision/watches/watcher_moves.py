@@ -81,10 +81,10 @@ class WatcherMoves:
                 self._table.cancel(watch)
             yield TASK
 
-    async def follow_spawned_watcher(self, ref: ActorRef, watcher: ActorId) -> None:
+    async def follow_spawned_watcher(self, ref: ActorRef, watcher: ActorId, left_behind: list[Watch]) -> None:
         """Keep a spawned watcher's watches on keyed actors until its new node has them, and pass on their ends."""
         departures = self._supervision.departures
-        watches = [watch for watch in self._table.by_watcher.get(watcher, {}).values() if watch.has_keyed_target]
+        watches = [watch for watch in left_behind if watch.has_keyed_target]
         passed_on: list[list[Any]] = []
 
         async def pass_on_ends() -> TryAgain | None:
@@ -101,7 +101,8 @@ class WatcherMoves:
         await departures.wait_until_reported(*watcher)
         pauses = itertools.islice(delays(STALE_DELAY, RETRY_DELAY), FOLLOW_ATTEMPTS)
         await self._node_calls.repeat(pass_on_ends, pauses, while_=departures.has_successors)
-        await run_to_end(self.end_watches(watcher, self._table.by_watcher.pop(watcher, {}), "leaving"))
+        # Only these: a rebalanced watcher may have returned by now, and has new watches here.
+        await run_to_end(self.end_watches(watcher, {watch.target: watch for watch in left_behind}, "leaving"))
 
     async def _on_resumed(self, watcher: ActorId, ends: list[list[Any]]) -> bool:
         """Fire the resumed watches whose targets have ended, and wait until the others are registered.

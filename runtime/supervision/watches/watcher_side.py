@@ -149,7 +149,8 @@ class WatcherSide:
         if watcher not in self.table.by_watcher:
             return
         if reason == "leaving" and require_spawn_state(cell).outlives_its_node:
-            self.moves.run_handover(self.moves.follow_spawned_watcher(cell.me, watcher))
+            left_behind = list(self.table.by_watcher[watcher].values())
+            self.moves.run_handover(self.moves.follow_spawned_watcher(cell.me, watcher, left_behind))
         else:
             watches = self.table.by_watcher.pop(watcher)
             self._host.run_in_slices(self.moves.end_watches(watcher, watches, reason))

@@ -4,12 +4,14 @@ import sys
 
 from tests.seed_runs import run_seeds
 
-from . import mass_loss, story
+from . import mass_loss, spreading, story
 
 
 def check(seed: int) -> None:
-    """Run a seed of the tree story. Every fourth seed also loses three or more hosts at once."""
+    """Run a seed of the tree story. Odd seeds also spread a tree, and every fourth loses three or more hosts."""
     story.check(seed)
+    if seed % 2:
+        spreading.check(seed)
     if seed % 4 == 0:
         mass_loss.check(seed)
 

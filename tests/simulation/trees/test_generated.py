@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from . import mass_loss
+from . import mass_loss, spreading
 from .story import check
 
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
@@ -13,6 +13,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 @pytest.mark.parametrize("seed", [*range(10), 23, 38, 47, 146, 401, 324847115])
 def test_a_tree_is_what_the_model_says_after_each_healing(seed: int) -> None:
     check(seed)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_leaves_spread_evenly_and_the_tree_stays_what_the_model_says(seed: int) -> None:
+    spreading.check(2 * seed + 1)  # the command that replays it takes odd seeds
 
 
 @pytest.mark.parametrize("seed", [4, 635166752])

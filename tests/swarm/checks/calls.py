@@ -99,7 +99,8 @@ def order() -> Iterator[Violation]:
             if other.step > one.step or second.is_beside or {first.how, second.how} <= {"read", "stream"}:
                 continue
             has_never_moved = one.life is other.life and one.life.born < record.began
-            if has_never_moved or not any(first.sent - MOVING < view < one.at for view in record.views):
+            moves = [*record.views, *(at for at, key in record.rebalanced if key == first.target.key)]
+            if has_never_moved or not any(first.sent - MOVING < move < one.at for move in moves):
                 yield Violation(f"order:{second.how}-overtakes-{first.how}", f"{first}, overtaken by {second}")
 
 

@@ -1,0 +1,203 @@
+"""Asks the members for their inventories from time to time, and carries out the steps in which this node is the giver.
+
+No move is necessary, so any doubt postpones it: the members have just changed, one is leaving, or one does not answer.
+Nodes up to release 0.8 refuse the question, so nothing moves while one is a member. A node without such actors runs no
+task and asks nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ringcast._timing.clock import monotonic
+from ringcast.errors import CallError
+
+from ...activation.messages.envelope import Envelope
+from ...flow.slices import TASK, Job, run_to_end
+from ...transport import rpc
+from .inventory import LONG_TURN, RebalancedActors, can_move
+from .planning import NodeInventory, RebalanceStep, next_step
+
+if TYPE_CHECKING:
+    from ....discovery.member import Identity, View
+    from ...activation.cell import Cell
+    from ...activation.host import Host
+    from ...routing.node_calls import NodeCalls
+    from ..supervision import Supervision
+
+QUIET = 30.0
+"""Seconds for which the members must have stayed the same. It is also the time between checks of a settled cluster."""
+
+STEP_PAUSE = 1.0
+"""Seconds between two steps."""
+
+BACKOFF_FACTOR = 1.25
+"""The pause between checks grows by this factor while a step is due and nothing changes."""
+
+
+class Rebalancer:
+    """One node's part in rebalancing."""
+
+    def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
+        self._host = host
+        self._node_calls = node_calls
+        self._registry = supervision.registry
+        self._transfers = supervision.transfers
+        self._actors = RebalancedActors(host, supervision.registry.hosts)
+        self._task: asyncio.Task[None] | None = None
+        self._members: frozenset[Identity] = frozenset()
+        self._members_changed_at = monotonic()
+        self._is_in_step = False
+        node_calls.serve(rpc.INVENTORY, self._on_inventory)
+        node_calls.serve(rpc.REACHES_ALL, self._on_reaches_all)
+
+    def cell_added(self, cell: Cell) -> None:
+        """Count a spawned actor whose class has ``rebalance=True``."""
+        self._actors.add(cell)
+        if self._task is None or self._task.done():
+            self._task = self._host.background(self._run())
+
+    def cell_removed(self, cell: Cell) -> None:
+        """Forget a spawned actor that has left this node."""
+        self._actors.discard(cell)
+
+    def view_changed(self, view: View) -> None:
+        """Begin the quiet period again if the members have changed."""
+        members = frozenset(member.identity for member in view.members)
+        if members != self._members:
+            self._members = members
+            self._members_changed_at = monotonic()
+
+    # ---- the questions of other nodes ------------------------------------------------------------
+
+    async def _on_inventory(self) -> list[Any]:
+        counts, _ = await self._actors.count()
+        is_moving = self._is_in_step or self._transfers.is_busy
+        return NodeInventory(counts, self._actors.enabled_classes(), self._transfers.refused, is_moving).to_wire()
+
+    async def _on_reaches_all(self) -> bool:
+        """Return whether all members answer. Any of them may have an actor's callers, its supervisor or its row."""
+        answers = await self._node_calls.call_each(self._other_members(), rpc.LOAD())
+        return not any(isinstance(answer, CallError) for answer in answers.values())
+
+    # ---- deciding when to move -------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        await asyncio.sleep(QUIET)
+        while self._actors:
+            await self._rebalance()
+            quiet_in = self._members_changed_at + QUIET - monotonic()
+            await asyncio.sleep(quiet_in + STEP_PAUSE if quiet_in > 0 else QUIET)
+
+    async def _rebalance(self) -> None:
+        """Follow the steps, and make this node's own, until none is due or the cluster is disturbed."""
+        pause = STEP_PAUSE
+        previous: dict[str, list[int]] = {}
+        while self._actors and self._is_quiet():
+            members = self._members
+            inventories = await self._collect_inventories()
+            step = next_step(inventories)
+            if step is None:
+                return
+            if step.size and step.giver == self._host.node_id and await self._give(step, members):
+                continue
+            sizes = {node: [count.actors for count in found.groups.values()] for node, found in inventories.items()}
+            pause = min(pause * BACKOFF_FACTOR, QUIET) if sizes == previous else STEP_PAUSE
+            previous = sizes
+            await asyncio.sleep(pause)
+
+    def _is_quiet(self) -> bool:
+        host = self._host
+        if host.is_leaving or not self._registry.has_view or host.lease_watch.is_overdue:
+            return False
+        if len(host.members) == 1 or any(member.leaving for member in host.members.values()):
+            return False
+        return monotonic() >= self._members_changed_at + QUIET
+
+    def _other_members(self) -> list[str]:
+        """Return the other members, except those whose certificates have expired. They can run no spawned actor."""
+        others = (node for node in self._host.members if node != self._host.node_id)
+        return [node for node in others if not self._node_calls.peers.has_expired_certificate(node)]
+
+    async def _collect_inventories(self) -> dict[str, NodeInventory]:
+        """Return the inventory of each member, or none at all if one is missing."""
+        answers = await self._node_calls.call_each(self._other_members(), rpc.INVENTORY())
+        answers[self._host.node_id] = await self._on_inventory()
+        inventories: dict[str, NodeInventory] = {}
+        for node, answer in answers.items():
+            if isinstance(answer, CallError):
+                return {}
+            inventories[node] = NodeInventory.from_wire(answer)
+        return inventories
+
+    # ---- giving actors away ----------------------------------------------------------------------
+
+    async def _give(self, step: RebalanceStep, members: frozenset[Identity]) -> bool:
+        """Carry out a step that was planned for these members, and pause. Return False if the taker is not fit."""
+        self._is_in_step = True
+        try:
+            taker = self._registry.identity_of(step.taker)
+            if taker is None or not await self._node_calls.call(step.taker, rpc.REACHES_ALL()):
+                return False
+            _, movable = await self._actors.count()
+            idle_first = sorted(
+                movable.get(step.group, ()), key=lambda cell: cell.current is not None or bool(cell.side)
+            )
+            await self._move_between_turns(idle_first[: step.size], taker, members)
+            await asyncio.sleep(STEP_PAUSE)
+        except CallError:
+            return False
+        finally:
+            self._is_in_step = False
+        return True
+
+    async def _move_between_turns(self, cells: list[Cell], taker: Identity, members: frozenset[Identity]) -> None:
+        """Begin to move each actor when its running turn has ended, and wait up to `LONG_TURN` for that.
+
+        The decision is made only then, because the turn may still spawn a child, start a wait or stop its actor.
+        """
+        deadline = monotonic() + LONG_TURN
+        requests: list[_BetweenTurns] = []
+
+        def move(cell: Cell) -> None:
+            is_still_due = monotonic() < deadline and self._members is members and self._is_quiet()
+            has_waiting_blocks = len(cell.requests or ()) > 1
+            if is_still_due and can_move(cell) and not has_waiting_blocks:
+                self._transfers.send(cell, taker)
+
+        def request_all() -> Job:
+            for cell in cells:
+                if can_move(cell):
+                    request = _BetweenTurns(cell, partial(move, cell))
+                    requests.append(request)
+                    cell.request_turn(request)
+                yield TASK
+
+        await run_to_end(request_all())
+        if requests:
+            await asyncio.wait([request.closed for request in requests], timeout=LONG_TURN)
+
+
+class _BetweenTurns:
+    """A `TurnRequest` that calls a function when the actor is ready for its turn, and then declines the turn."""
+
+    task = None
+
+    def __init__(self, cell: Cell, action: Callable[[], None]) -> None:
+        self.envelope = Envelope(cell.actor_class.hooks["on_stop"])
+        self.closed: asyncio.Future[None] = cell.host.loop.create_future()
+        self._action = action
+
+    def may_begin(self) -> bool:
+        self._action()
+        return False
+
+    async def run(self, turn: Awaitable[Any]) -> None:
+        raise AssertionError("the turn was declined")
+
+    def close(self) -> None:
+        if not self.closed.done():
+            self.closed.set_result(None)
