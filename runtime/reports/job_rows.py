@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ...actors.job_target import KEYED_PREFIX, has_slot_per_process, needs_job_workers
+from ...actors.job_target import KEYED_PREFIX, has_slot_per_process
 from ...actors.messages import concurrency_of
 from ..activation.placement.class_names import stored_name
 from ..durable.workflows.run_queue.slot_counts import processes_for, slots_of
@@ -50,7 +50,7 @@ def _plain_functions(classes: HostedClasses) -> dict[str, HostedClass]:
     return {
         f"{stored_name(actor_class.actor)}.{_JOB_HANDLER}": actor_class
         for actor_class in classes.by_name.values()
-        if actor_class.is_here and needs_job_workers(actor_class.actor.cls)
+        if actor_class.is_plain_job
     }
 
 

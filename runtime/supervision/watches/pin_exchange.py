@@ -51,7 +51,7 @@ class PinExchange:
                 self._sending_to.add(member)
                 self._host.background(self._send_updates(member))
         if moved and self._pins.me is not None:
-            self._routes.view_changed(self._routes.view_number)  # the view is the same, but all routes become stale
+            self._routes.keys_moved(moved)
             if not self._is_review_scheduled and any(map(self._may_be_in_watch, moved)):
                 self._is_review_scheduled = True
                 self._host.loop.call_later(REVIEW_DELAY, self._review_watches)

@@ -16,6 +16,7 @@ from ringcast import (
     Concurrency,
     ConfigError,
     DurableActor,
+    Node,
     NodeConfig,
     RunHandle,
     current_job,
@@ -135,6 +136,23 @@ async def test_followers_and_workflows_wait_across_the_move() -> None:
         parent = await start(workers.c.ref(Waiting, 1).wait_for, workers.next_key())
         assert await parent.result() == 0.5
         assert [first.node for (first,) in began.values()] == [workers.busy, workers.free, workers.free]
+
+
+@simulated
+async def test_a_move_changes_only_the_routes_to_its_job() -> None:
+    async with two_workers() as workers:
+
+        async def poll(node: Node) -> None:
+            version = node._parts.router.routes.version
+            run = await node.enqueue(work.using(idempotency_key=key), 0.3)
+            while await run.status() != "done":  # noqa: ASYNC110
+                await asyncio.sleep(0.02)
+            await asyncio.sleep(3)  # The job returns to its owner.
+            assert await run.result() == 0.3
+            assert node._parts.router.routes.version == version
+
+        key = workers.next_key()
+        await asyncio.gather(workers.busy.run(poll), workers.free.run(poll))
 
 
 @simulated
