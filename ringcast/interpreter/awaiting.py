@@ -143,20 +143,20 @@ def suspended_at(coroutine: object, driver: CodeType) -> str | None:
 
     `driver` is the code of a function that steps through a coroutine by hand, and has it in its variable ``steps``.
     """
-    frames = [frame for frame in _frames_through(coroutine, driver) if is_application(frame)]
+    frames = [frame for frame in frames_through(coroutine, driver) if is_application(frame)]
     own = [frame for frame in frames if frame.f_code.co_filename == frames[0].f_code.co_filename]
     return place_of(own[-1]) if own else None
 
 
 def instance_suspended_in(coroutine: object, method: Any, driver: CodeType) -> Any:
     """Return the object in whose `method` a chain of coroutines waits, or None. For `driver`, see `suspended_at`."""
-    for frame in _frames_through(coroutine, driver):
+    for frame in frames_through(coroutine, driver):
         if frame.f_code is method.__code__:
             return frame.f_locals["self"]
     return None
 
 
-def _frames_through(link: object, driver: CodeType) -> Iterator[FrameType]:
+def frames_through(link: object, driver: CodeType | None = None) -> Iterator[FrameType]:
     """Yield the frames of a chain of coroutines and of all kinds of generators, from the outermost inwards."""
     while link is not None:
         if type(link).__name__ in ("async_generator_asend", "coroutine_wrapper"):  # these expose no attributes

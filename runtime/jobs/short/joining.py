@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast
 
@@ -16,7 +15,7 @@ from ...durable.workflows.steps.calls import StepCall
 from ...durable.workflows.steps.try_scope import TryScope
 from ...isolation.job_workers import JobInterrupted
 from ..attempts import AttemptInterrupted, JobAttempts
-from .attempt import AttemptTimeoutError, FirstAttempt
+from .attempt import AttemptPhase, AttemptTimeoutError, FirstAttempt
 from .queued_row import HANDLER
 
 if TYPE_CHECKING:
@@ -40,8 +39,8 @@ class JoiningAttempts(JobAttempts):
             return await super()._make_try(step)
         self._first = first
         try:
-            await asyncio.wait([first.has_begun])  # Like any wait for a process, this lies outside the try.
-            if first.has_begun.cancelled():
+            await first.wait_for_start()  # Like any wait for a process, this lies outside the try.
+            if first.phase is AttemptPhase.INTERRUPTED:
                 return False
             self._reservation = first.reservation
             step.record = step.record.timed(first.began, is_over=False)
@@ -50,7 +49,7 @@ class JoiningAttempts(JobAttempts):
             return False
         finally:
             self._first = None
-            if not first.joined.done():
+            if not first.is_joined:
                 await first.abort()
             elif first.reservation is not None:
                 first.reservation.release()
