@@ -20,6 +20,7 @@ IN_BOTH_HALVES = (
     "tests/integration/test_program_end.py",
     "tests/integration/test_stop_signals.py",
     "tests/integration/test_tutorial.py",  # the README's programs
+    "tests/simulation/fast_paths/",  # asyncio's rules for cancellation differ
     "tests/unit/actors/",
     "tests/unit/benchmarks/",
     "tests/unit/interpreter/",
@@ -38,6 +39,7 @@ ON_EVERY_PYTHON = (
     # These two drive coroutines and tasks by hand, and asyncio changes with each version.
     "tests/unit/runtime/activation/",
     "tests/unit/runtime/durable/workflows/replay/",
+    "tests/unit/runtime/jobs/test_own_cancellations.py",  # task groups change in 3.13
 )
 
 

@@ -38,7 +38,7 @@ class _TimedAttempt(TimedTurn):
     __slots__ = ()
 
     def throw(self, error: Any, value: Any = None, _traceback: object = None) -> Any:
-        uncancel_for_task_group(self.cr_await, error)
+        uncancel_for_task_group(self, error)
         try:
             return super().throw(error, value)
         finally:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import anyio
 
-LEAVES = {"sleep": 12, "yield": 1, "raise": 1, "await_cancelled_task": 0.5, "cancel_own_task": 0.5}
+LEAVES = {"sleep": 8, "close_slowly": 6, "yield": 1, "raise": 1, "await_cancelled_task": 0.5, "cancel_own_task": 0.5}
 BLOCKS = {
     "absorb": 3,
     "catch": 1,
@@ -21,7 +21,8 @@ BLOCKS = {
     "raise_in_finally": 1,
     "timeout": 3,
     "task_group": 1,
-    "failing_task_group": 3,
+    "fail_during_group": 1,
+    "fail_at_end_of_group": 3,
     "shield": 1,
     "move_on_after": 1,
     "shielded_scope": 1,
@@ -29,6 +30,9 @@ BLOCKS = {
     "leave_task": 1,
 }
 """The kinds of part with their weights. Each is a method of `BodyRun`."""
+
+SIMULTANEOUS = 0.0005
+"""Seconds within which the order of events does not count."""
 
 
 class BodyPart(NamedTuple):
@@ -43,19 +47,22 @@ Body = tuple[BodyPart, ...]
 
 
 def generate(seed: int) -> Body:
-    """Return a body. Some end within the first second, in which a job has no actor, and some take many."""
+    """Return a body. Consecutive seeds begin theirs with each kind of block in turn."""
     rng = Random(seed)
 
     def block(depth: int) -> Body:
-        return tuple(part(depth) for _ in range(rng.randint(1, 2)))
+        return tuple(part(choose_kind(depth), depth) for _ in range(rng.randint(1, 2)))
 
-    def part(depth: int) -> BodyPart:
-        weights = BLOCKS if rng.random() < (0.9, 0.4, 0)[depth] else LEAVES
-        [kind] = rng.choices(list(weights), list(weights.values()))
+    def choose_kind(depth: int) -> str:
+        weights = BLOCKS if rng.random() < (0.9, 0.3, 0)[depth] else LEAVES
+        return rng.choices(list(weights), list(weights.values()))[0]
+
+    def part(kind: str, depth: int) -> BodyPart:
         seconds = round(rng.uniform(0.2, rng.choice([0.5, 2])), 4)
         return BodyPart(kind, seconds, block(depth + 1) if kind in BLOCKS else ())
 
-    return (*block(0), BodyPart("sleep", 0.3))
+    first_kind = list(BLOCKS)[seed % len(BLOCKS)]
+    return (part(first_kind, 0), *block(0), BodyPart("sleep", 0.3))
 
 
 def describe(body: Body, indent: str = "") -> str:
@@ -84,6 +91,17 @@ class BodyRun:
         self.trace.append(event)
         self.times.append(now - self.began)
 
+    def comparable_trace(self) -> list[str]:
+        """Return the trace with simultaneous events sorted, because a task group cancels its tasks in any order."""
+        instants: list[list[str]] = []
+        previous = -1.0
+        for event, time in zip(self.trace, self.times, strict=True):
+            if time - previous > SIMULTANEOUS:
+                instants.append([])
+            instants[-1].append(event)
+            previous = time
+        return [event for instant in instants for event in sorted(instant)]
+
     async def call(self) -> None:
         self.note("called")
         try:
@@ -111,6 +129,13 @@ class BodyRun:
             self.note(f"{part.kind} {part.seconds} cancelled")
             raise
         self.note(f"{part.kind} {part.seconds} slept")
+
+    async def _close_slowly(self, part: BodyPart) -> None:
+        try:
+            await self._sleep(part)
+        except asyncio.CancelledError:
+            await self._sleep(part)
+            raise
 
     async def _yield(self, _: BodyPart) -> None:
         await asyncio.sleep(0)
@@ -161,17 +186,21 @@ class BodyRun:
             group.create_task(self._run(part.inner))
             await self._sleep(part)
 
-    async def _failing_task_group(self, part: BodyPart) -> None:
-        """A child fails during the block, or else while the group waits at its end."""
+    async def _fail_later(self, part: BodyPart) -> None:
+        await self._sleep(part)
+        raise LookupError("planned")
 
-        async def fail() -> None:
-            await self._sleep(part)
-            raise LookupError("planned")
-
+    async def _fail_during_group(self, part: BodyPart) -> None:
         with contextlib.suppress(ExceptionGroup):
             async with asyncio.TaskGroup() as group:
-                group.create_task(fail())
+                group.create_task(self._fail_later(part))
                 await self._run(part.inner)
+
+    async def _fail_at_end_of_group(self, part: BodyPart) -> None:
+        with contextlib.suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._fail_later(part))
+                group.create_task(self._run(part.inner))
 
     async def _shield(self, part: BodyPart) -> None:
         await asyncio.shield(self._start(self._catch(part)))

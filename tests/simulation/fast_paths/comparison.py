@@ -12,7 +12,6 @@ import itertools
 from collections.abc import Callable, Iterator
 
 from ringcast.testing import run
-
 from tests.simulation.fast_paths.bodies import Body, BodyPart, BodyRun, describe
 
 Player = Callable[[list[Body], bool], list[list[str]]]
@@ -65,6 +64,15 @@ def differences(body: Body, play: Player, disturbed_at: float) -> Iterator[str]:
     yield from differing.values()
 
 
-def longest_duration(body: Body) -> float:
-    """Return a number of seconds that no call of a body exceeds."""
-    return sum(part.seconds + longest_duration(part.inner) for part in body)
+async def wait_until_quiet(runs: list[BodyRun]) -> None:
+    """Return once nothing has happened for longer than any body sleeps, and than a retry or a restart takes."""
+    seconds = max(6, *(_longest_sleep(one.body) + 1 for one in runs))
+    while True:
+        before = [len(one.trace) for one in runs]
+        await asyncio.sleep(seconds)
+        if before == [len(one.trace) for one in runs]:
+            return
+
+
+def _longest_sleep(body: Body) -> float:
+    return max((max(part.seconds, _longest_sleep(part.inner)) for part in body), default=0)

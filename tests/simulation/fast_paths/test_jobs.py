@@ -12,7 +12,7 @@ from ringcast import NodeConfig, RunHandle, job
 from ringcast.testing import Cluster, cluster, run
 from tests.job_paths import short_jobs
 from tests.simulation.fast_paths.bodies import Body, BodyRun, generate
-from tests.simulation.fast_paths.comparison import differences, longest_duration
+from tests.simulation.fast_paths.comparison import differences, wait_until_quiet
 from tests.simulation.jobs.operating import reports_of
 
 EARLY = 0.6
@@ -44,6 +44,14 @@ async def late_timeout(case: int) -> None:
     await runs[case].call()
 
 
+async def leave_or_kill(c: Cluster) -> None:
+    """End the node. The paths differ, as the manual says, once a function outlasts the drain by a second."""
+    try:
+        await asyncio.wait_for(c.leave(0), INTERVAL + 0.9)
+    except TimeoutError:
+        await c.kill(0)
+
+
 async def disturb(c: Cluster, handles: list[RunHandle[None]], disturbance: str, seconds: float) -> list[Any]:
     """Disturb the jobs after `seconds`. Return what each job's first cancellation has returned, if there was one."""
 
@@ -63,7 +71,7 @@ async def disturb(c: Cluster, handles: list[RunHandle[None]], disturbance: str, 
         case "drain":
             await asyncio.sleep(seconds - INTERVAL)
     if "drain" in disturbance:
-        await c.leave(0)
+        await leave_or_kill(c)
         await c.start(0)
     return answers
 
@@ -85,11 +93,16 @@ def play(disturbance: str, seconds: float, cases: list[Body], is_short: bool) ->
         async with cluster(1, hosts=[__name__], config=NodeConfig(drain_timeout=INTERVAL)) as c:
             handles = await asyncio.gather(*(c.enqueue(function, case) for case in range(len(cases))))
             answers = await disturb(c, handles, disturbance, seconds)
-            await asyncio.sleep(10 + 2 * max(map(longest_duration, cases)))
+            await wait_until_quiet(runs)
             [report] = await reports_of(c)
             slots = sum(queue["running"] for queue in report["run_queues"])
             return [
-                [*one.trace, f"cancel() gave {answer}", await end_of(c.job_handle(function, handle.id)), f"{slots} slots held"]
+                [
+                    *one.comparable_trace(),
+                    f"cancel() gave {answer}",
+                    await end_of(c.job_handle(function, handle.id)),
+                    f"{slots} slots held",
+                ]
                 for one, answer, handle in zip(runs, answers, handles, strict=True)
             ]
 
@@ -98,9 +111,9 @@ def play(disturbance: str, seconds: float, cases: list[Body], is_short: bool) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(13))
 @pytest.mark.parametrize("disturbance", DISTURBANCES)
 def test_both_paths_of_a_job_agree(disturbance: str, seed: int) -> None:
     for seconds in (EARLY, LATE):
-        for difference in differences(generate(seed), partial(play, disturbance, seconds), seconds):
-            pytest.fail(f"{disturbance} after {seconds} s of\n{difference}", pytrace=False)
+        if found := "\n\n".join(differences(generate(seed), partial(play, disturbance, seconds), seconds)):
+            pytest.fail(f"{disturbance} after {seconds} s of\n{found}", pytrace=False)

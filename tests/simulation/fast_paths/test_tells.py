@@ -12,8 +12,8 @@ import pytest
 from ringcast import Actor, Node, NodeConfig, handler, tell
 from ringcast.runtime.activation.cell import Cell
 from ringcast.testing import cluster, run
-from tests.simulation.fast_paths.bodies import Body, BodyRun, generate
-from tests.simulation.fast_paths.comparison import differences, longest_duration
+from tests.simulation.fast_paths.bodies import Body, BodyPart, BodyRun, generate
+from tests.simulation.fast_paths.comparison import differences, wait_until_quiet
 
 DISTURBED_AT = 0.6
 DRAIN_TIMEOUT = 0.2
@@ -59,7 +59,9 @@ class BodyRunner(Actor, name="paths.BodyRunner"):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(0.01):
                 await asyncio.sleep(1)
-        self._run.note("followed")
+        task = asyncio.current_task()
+        assert task is not None
+        self._run.note(f"followed with {task.cancelling()} cancellations")
 
 
 def play(disturbance: str, cases: list[Body], is_inline: bool) -> list[list[str]]:
@@ -85,16 +87,23 @@ def play(disturbance: str, cases: list[Body], is_inline: bool) -> list[list[str]
             if disturbance == "drain":
                 await asyncio.sleep(DISTURBED_AT - DRAIN_TIMEOUT)
             else:
-                await asyncio.sleep(5 + max(map(longest_duration, cases)))
+                await wait_until_quiet(runs)
 
     always_queued = mock.patch.object(Cell, "start_for", lambda cell, envelope: cell.start())
     with contextlib.nullcontext() if is_inline else always_queued:
         run(story)
-    return [list(one.trace) for one in runs]
+    return [one.comparable_trace() for one in runs]
+
+
+@pytest.mark.parametrize("is_inline", [False, True])
+def test_an_absorbed_cancellation_does_not_affect_the_next_turn(is_inline: bool) -> None:
+    body = (BodyPart("absorb", 0, (BodyPart("sleep", 1),)),)
+    [trace] = play("cancel", [body], is_inline)
+    assert trace[-2:] == ["followed with 0 cancellations", "stopped as leaving"]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(13))
 @pytest.mark.parametrize("disturbance", DISTURBANCES)
 def test_inline_and_queued_tells_agree(disturbance: str, seed: int) -> None:
     for difference in differences(generate(seed), partial(play, disturbance), DISTURBED_AT):
