@@ -141,14 +141,16 @@ class TimerTick(Envelope):
 
 @dataclass(slots=True, eq=False)
 class PoolTell(Envelope):
-    """A tell that a pool has given to a loading actor.
+    """A tell that a pool has sent while an actor was loading. It has either a `fallback` or `meant_for`.
 
     Attributes:
         fallback: The key of the pool's actor that gets it if this one does not start, or not in time.
+        meant_for: The path of the loading actor that takes it, if it still waits here when that has started.
         seen_at: The monotonic time at which it was first found waiting.
     """
 
     fallback: Any = None
+    meant_for: str | None = None
     seen_at: float = math.inf
 
 

@@ -1,11 +1,11 @@
-"""Batches for a pool whose actors start slowly, and sometimes fail."""
+"""Batches and tells for a pool whose actors start slowly, and sometimes fail."""
 
 from __future__ import annotations
 
 import asyncio
 from random import Random
 
-from ringcast import Actor, Fatal, Node, batched, props
+from ringcast import Actor, Fatal, Node, batched, props, tell
 
 from ..record import Computation, record
 from .operations import attempt
@@ -23,6 +23,10 @@ class Predictor(Actor, name="swarm.Predictor"):
             raise Fatal("Planned")
         return ids
 
+    async def learn(self, id: int) -> None:
+        record.predictions[id].runs.append(record.now)
+        await asyncio.sleep(record.predictions[id].seconds)
+
 
 async def predict(node: Node, rng: Random) -> None:
     pool = await node.pool(props(Predictor), per_node=1, name="predictors")
@@ -35,3 +39,11 @@ async def predict(node: Node, rng: Random) -> None:
             prediction.result = await predict_one(prediction.id)
 
     await asyncio.gather(*(request() for _ in range(rng.choice([1, 8]))))
+
+    # The asks have shown which actors are loading, so some of these tells move. None may run twice.
+    for _ in range(6):
+        lesson = Computation(seconds=0.15, retries=0)
+        record.predictions[lesson.id] = lesson
+        with attempt(lesson):
+            await tell(pool.learn, lesson.id)
+            lesson.result = lesson.id

@@ -110,7 +110,7 @@ async def test_actors_that_do_not_start_fail_no_call_of_a_burst(
     ],
 )
 @simulated
-async def test_tells_reach_loading_actors_only_in_a_rotation_and_never_one_that_fails_to_start(
+async def test_tells_reach_loading_actors_but_never_one_that_fails_to_start(
     route: LeastBusy | RoundRobin, loads: list[float], shares: list[int]
 ) -> None:
     async def use(node: Node) -> None:
