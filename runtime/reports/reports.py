@@ -170,7 +170,8 @@ class Reports:
             classes = [actor.name for actor in self.store.hosted if actor.run_operations]
             queues = self.durable.run_queue_owners() if details.get("queues") else []
             jobs = {actor.name: has_schedule(actor.cls) for actor in self.store.hosted if is_job_class(actor.cls)}
-            return {"classes": classes, "queues": queues, "jobs": jobs, "has_selector": True, "has_batches": True}
+            abilities = {"has_selector": True, "has_batches": True, "finds_jobs": True}
+            return {"classes": classes, "queues": queues, "jobs": jobs, **abilities}
         if what in ("runs", "run"):
             desk = self.run_desk(details["class"])
             return await (desk.listed(details) if what == "runs" else desk.shown(details))

@@ -18,10 +18,12 @@ SEARCH_SECONDS = 0.2
 
 
 async def list_batch(classes: Sequence[OperatorRequests], request: Mapping[str, Any]) -> Answer:
-    """Return the newest ``runs`` of all classes together.
+    """Return the newest ``runs`` of all classes together, or those of the job whose id is ``job``.
 
     A search returns ``pages`` instead: the first answer of each class, for as many classes as fit, and at least one.
     """
+    if "job" in request:
+        return {"runs": await OperatorRequests.find_job(classes, str(request["job"]))}
     if "limit" in request:
         return {"runs": await OperatorRequests.newest_of(classes, request)}
 
