@@ -282,10 +282,22 @@ def _server_user() -> str:
 
 @contextmanager
 def server_folder(user: str | None) -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="ringcast-server-", ignore_cleanup_errors=True) as name:
+    """Make a temporary folder for a server that runs as `user`, or else as the present user."""
+    parent = None if user is None else _reachable_folder(user, tempfile.gettempdir())
+    with tempfile.TemporaryDirectory(prefix="ringcast-server-", dir=parent, ignore_cleanup_errors=True) as name:
         if user is not None:
             shutil.chown(name, user)
         yield Path(name)
+
+
+@functools.cache
+def _reachable_folder(user: str, preferred: str) -> str:
+    """Return a folder for temporary files that a user can enter. Root's ``TMPDIR`` may lie inside a private one."""
+    for folder in (preferred, "/tmp", "/var/tmp"):
+        can_enter = subprocess.run(["test", "-x", folder], cwd="/", user=user, check=False).returncode == 0
+        if can_enter and os.access(folder, os.W_OK):
+            return folder
+    raise PermissionError(f"the user {user} cannot enter {preferred}, /tmp or /var/tmp: set TMPDIR to an open folder")
 
 
 def free_port() -> int:
