@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from starlette.exceptions import HTTPException
+from structlog.testing import capture_logs
 
 from ringcast import Actor, CallTimeout, ConfigError, Node, RemoteError
 from ringcast.http import gateway
@@ -161,3 +162,22 @@ async def test_a_coroutine_that_a_hook_has_not_awaited_allows_nothing(node: Node
     with contextlib.closing(forgotten := allow()):
         async with browser(app=gateway(node, [Cart], authenticate=None, authorize=authorize)) as web:
             problem(await web.post("/Cart/1/add", content=b'{"item":"a"}'), 403)
+
+
+@pytest.mark.parametrize(
+    ("hooks", "warnings"),
+    [
+        ({"authenticate": lambda request: "ann"}, 1),
+        ({"authenticate": lambda request: "ann", "authorize": lambda who, actor, method: True}, 0),
+        ({"authenticate": None}, 0),
+        ({}, 0),
+    ],
+)
+async def test_authenticate_alone_allows_every_key_and_warns_once(
+    node: Node, hooks: dict[str, Any], warnings: int
+) -> None:
+    with capture_logs() as lines:
+        async with browser(app=gateway(node, [Cart], **hooks)) as web:
+            for key in ("ann", "bob"):
+                problem(await web.post(f"/Cart/{key}/add", json={"item": "tea"}), 503)
+    assert sum("no authorize hook" in line["event"] for line in lines) == warnings
