@@ -132,10 +132,11 @@ groups:
           summary: Jobs of {{ $labels.queue }} have failed. `ringcast status` names the errors.
 
       - alert: RingcastJobsRetrying
-        # A job leaves this count during each attempt, so a short gap must not restart the ten minutes.
+        # Jobs must have waited for most of the last four minutes, in 10 of 16 samples. A job leaves this count during
+        # each attempt, which must not end the alert, and an occasional short retry must not raise it.
         expr: >-
-          sum by (job, queue) (max_over_time(ringcast_run_queue_retrying[2m])) > 0
-        for: 10m
+          count_over_time((sum by (job, queue) (ringcast_run_queue_retrying) > 0)[4m:15s]) >= 10
+        for: 8m
         labels: {severity: warning}
         annotations:
           summary: Jobs of {{ $labels.queue }} have been retrying for ten minutes. `ringcast status` names the errors.

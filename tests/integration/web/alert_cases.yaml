@@ -282,6 +282,9 @@ tests:
       # One job is running its next attempt at the sixth scrape. The other queue has only a passing failure.
       - {series: 'ringcast_run_queue_retrying{node="a", queue="mail.run"}', values: 1x4 0 1x9 0x10}
       - {series: 'ringcast_run_queue_retrying{node="a", queue="export.run"}', values: 0x5 3x2 0x17}
+      # In this healthy queue, another job retries briefly every two minutes.
+      - series: 'ringcast_run_queue_retrying{node="a", queue="hook.run"}'
+        values: 1 0 1 0 2 0 1 0 1 0 3 0 1 0 1 0 1 0 1 0 1 0 1 0 1
     alert_rule_test:
       - {alertname: RingcastJobsRetrying, eval_time: 9m, exp_alerts: []}
       - alertname: RingcastJobsRetrying
