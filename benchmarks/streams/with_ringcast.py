@@ -38,7 +38,8 @@ class DeviceReader(Reader, name="streams.DeviceReader"):
     async def _deliver(self, partition: str, batch: Batch) -> None:
         by_key: dict[str, list[tuple[int, bytes]]] = defaultdict(list)
         for offset, key, value in batch:
-            by_key[key.decode()].append((offset, value))
+            if value is not None:
+                by_key[key.decode()].append((offset, value))
         retry = Retry(idempotent=True)
         calls = [retry(self.context.ref(Device, key).record, partition, events) for key, events in by_key.items()]
         await asyncio.gather(*calls)

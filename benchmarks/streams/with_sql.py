@@ -40,7 +40,7 @@ async def apply(connection: Any, batch: Batch) -> None:
         states[name] = Totals(*fields)
     windows: list[tuple[str, int]] = []
     for _, key, value in batch:
-        if closed := states[key.decode()].add(value):
+        if value is not None and (closed := states[key.decode()].add(value)):
             windows.append((key.decode(), closed))
     rows = [(name, state.checksum, state.window_sum) for name, state in states.items()]
     await connection.execute(SAVE_STATES, *zip(*rows, strict=True))

@@ -30,7 +30,13 @@ class KafkaLog:
                     if message.error():
                         raise KafkaException(message.error())
                     batch.append((message.offset() or 0, message.key() or b"", message.value() or b""))
+                if not batch:
+                    # Move past a transaction's commit marker, or its expiry would look like a lost event.
+                    [position] = consumer.position([TopicPartition(topic, int(number))])
+                    if position.offset - 1 > after:
+                        batch.append((position.offset - 1, b"", None))
                 if batch:
+                    after = batch[-1][0]
                     yield batch
                 else:
                     await asyncio.sleep(0.02)

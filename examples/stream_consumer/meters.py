@@ -13,7 +13,7 @@ from typing import Protocol
 
 from ringcast import DurableActor, Retry, provided
 
-Batch = list[tuple[int, bytes, bytes]]  # offset, key, value
+Batch = list[tuple[int, bytes, bytes | None]]  # offset, key, value; None if the offset has no event
 
 
 class Log(Protocol):
@@ -69,6 +69,8 @@ class Reader(DurableActor[int], name="meters.Reader"):
     async def _deliver(self, partition: str, batch: Batch) -> None:
         by_key: dict[str, list[tuple[int, bytes]]] = defaultdict(list)
         for offset, key, value in batch:
+            if value is None:
+                continue
             # An oversized key would stop the partition, so it counts as missing.
             name = key.decode(errors="backslashreplace") if len(key) <= 200 else ""
             by_key[name].append((offset, value))

@@ -289,6 +289,7 @@ class TimedReader(DurableActor[tuple[int, int]], name="streams.TimedReader"):
     async def _pump(self) -> None:
         async for batch in self.log.read("p", self.state[0]):
             for offset, key, value in batch:
+                assert value is not None
                 if key:
                     await self.context.ref(Window, key.decode()).add(int(value))
                 async with self.context.turn():
@@ -321,6 +322,7 @@ class SendingReader(Reader, name="streams.SendingReader"):
             async for batch in batches:
                 async with self.context.turn():
                     for _, key, value in batch:
+                        assert value is not None
                         await self.context.send(self.context.ref(Sum, key).add, value)
                     self.state = batch[-1][0]
 

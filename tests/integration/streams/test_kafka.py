@@ -1,6 +1,7 @@
 """The Kafka reader of docs/guides/streams.md, against librdkafka's mock cluster."""
 
 import asyncio
+import os
 from collections.abc import Iterator
 from contextlib import aclosing
 from pathlib import Path
@@ -11,7 +12,7 @@ from confluent_kafka import KafkaException, Producer
 from examples.stream_consumer.kafka_log import KafkaLog
 from examples.stream_consumer.meters import Batch, Log, Reader
 from ringcast import Node, tell
-from tests.mock_kafka import mock_kafka
+from tests.mock_kafka import mock_kafka, write_commit_marker
 
 pytestmark = pytest.mark.slow
 
@@ -65,3 +66,22 @@ async def test_it_fails_once_retention_has_passed_it_and_can_replay_the_rest(pro
     with pytest.raises(KafkaException, match="out of range"):
         await first_batch("readings:0", 0)
     assert (await first_batch("readings:0", -1))[0][0] > 1
+
+
+async def test_the_expiry_of_a_commit_marker_is_no_lost_event(producer: Producer, tmp_path: Path) -> None:
+    write(producer, b"pump", b"1")
+    write_commit_marker(os.environ["KAFKA_BROKERS"], "readings")
+    async with Node(discovery=[], store=f"sqlite:///{tmp_path}/meters.db", provide={Log: KafkaLog}) as node:
+        reader = node.ref(Reader, "readings:0")
+        await reader.start()
+        async with asyncio.timeout(LIMIT):
+            while await node.read(reader) != 1:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+
+    # These two fill the partition, so that retention removes exactly the first event and its marker.
+    with Producer({"bootstrap.servers": os.environ["KAFKA_BROKERS"], "message.max.bytes": 8 << 20}) as of_large:
+        write(of_large, b"pump", bytes((5 << 20) - 190))
+    write(producer, b"pump", b"2")
+    with pytest.raises(KafkaException, match="out of range"):
+        await first_batch("readings:0", 0)
+    assert (await first_batch("readings:0", 1))[0][0] == 2
