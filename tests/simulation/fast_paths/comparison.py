@@ -11,7 +11,7 @@ import contextlib
 import itertools
 from collections.abc import Callable, Iterator
 
-from ringcast.testing import run
+from ringcast.testing import Cluster, run
 from tests.simulation.fast_paths.bodies import Body, BodyPart, BodyRun, describe
 
 Player = Callable[[list[Body], bool], list[list[str]]]
@@ -62,6 +62,18 @@ def differences(body: Body, play: Player, disturbed_at: float) -> Iterator[str]:
         if not waits:
             return
     yield from differing.values()
+
+
+async def leave_or_kill(c: Cluster, drain_timeout: float) -> None:
+    """Have the node leave, and kill it if a body outlasts the drain by nearly a second.
+
+    Such a body could outlive its node, which a simulation rejects. The paths of jobs also differ from then on, as the
+    manual says.
+    """
+    try:
+        await asyncio.wait_for(c.leave(0), drain_timeout + 0.9)
+    except TimeoutError:
+        await c.kill(0)
 
 
 async def wait_until_quiet(runs: list[BodyRun]) -> None:

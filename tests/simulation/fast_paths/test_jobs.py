@@ -12,7 +12,7 @@ from ringcast import NodeConfig, RunHandle, job
 from ringcast.testing import Cluster, cluster, run
 from tests.job_paths import short_jobs
 from tests.simulation.fast_paths.bodies import Body, BodyRun, generate
-from tests.simulation.fast_paths.comparison import differences, wait_until_quiet
+from tests.simulation.fast_paths.comparison import differences, leave_or_kill, wait_until_quiet
 from tests.simulation.jobs.operating import reports_of
 
 EARLY = 0.6
@@ -44,14 +44,6 @@ async def late_timeout(case: int) -> None:
     await runs[case].call()
 
 
-async def leave_or_kill(c: Cluster) -> None:
-    """End the node. The paths differ, as the manual says, once a function outlasts the drain by a second."""
-    try:
-        await asyncio.wait_for(c.leave(0), INTERVAL + 0.9)
-    except TimeoutError:
-        await c.kill(0)
-
-
 async def disturb(c: Cluster, handles: list[RunHandle[None]], disturbance: str, seconds: float) -> list[Any]:
     """Disturb the jobs after `seconds`. Return what each job's first cancellation has returned, if there was one."""
 
@@ -71,7 +63,7 @@ async def disturb(c: Cluster, handles: list[RunHandle[None]], disturbance: str, 
         case "drain":
             await asyncio.sleep(seconds - INTERVAL)
     if "drain" in disturbance:
-        await leave_or_kill(c)
+        await leave_or_kill(c, INTERVAL)
         await c.start(0)
     return answers
 

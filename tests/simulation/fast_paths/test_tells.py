@@ -13,7 +13,7 @@ from ringcast import Actor, Node, NodeConfig, handler, tell
 from ringcast.runtime.activation.cell import Cell
 from ringcast.testing import cluster, run
 from tests.simulation.fast_paths.bodies import Body, BodyPart, BodyRun, generate
-from tests.simulation.fast_paths.comparison import differences, wait_until_quiet
+from tests.simulation.fast_paths.comparison import differences, leave_or_kill, wait_until_quiet
 
 DISTURBED_AT = 0.6
 DRAIN_TIMEOUT = 0.2
@@ -86,6 +86,7 @@ def play(disturbance: str, cases: list[Body], is_inline: bool) -> list[list[str]
             await c.node(0).run(send)
             if disturbance == "drain":
                 await asyncio.sleep(DISTURBED_AT - DRAIN_TIMEOUT)
+                await leave_or_kill(c, DRAIN_TIMEOUT)
             else:
                 await wait_until_quiet(runs)
 
