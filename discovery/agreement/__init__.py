@@ -34,5 +34,6 @@ The cluster's row in the store:
 Without a majority:
 
 * `continuing` has the rule of ``split_brain="continue"``, and `stranded` that for callers whose hosts have vanished.
+* `known_cluster` keeps a former member that is cut off from founding a second cluster.
 * `waiting_reason` explains to an operator why a node is not serving.
 """

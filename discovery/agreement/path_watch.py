@@ -14,7 +14,8 @@ A try ends as soon as TCP has connected. The host's kernel does that however slo
 starved, blocked or paused never counts as unreachable. Only a new connection ends a doubt, because a firewall may
 let the old ones live, and the runtime needs its own.
 
-This node may be the starved one, so time alone proves nothing: a try must have ended without a connection.
+This node may be the starved one, so time alone proves nothing: a try must have ended without a connection. A try
+for which this node had no socket proves nothing either.
 """
 
 from __future__ import annotations
@@ -112,6 +113,11 @@ class PathWatch:
 
     def accepted(self, address: str) -> None:
         """Record that an address has accepted a new connection."""
+        if (host := self._hosts.get(address)) is not None:
+            self._forget(host.identity)
+
+    def not_tried(self, address: str) -> None:
+        """Drop the doubt about an address, because this node has no socket with which it would notice a repair."""
         if (host := self._hosts.get(address)) is not None:
             self._forget(host.identity)
 

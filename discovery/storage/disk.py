@@ -16,7 +16,13 @@ from typing import Protocol
 from ringcast.system import files, locks
 from ringcast.system.forks import notify_after_fork
 
-__all__ = ["Disk", "Folder", "replace_file"]
+__all__ = ["HANG_SECONDS", "NO_ANSWER", "Disk", "Folder", "replace_file"]
+
+HANG_SECONDS = 15.0
+"""Seconds without a finished file after which a disk counts as hanging. The write itself is never abandoned."""
+
+NO_ANSWER = f"no write has finished for {HANG_SECONDS:g} s"
+"""What operators are told about such a disk."""
 
 
 class Disk(Protocol):

@@ -18,6 +18,7 @@ from typing import Any
 
 from ..messages.effects import Record, Send
 from .archive import Archive
+from .disk import HANG_SECONDS, NO_ANSWER
 
 __all__ = ["Recorder"]
 
@@ -42,6 +43,10 @@ class Recorder:
             on_failed: Called after a failed write, with the last record written and the error.
             written: The record that is currently on disk.
         """
+        self.fault: str | None = None
+        """Why the last write has failed, or that the current one hangs; None while the disk works."""
+        self.on_hang: Callable[[], None] = lambda: None
+        """Called when a write has taken `HANG_SECONDS`."""
         self._archive = archive
         self._spawn = spawn
         self._on_written = on_written
@@ -65,14 +70,23 @@ class Recorder:
             then = self._waiting
             self._waiting = []
             self._record = None
+            hang_timer = loop.call_later(HANG_SECONDS, self._report_hang)
             try:
                 await loop.run_in_executor(None, self._archive.save, record)
             except OSError as error:
                 # Anything queued meanwhile depends on the record that was not written.
                 self._waiting = []
                 self._record = None
+                self.fault = error.strerror or str(error)
                 self._on_failed(self._written, error)
             else:
                 self._written = record
+                self.fault = None
                 self._on_written(then)
+            finally:
+                hang_timer.cancel()
         self._is_writing = False
+
+    def _report_hang(self) -> None:
+        self.fault = NO_ANSWER
+        self.on_hang()

@@ -84,6 +84,8 @@ class Links:
         self._dialled: dict[str, MembershipLink] = {}
         """The ordinary links that this node has dialled, by the dialled address."""
         self._watches: dict[str, MembershipLink] = {}
+        self._replacements: dict[str, MembershipLink] = {}
+        """The links of `send_on_new_link` over which no answer has come yet."""
         self._no_dials = asyncio.Event()
         self._no_dials.set()
         self._no_links = asyncio.Event()
@@ -128,6 +130,27 @@ class Links:
             self._dial(link, address)
         link.write(data)
 
+    def send_on_new_link(self, address: str, data: bytes) -> None:
+        """Send a frame over a new link, which replaces the address's ordinary link once the peer has answered on it.
+
+        The old link stays until then, because a peer that is out of file descriptors cannot accept another. A watch
+        link is never replaced, so the peer's death can still be proved.
+        """
+        if self._is_closing:
+            return
+        if (unanswered := self._replacements.get(address)) is not None:
+            unanswered.close()
+        link = self._replacements[address] = MembershipLink(self, address)
+        self._dial(link, address)
+        link.write(data)
+
+    def _replace_link(self, address: str) -> None:
+        # If both ends have dialled, the link that this node has dialled may not be the one on which it sends.
+        for old in (self._by_address.get(address), self._dialled.get(address)):
+            if old is not None:
+                old.close()
+        self._by_address[address] = self._dialled[address] = self._replacements.pop(address)
+
     def forget_alias(self, address: str) -> None:
         """Have the next frame to the address dial anew, if the node that answered there advertises another one.
 
@@ -170,6 +193,8 @@ class Links:
         """Associate the link with the sender of a message, and enforce the per-peer link limits."""
         is_first = link.speaker is None
         peer = link.identify(sender.identity, sender.address)
+        if link.dialled is not None and self._replacements.get(link.dialled) is link:
+            self._replace_link(link.dialled)
         if not link.is_watch:
             known = self._by_address.get(peer)
             # A dial to a peer that accepts no connections would swallow the frames that this link can carry.
@@ -240,7 +265,7 @@ class Links:
         for address in (link.dialled, link.peer):
             if address is not None and self._by_address.get(address) is link:
                 del self._by_address[address]
-        for dialled in (self._dialled, self._watches):
+        for dialled in (self._dialled, self._watches, self._replacements):
             if link.dialled is not None and dialled.get(link.dialled) is link:
                 del dialled[link.dialled]
         if not self._dialling:

@@ -11,19 +11,30 @@ So members list their other private addresses in the row, and three rules lead a
 from __future__ import annotations
 
 import asyncio
+import enum
 from collections.abc import Sequence
 
 from ..address import split_address
 from ..cluster_row import ClusterRowContents
 from ..own_time import timeout_of_own_time
-from .sockets import connected, host_toward
+from .sockets import connected, host_toward, is_out_of_sockets
 
-__all__ = ["accepts_connection", "reached_only_at", "reported_host", "shared_host"]
+__all__ = ["ConnectOutcome", "accepts_connection", "reached_only_at", "reported_host", "shared_host", "try_connection"]
 
 _PROBE_TIMEOUT = 1.0
 
 _PROBES_MAX = 16
 """The most advertised addresses, and the most others, that are tried."""
+
+
+class ConnectOutcome(enum.Enum):
+    """How an attempt to connect has ended."""
+
+    ACCEPTED = enum.auto()
+    NOT_ACCEPTED = enum.auto()
+    """It was refused or has timed out, or there is no route."""
+    NO_SOCKET = enum.auto()
+    """This process could not create a socket, which says nothing about the path."""
 
 
 def shared_host(row: ClusterRowContents) -> str | None:
@@ -53,10 +64,15 @@ async def reached_only_at(row: ClusterRowContents, own: Sequence[str]) -> str | 
 
 
 async def accepts_connection(address: str, seconds: float = _PROBE_TIMEOUT) -> bool:
-    """Return whether an address accepts a TCP connection within some seconds. Nothing is sent over it."""
+    """Return whether an address accepts a TCP connection within some seconds."""
+    return await try_connection(address, seconds) is ConnectOutcome.ACCEPTED
+
+
+async def try_connection(address: str, seconds: float) -> ConnectOutcome:
+    """Try for some seconds to open a TCP connection, and close it without sending anything."""
     try:
         async with timeout_of_own_time(seconds):
             (await connected(address)).close()
-    except OSError:
-        return False
-    return True
+    except OSError as error:
+        return ConnectOutcome.NO_SOCKET if is_out_of_sockets(error) else ConnectOutcome.NOT_ACCEPTED
+    return ConnectOutcome.ACCEPTED

@@ -199,6 +199,16 @@ def run(watch: PathWatch, until: float) -> list[Effect]:
     return effects
 
 
+def test_a_node_without_sockets_stops_reporting_a_path() -> None:
+    watch = watching(A)
+    watch.failed("a:1", 0.0)
+    run(watch, 2 * LAN.lease)
+    watch.not_tried("unknown:1")
+    assert watch.state_of(A.identity) is PathState.BROKEN
+    watch.not_tried("a:1")
+    assert run(watch, 10 * LAN.lease) == []
+
+
 def test_a_path_that_answers_costs_nothing() -> None:
     watch = watching(A, CALLER)
     for address in ("a:1", "g:1", "m:1"):

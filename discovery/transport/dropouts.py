@@ -1,0 +1,101 @@
+"""Sends an overdue lease renewal over a new connection as soon as the network is back.
+
+TCP doubles its pause after each retransmission. After a dropout of 2 s, an open connection therefore stays silent for
+more than another second, which is enough to lose the lease. A new connection has no such pause.
+
+While renewals are overdue, this node *probes* each voter: it opens bare TCP connections in quick succession, until one
+is accepted. If that is the very first, the path works and the voter is merely slow. Its link is then kept, because a
+TLS handshake would only add to its load.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any
+
+from ..profile import Profile
+from .sockets import connected
+
+__all__ = ["DropoutRecovery"]
+
+_PROBES_PER_RENEWAL = 5
+"""Probes in one renewal interval.
+
+After a dropout as long as a lease, this node may have only `Profile.settle` left before the voters remove it.
+"""
+
+
+class DropoutRecovery:
+    """The probes of one node."""
+
+    def __init__(
+        self,
+        profile: Profile,
+        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
+        is_overdue: Callable[[], bool],
+        resend: Callable[[str, bytes], None],
+    ) -> None:
+        """Start without probes.
+
+        Args:
+            profile: Gives the renewal interval.
+            spawn: Starts tasks and owns them.
+            is_overdue: Returns whether this node's renewals are overdue.
+            resend: Sends a frame to an address over a new connection.
+        """
+        self._profile = profile
+        self._spawn = spawn
+        self._is_overdue = is_overdue
+        self._resend = resend
+        self._renewals: dict[str, bytes] = {}
+        """The latest renewal for each address that is being probed."""
+
+    def on_renewal_sent(self, address: str, frame: bytes) -> None:
+        """Begin to probe a voter if the renewals before this one are overdue."""
+        if not self._is_overdue():
+            return
+        if address not in self._renewals:
+            self._spawn(self._recover(address))
+        self._renewals[address] = frame
+
+    async def _recover(self, address: str) -> None:
+        try:
+            if await self._wait_for_path(address):
+                self._resend(address, self._renewals[address])
+        finally:
+            del self._renewals[address]
+
+    async def _wait_for_path(self, address: str) -> bool:
+        """Probe while the renewals are overdue. Return whether the path was down, and has come back."""
+        has_returned: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+        async def probe(*, is_first: bool) -> None:
+            try:
+                async with asyncio.timeout(self._profile.renewal):
+                    (await connected(address)).close()
+            except ConnectionRefusedError:
+                was_down = False  # the path works, and the voter's process has ended
+            except OSError:
+                return
+            else:
+                was_down = not is_first
+            if not has_returned.done():
+                has_returned.set_result(was_down)
+
+        # The probes overlap, because a round trip may take longer than the pause between two of them.
+        pause = self._profile.renewal / _PROBES_PER_RENEWAL
+        probes: list[asyncio.Task[None]] = []
+        try:
+            while not has_returned.done():
+                # Another voter may just have renewed the lease. This one gets one more probe, since it would
+                # otherwise not hear from this node, and might propose to remove it.
+                is_last = not self._is_overdue()
+                probes.append(self._spawn(probe(is_first=not probes)))
+                await asyncio.wait([has_returned], timeout=pause)
+                if is_last:
+                    break
+        finally:
+            for task in probes:
+                task.cancel()
+        return has_returned.done() and has_returned.result()
