@@ -379,8 +379,10 @@ class NodeInstance:
         await self.parts.peers.stop()
         await self._host.stop_background(self._config.drain_timeout)
         await self.parts.durable.stop()
-        await self.parts.checkpoints.close()
-        await self.membership.stop()
+        # The port closes first. If the disk hangs, that is how the other members learn that this node has gone.
+        with self.membership.keeping_data_dir():
+            await self.membership.stop()
+            await self.parts.checkpoints.close()
         await self.providers.close(self._config.drain_timeout)
         if self.http is not None:
             await self.http.close()

@@ -204,6 +204,10 @@ class Reports:
         reason = self._membership.waiting_reason
         return installed if installed is not None else reason.view, "" if self.node.ready else reason.waits_for
 
+    def disk_fault(self) -> str | None:
+        """Return why this node cannot write to its ``data_dir``, if its last attempt has failed or hangs."""
+        return self.checkpoints.disk_fault or self._membership.disk_fault
+
     def hosted_names(self) -> frozenset[str]:
         """Return the names of the classes that this node announces."""
         return self._membership.me.hosts
