@@ -46,7 +46,7 @@ def _play(seed: int, on: frozenset[str], shows_log: bool) -> Verdict:
             (fault.at, f"{fault.at:10.6f} FAULT {' '.join(str(it) for it in fault[1:] if it)}")
             for fault in record.faults
         ]
-        print(*(line for _, line in sorted(lines)), sep="\n")
+        print(*(line for _, line in sorted(lines) + sorted(record.bare_lan_log)), sep="\n")
     return verdict
 
 

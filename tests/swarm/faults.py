@@ -16,6 +16,7 @@ from typing import Any
 from ringcast import NodeConfig
 from ringcast.testing import Cluster, ClusterClient, ClusterNode, Quality
 
+from ..sick_machines import brief_contact, read_only_disk
 from .record import Fault, process_of, record
 from .switches import DATE, HARSH, LIGHT, PLANNED, TOGETHER, WITH_ARBITER
 from .workload.load import start_load
@@ -102,6 +103,7 @@ class Faults:
         c, rng = self._c, record.random("rounds")
         kinds = [kind for kind in (*HARSH, *PLANNED) if kind in record.on]
         kinds = [kind for kind in kinds if kind not in WITH_ARBITER or "arbiter" in record.on]
+        kinds = [kind for kind in kinds if kind != "disk" or "folders" in record.on]
         while c.now < self._end:
             await asyncio.sleep(rng.uniform(0.5, 2.5))
             if kinds:
@@ -122,6 +124,10 @@ class Faults:
             elif ends_it:
                 staying -= 1
                 faults.append(self._end_node(delay, kind, node))
+            elif kind == "flap":
+                faults.append(self._flap(delay, node))
+            elif kind == "disk":
+                faults.append(self._fail_disk(delay, node, rng.choice([1.5, 3.0, 7.0])))
             elif kind in WITH_ARBITER:
                 faults.append(self._lose_store(delay, kind, node, rng.choice([3.0, 7.0, 12.0])))
             else:
@@ -167,6 +173,24 @@ class Faults:
             await c.cut_store(*(other for other in c.nodes if other is not node))
             await c.partition([node], [])
         await self._heal_after(seconds)
+
+    async def _flap(self, delay: float, node: ClusterNode) -> None:
+        """Cut a node off twice, with too little time in between for the cluster to settle."""
+        await asyncio.sleep(delay)
+        c = self._c
+        rng = record.random("flap", node.name, c.now)
+        for _ in range(2):
+            seconds = rng.choice([2.0, 4.0, 10.0])
+            record.faults.append(Fault(c.now, "partition", node.name, "flaps", seconds))
+            await c.partition([node], [])
+            await self._heal_after(seconds)
+            await brief_contact([node], rng)
+
+    async def _fail_disk(self, delay: float, node: ClusterNode, seconds: float) -> None:
+        await asyncio.sleep(delay)
+        record.faults.append(Fault(self._c.now, "disk", node.name, seconds=seconds))
+        with read_only_disk(self._c, node):
+            await asyncio.sleep(seconds)
 
     async def _heal_after(self, seconds: float) -> None:
         self._broken_paths += 1

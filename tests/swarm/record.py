@@ -487,6 +487,8 @@ class Record:
         self.faults: list[Fault] = []
         self.rebalanced: list[tuple[float, object]] = []
         """The time of each move by rebalancing, and the key of its actor."""
+        self.bare_lan_log: list[tuple[float, str]] = []
+        """The faults and log lines of the second run, with their times."""
         self.views: list[float] = []
         self.generations: set[str] = set()
         self.most_lost = 0

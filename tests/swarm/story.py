@@ -11,14 +11,14 @@ from ringcast import Node, NodeConfig
 from ringcast.testing import Cluster, Quality, cluster, run
 from tests.job_paths import short_jobs
 
-from . import checks
+from . import bare_lan, checks
 from .checks.promises import Violation
 from .class_keywords import class_keywords
 from .faults import STORE_DELAY, Faults, first_size
 from .lasting_faults import lasting_faults
 from .probes import even_loads_for_few_hosts, probes
 from .record import record
-from .switches import BACKLOG, LASTING, OVERLOAD, SURGES
+from .switches import BACKLOG, BARE_LAN, LASTING, OVERLOAD, SURGES
 from .workload import (
     accounts,
     actors,
@@ -98,6 +98,8 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
         if not str(error).startswith("exceptions that nobody caught"):  # the checks list those
             note([Violation(f"story:{type(error).__name__}", error)])
     note(checks.after_leaving())
+    if BARE_LAN in on:
+        note(bare_lan.play(seed))
     return verdict
 
 

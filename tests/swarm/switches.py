@@ -78,7 +78,7 @@ FEATURES = {
 }
 """The probability of each feature."""
 
-HARSH = ("kill", "power", "pause", "suspend", "partition", "cut", "loss", "storeless", "takeover")
+HARSH = ("kill", "power", "pause", "suspend", "partition", "cut", "loss", "storeless", "takeover", "flap", "disk")
 """The faults that can cost a node its lease or its life."""
 
 WITH_ARBITER = ("storeless", "takeover")
@@ -101,7 +101,10 @@ OVERLOAD, BACKLOG = "overload", "backlog"
 SURGES = (OVERLOAD, BACKLOG)
 """More calls, and more stored work, than a node can do at once; see `workload.surges`."""
 
-SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER, *SURGES, *LASTING)
+BARE_LAN = "bare_lan"
+"""The switch for a second run, with the default settings and no store; see `bare_lan`."""
+
+SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER, *SURGES, *LASTING, BARE_LAN)
 
 
 def drawn(seed: int) -> frozenset[str]:
