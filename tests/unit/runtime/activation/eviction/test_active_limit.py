@@ -10,9 +10,10 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, After, DurableActor, handler, props, tell, using
+from ringcast import Actor, After, DurableActor, Node, handler, props, tell, using
 from ringcast.actors.actor import ClassOptions
 from ringcast.testing import cluster, run, simulated
+from tests.unit.runtime.http.web_client import scrape
 
 LIMIT = 3
 
@@ -149,6 +150,14 @@ async def test_a_deactivated_state_is_freed_without_a_garbage_collection() -> No
             if was_enabled:
                 gc.enable()
         assert size < 2_000_000
+
+
+async def test_a_metric_counts_the_deactivations() -> None:
+    async with Node(discovery=[], hosts=[__name__], listen="127.0.0.1:0", http="127.0.0.1:0", store="memory:") as node:
+        for key in range(10):
+            await node.ref(Page, key).visit()
+        metrics = await scrape(node.http_address)
+        assert metrics.by_node("actor_limit_deactivations_total") == {node.id: 10 - LIMIT}
 
 
 @pytest.mark.parametrize("keywords", [{"max_active": 0}, {"max_active": True}, {"max_active": 1.5}, {"rebalance": 1}])

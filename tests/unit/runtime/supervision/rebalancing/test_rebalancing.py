@@ -17,6 +17,7 @@ from ringcast import (
     TEMPORARY,
     Actor,
     ChildSpec,
+    CodecError,
     DurableActor,
     Labels,
     LeastLoaded,
@@ -31,6 +32,9 @@ from ringcast import (
     using,
 )
 from ringcast.discovery.profile import LAN
+from ringcast.runtime.registry.leader import Leader
+from ringcast.runtime.registry.registry import Registry
+from ringcast.runtime.supervision.spawning import hosting
 from ringcast.testing import Cluster, cluster, run, simulated
 
 CONFIG = NodeConfig(task_slots=0)
@@ -405,6 +409,59 @@ def test_each_child_runs_once_after_a_fault_in_the_middle_of_a_move(seed: int) -
 
 @pytest.mark.slow
 @simulated(profile=CALM)
+async def test_an_outdated_order_does_not_start_an_actor_that_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
+    moved = Registry.moved
+
+    async def moved_after_a_change_of_leader(registry: Any, row_id: Any, host: Any, move: Any) -> Any:
+        replicas = registry.starts._leader.replicas
+        await registry.starts._begin(host[0], replicas.view.number, [replicas.row(row_id)], {}, (), True)
+        return await moved(registry, row_id, host, move)
+
+    monkeypatch.setattr(Registry, "moved", moved_after_a_change_of_leader)
+    async with cluster(1, config=CONFIG) as c:
+        await tree_of(c, 2)
+        await c.add()
+        await scene.has_moved.wait()
+        await asyncio.sleep(0.5)
+        assert [node.stats()["actors"] for node in c.running] == [2, 1]
+
+
+@pytest.mark.slow
+@simulated(profile=CALM)
+async def test_no_actor_is_lost_if_the_leader_ignores_its_target(monkeypatch: pytest.MonkeyPatch) -> None:
+    # A leader of release 0.8 that joins during a move does so. It may choose the node that the actor has just left.
+    monkeypatch.setattr(Leader, "moved", lambda leader, token, row, host, _, now: leader.released(token, row, host, now))
+    async with cluster(1, config=CONFIG) as c:
+        refs = await tree_of(c, 12)
+        await c.add()
+        await asyncio.sleep(50)
+        _, arrived = await spread(c, refs)
+        assert arrived < scene.stops["moved"]
+        assert sum(node.stats()["actors"] for node in c.running) == 13
+
+
+@pytest.mark.slow
+@simulated(profile=CALM)
+async def test_a_child_returns_from_a_node_that_cannot_decode_its_arguments(monkeypatch: pytest.MonkeyPatch) -> None:
+    decode = vars(hosting)["arguments_in"]
+
+    def decode_on_first_node(*args: Any) -> Any:
+        if c.here() is not c.node(0):
+            raise CodecError("a module is missing")
+        return decode(*args)
+
+    monkeypatch.setattr(hosting, "arguments_in", decode_on_first_node)
+    async with cluster(1, config=CONFIG) as c:
+        refs = await tree_of(c, 2)
+        await c.add()
+        async with calling(refs):
+            await asyncio.sleep(70)
+        assert await spread(c, refs) == [2, 0]
+        assert scene.stops == {"moved": 1}
+
+
+@pytest.mark.slow
+@simulated(profile=CALM)
 async def test_three_thousand_children_spread_within_two_minutes() -> None:
     async with cluster(1, config=CONFIG) as c:
         refs = await tree_of(c, 3000)
@@ -419,7 +476,7 @@ async def test_three_thousand_children_spread_within_two_minutes() -> None:
 @pytest.mark.slow
 @simulated(limit=90_000, profile=replace(CALM, probe_interval=60.0, gossip_interval=10.0, lease=240.0, renewal=60.0))
 async def test_a_settled_cluster_makes_no_move_in_a_day() -> None:
-    async with cluster(3, config=CONFIG, store=None) as c:
+    async with cluster(2, config=CONFIG) as c:
         await tree_of(c, 7)
         await c.node(0).pool(props(Camera), size=4)
         await asyncio.sleep(120)
