@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any
 from unittest import mock
 
 from ringcast import Actor, Node
-from ringcast.actors.actor import actor_type
+from ringcast.actors.actor import actor_type, imported_types
+from ringcast.actors.job_target import is_job_class
 from ringcast.discovery.partitions import groups, ring
 from ringcast.runtime.links.calls import OutboundMessage, OutstandingCall
 from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.routing import recovery
 from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.stores.sql_views import JSON_ITEM
+from ringcast.runtime.supervision.rebalancing import rebalancer
+from ringcast.runtime.supervision.rebalancing.transfers import ActorTransfers
 from ringcast.runtime.transport import frames
 from ringcast.runtime.transport.turn_effects import outline
 from ringcast.testing import ClusterNode
@@ -80,6 +83,41 @@ def even_loads_for_few_hosts() -> Generator[None]:
 def _forget_owners() -> None:
     groups.owners_of.cache_clear()
     groups.share_of.cache_clear()
+
+
+def actor_classes_in(package: str) -> list[type[Actor]]:
+    """Return the actor classes that a package defines, without those of its jobs."""
+    found = imported_types(lambda cls: cls.__module__.startswith(package) and not is_job_class(cls))
+    return [actor.cls for actor in found]
+
+
+@contextlib.contextmanager
+def class_keyword(cls: type[Actor], name: str, value: object) -> Generator[None]:
+    """Change a keyword in place. A subclass would have another name, by which the checks know their actors."""
+    options = cls.__class_options__
+    original = getattr(options, name)
+    object.__setattr__(options, name, value)
+    try:
+        yield
+    finally:
+        object.__setattr__(options, name, original)
+
+
+@contextlib.contextmanager
+def frequent_rebalancing(on_move: Callable[[str, str], None]) -> Generator[None]:
+    """Shorten the pauses of rebalancing, and report the actor's key and the new node's id at each move."""
+    send = ActorTransfers.send
+
+    def note_move(transfers: ActorTransfers, cell: Any, target: tuple[str, int]) -> None:
+        on_move(cell.actor.context.key, target[0])
+        send(transfers, cell, target)
+
+    with (
+        mock.patch.object(rebalancer, "QUIET", 1.0),
+        mock.patch.object(rebalancer, "STEP_PAUSE", 0.2),
+        mock.patch.object(ActorTransfers, "send", note_move),
+    ):
+        yield
 
 
 async def json_of_states(node: Node, cls: type[Actor], keys: Iterable[str]) -> list[list[object]]:

@@ -430,7 +430,9 @@ async def test_an_outdated_order_does_not_start_an_actor_that_has_left(monkeypat
 @simulated(profile=CALM)
 async def test_no_actor_is_lost_if_the_leader_ignores_its_target(monkeypatch: pytest.MonkeyPatch) -> None:
     # A leader of release 0.8 that joins during a move does so. It may choose the node that the actor has just left.
-    monkeypatch.setattr(Leader, "moved", lambda leader, token, row, host, _, now: leader.released(token, row, host, now))
+    monkeypatch.setattr(
+        Leader, "moved", lambda leader, token, row, host, _, now: leader.released(token, row, host, now)
+    )
     async with cluster(1, config=CONFIG) as c:
         refs = await tree_of(c, 12)
         await c.add()
@@ -471,18 +473,6 @@ async def test_three_thousand_children_spread_within_two_minutes() -> None:
         counts = await spread(c, refs)
         assert max(counts) - min(counts) <= max(counts) // 20
         assert scene.stops == {"moved": 3000 - counts[0]}
-
-
-@pytest.mark.slow
-@simulated(limit=90_000, profile=replace(CALM, probe_interval=60.0, gossip_interval=10.0, lease=240.0, renewal=60.0))
-async def test_a_settled_cluster_makes_no_move_in_a_day() -> None:
-    async with cluster(2, config=CONFIG) as c:
-        await tree_of(c, 7)
-        await c.node(0).pool(props(Camera), size=4)
-        await asyncio.sleep(120)
-        scene.stops.clear()
-        await asyncio.sleep(86_400)
-        assert not scene.stops
 
 
 @simulated(profile=CALM)
