@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 from unittest import mock
 
-from ringcast.actors.job_target import needs_job_workers
 from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.activation.placement.ownership import NOT_ADMITTED, PINNED, PartitionOwnership
 from ringcast.runtime.isolation.job_workers import Reservation
@@ -28,6 +27,12 @@ class OnNode(NamedTuple):
     @property
     def is_alive(self) -> bool:
         return self.node.is_running and self.node.starts == self.starts
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the node has stopped the job's process, because its lease has expired."""
+        suspended = self.node.node._parts.isolation._links._suspended
+        return any(process in suspended for process in self.cell.processes or ())
 
 
 @dataclass
@@ -62,13 +67,14 @@ class JobProbe:
 
         def enter(ownership: PartitionOwnership, cell: Cell) -> bool:
             is_admitted = real_enter(ownership, cell)
-            if is_admitted and needs_job_workers(cell.actor_class.actor.cls):
+            if is_admitted and cell.actor_class.is_plain_job:
                 self._admitted(cell)
             return is_admitted
 
         async def run(reservation: Reservation, *args: Any, **options: Any) -> Any:
             attempt = self._here(reservation._cell)
-            self.on_attempt(attempt.cell, [other.cell for other in self._attempts if other.is_alive])
+            others = [other.cell for other in self._attempts if other.is_alive and not other.is_suspended]
+            self.on_attempt(attempt.cell, others)
             self._attempts.append(attempt)
             try:
                 return await real_run(reservation, *args, **options)

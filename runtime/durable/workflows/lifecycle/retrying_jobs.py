@@ -80,6 +80,8 @@ class RetryingJobs:
         """The classes to search, by their stored names."""
         self._reading: set[_JobActorId] = set()
         """The actors that the search is reading. One that reports a change leaves this, as the read may be older."""
+        self._identity: object = None
+        """The incarnation of this node under which it has learnt of these jobs."""
         self._needs_search = asyncio.Event()
         self._may_have_lost = False
         self._rest_owed = 0.0
@@ -127,6 +129,11 @@ class RetryingJobs:
     def search_soon(self) -> None:
         """Search in the background, because this node may have gained or lost jobs."""
         host = self._host
+        me = host.members.get(host.node_id)
+        if me is not None and me.identity != self._identity:
+            # A node that rejoins may own the same jobs as before, but others have run them meanwhile.
+            self._identity = me.identity
+            self._by_actor.clear()
         for actor in self._store.hosted:
             if is_job_class(actor.cls):
                 self._classes[stored_name(actor)] = host.classes.of(actor)

@@ -190,6 +190,22 @@ async def test_the_owner_counts_and_retries_a_job_that_has_failed_elsewhere() ->
         assert [report["failed_jobs"] for report in await reports_of(c)] == [[failed], []]
 
 
+@pytest.mark.slow
+@simulated
+async def test_a_node_that_rejoins_forgets_the_retries_that_others_have_made() -> None:
+    async with two_workers(busy_for=0) as workers:
+        c = workers.c
+        third = await c.add()
+        await c.settled()
+        run = await workers.enqueue(0, failures=1)
+        await asyncio.sleep(1)
+        await c.partition([workers.busy], [workers.free, third])
+        await c.until(lambda: len(began[run.id]) == 2, 30, "the retry")
+        await c.heal()
+        await c.settled()
+        assert (await job_counts(c, work))["retrying"] == 0
+
+
 @pytest.mark.parametrize("fault", ["request", "answer"])
 @simulated
 async def test_a_failed_move_counts_no_crash_and_repeats_nothing(fault: str) -> None:
