@@ -13,19 +13,22 @@ from typing import Final, Literal, TypeAlias, get_args
 from .messages import HandlerOptions, Message, ResumableOptions
 
 RunVerb: TypeAlias = Literal["start", "status", "result", "follow", "steps", "cancel", "approvals", "approve", "deny"]
-"""An operation of a run's handle."""
+"""An operation of a run's handle, as an ``authorize`` hook sees it."""
 
-OPERATIONS: Final[tuple[RunVerb, ...]] = get_args(RunVerb)
+RunOperation: TypeAlias = RunVerb | Literal["outcome"]
+"""An operation on the wire. ``outcome`` is no option of ``result``, because release 0.8 would ignore that option."""
 
-_STREAMS = frozenset({"result", "follow"})
+OPERATIONS: Final[tuple[RunOperation, ...]] = (*get_args(RunVerb), "outcome")
+
+_STREAMS = frozenset({"result", "outcome", "follow"})
 
 
-def operation_name(handler: str, operation: RunVerb) -> str:
+def operation_name(handler: str, operation: RunOperation) -> str:
     """Return the name of the message for an operation."""
     return f"{handler}#{operation}"
 
 
-def split_operation(name: str) -> tuple[str, RunVerb | None]:
+def split_operation(name: str) -> tuple[str, RunOperation | None]:
     """Return the handler that a message belongs to, and its operation if it has one."""
     handler, _, operation = name.partition("#")
     return (handler, operation) if operation in OPERATIONS else (name, None)
@@ -38,12 +41,12 @@ def operation_messages(handlers: Iterable[Message]) -> dict[str, Message]:
 
 
 @functools.cache
-def operation_of_unknown_class(class_name: str, handler: str, operation: RunVerb) -> Message:
+def operation_of_unknown_class(class_name: str, handler: str, operation: RunOperation) -> Message:
     """Return the message for an operation of a class that is known only by name."""
     return _message(Message(class_name, handler, None, False, HandlerOptions()), operation)
 
 
-def _message(handler: Message, operation: RunVerb) -> Message:
+def _message(handler: Message, operation: RunOperation) -> Message:
     """The function is never called. It only shows that the class is here, and gives ``start`` its signature."""
     options = HandlerOptions(read_only=True) if operation in _STREAMS else ResumableOptions()
     name = operation_name(handler.name, operation)

@@ -25,7 +25,7 @@ from ringcast.security.audit import audit_refusal
 from ringcast.security.identity import NODE, Identity
 
 from ...actors.ref import display
-from ...actors.run_operations import RunVerb, split_operation
+from ...actors.run_operations import RunOperation, RunVerb, split_operation
 from ...actors.topics import TOPIC_ENDPOINT
 from ...discovery.partitions.groups import BUILT_IN
 from .credential_patterns import check_allowed, check_topic
@@ -82,8 +82,10 @@ class _WithOperation(ActorName):
         return hash(ActorName(self.class_name, self.key))
 
 
-def actor_name(class_name: str, key: object, operation: RunVerb | None) -> ActorName:
+def actor_name(class_name: str, key: object, operation: RunOperation | None) -> ActorName:
     """Return the name that a hook is given for a message, or for an operation of a run's handle."""
+    if operation == "outcome":  # It shows the same data, and hooks that are older than it must protect that.
+        operation = "result"
     return ActorName(class_name, key) if operation is None else _WithOperation(class_name, key, operation)
 
 

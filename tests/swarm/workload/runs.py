@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from random import Random
+from typing import cast
 
 from ringcast import (
     CallTimeout,
@@ -12,6 +13,7 @@ from ringcast import (
     DurableActor,
     Node,
     NodeStopped,
+    RingcastError,
     RunCancelled,
     StepInterrupted,
     handler,
@@ -119,6 +121,11 @@ async def errand(node: Node, rng: Random) -> None:
                 run = await start(using(runner, idempotency_key=str(made.id)).run, made.id)
                 with contextlib.suppress(CallTimeout, NodeStopped):  # these say nothing of the start
                     made.result = await run.result(timeout=5)
+                if made.id % 4 == 1:
+                    with contextlib.suppress(RingcastError):
+                        status, value = await run.outcome()
+                        if status == "done":
+                            made.result = cast("int", value)
             else:
                 made.result = await using(runner, idempotency_key=str(made.id)).run(made.id)
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import WrongArguments
 
-from .....actors.run_operations import RunVerb
+from .....actors.run_operations import RunOperation
 from ....activation.messages.envelope import Envelope
 from ..history.archive import ArchivedRun, stored_records
 from ..history.records import APPROVAL
@@ -27,7 +27,7 @@ REPLAY_WAIT = 1.0
 """The most seconds for which ``status`` waits for a replay, which may show that the run is blocked."""
 
 
-async def answer(runner: WorkflowRunner, operation: RunVerb, call: Envelope) -> Any:
+async def answer(runner: WorkflowRunner, operation: RunOperation, call: Envelope) -> Any:
     """Answer one request of a handle. `call` has the request's arguments, and the run's workflow as its message.
 
     The arguments may come from any client, so their form is checked here.
@@ -36,7 +36,7 @@ async def answer(runner: WorkflowRunner, operation: RunVerb, call: Envelope) -> 
         case "status", [id]:
             found = await find_run(runner, call.message, id, call)
             if isinstance(found, WorkflowRun):
-                await _wait_for_replay(found)
+                await wait_for_replay(found)
             return None if found is None else status_for_handle(found)
         case "steps", [id]:
             return await _steps_for_caller(runner, await _require_run(runner, id, call), call)
@@ -64,7 +64,7 @@ async def answer(runner: WorkflowRunner, operation: RunVerb, call: Envelope) -> 
             )
 
 
-async def _wait_for_replay(run: WorkflowRun) -> None:
+async def wait_for_replay(run: WorkflowRun) -> None:
     """Wait briefly while a run replays its history. The request for its status may be what has activated its actor."""
     deadline = monotonic() + REPLAY_WAIT
     if run.execution is None:

@@ -1,6 +1,8 @@
-"""`RunStreams`: serves the requests of a `RunHandle` that wait, ``result`` and ``follow``. Both are streamed replies.
+"""`RunStreams`: serves the requests of a `RunHandle` whose replies are streamed.
 
 * ``result`` yields ``[]`` now and then while the run goes on, and at its end ``[result]``, or fails with its exception.
+* ``outcome`` yields ``[status, value]``, or yields ``[status]`` and then fails with the run's exception. So that
+  exception travels like any other: a client gets no traceback, and an unknown class becomes a `RemoteError`.
 * ``follow`` yields lists of events, which are empty now and then while the run is quiet, and None at its end.
 
 A handle may pass an option, which release 0.4 ignores: for a first ``[]`` at once, or for the run's status instead of
@@ -23,7 +25,7 @@ from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
-from ringcast.errors import MAYBE_EXECUTED, CallError, Unreachable, WrongArguments
+from ringcast.errors import MAYBE_EXECUTED, CallError, UnknownRun, Unreachable, WrongArguments
 
 from .....actors.approvals import ForMembers
 from .....actors.messages import Message
@@ -37,7 +39,7 @@ from ..history.event_log import Follower, FollowerEvent
 from ..history.keys import FOR_HTTP_USER
 from ..lifecycle.run import WorkflowRun
 from .lookup import Found, StoredReply, find_run, outcome_of, unknown_run
-from .requests import steps_of
+from .requests import status_for_handle, steps_of, wait_for_replay
 from .senders import is_from_member
 
 if TYPE_CHECKING:
@@ -119,6 +121,10 @@ class RunStreams:
         padded: list[object] = [*envelope.args, None, None, None]
         id, after, option = padded[:3]
         found = await find_run(self._runner, handler, id, envelope)
+        if operation == "outcome":
+            async for answer in self._outcome(envelope, handler, found):
+                yield answer
+            return
         if found is None:
             _fail(envelope, unknown_run(cell, handler, id))
             return
@@ -203,6 +209,46 @@ class RunStreams:
             else:
                 await feed.changed()
 
+    # ---- outcome ----
+
+    async def _outcome(
+        self, envelope: Envelope, handler: Message, found: Found | None
+    ) -> AsyncGenerator[list[Any], None]:
+        """Report where a run stands. The stream is never one of the run's callers, so no failure counts as heard."""
+        if found is None:
+            yield [None, None]
+            return
+        result = error = None
+        if isinstance(found, WorkflowRun):
+            await wait_for_replay(found)
+            if found.is_forced or found not in self._runner.table:
+                return  # It is ending just now. The handle asks again, and then finds it in the archive.
+            if found.header.failure is not None:
+                error = mark_final(rebuild_error(found.header.failure, self._cell.store.codec))
+            elif found.header.error is not None:
+                error = self._crash_error(found, handler)
+        else:
+            result, error = await outcome_of(self._cell, handler, found)
+            # That error may be the run's own, or say that the run has expired since it was found.
+            if (
+                isinstance(error, UnknownRun)
+                and await find_run(self._runner, handler, envelope.args[0], envelope) is None
+            ):
+                yield [None, None]
+                return
+
+        status = status_for_handle(found)
+        if error is None:
+            yield [status, result]
+        else:
+            yield [status]
+            _fail(envelope, error)
+
+    def _crash_error(self, run: WorkflowRun, handler: Message) -> BaseException:
+        """Return the error for a failed run that has no exception, because it was stopped for crashing its process."""
+        what = f"{self._cell.name}.{handler.name} is put aside (dead-lettered), because {run.header.error}"
+        return mark_final(self._cell.error(CallError, handler, what, MAYBE_EXECUTED))
+
     # ---- result ----
 
     async def _result(
@@ -249,9 +295,7 @@ class RunStreams:
             last_heartbeat = -1
         while waiter.outcome is None:
             if run.header.error is not None and run.header.failure is None:
-                # It has no exception, because it was stopped for crashing its process. It stays for an operator.
-                what = f"{cell.name}.{handler.name} is put aside (dead-lettered), because {run.header.error}"
-                waiter.fail(0, mark_final(cell.error(CallError, handler, what, MAYBE_EXECUTED)))
+                waiter.fail(0, self._crash_error(run, handler))  # The run stays for an operator.
             elif last_heartbeat != self._heartbeats:
                 last_heartbeat = self._heartbeats
                 yield []
