@@ -7,6 +7,7 @@ This package does not import the runtime, which implements the protocols declare
 * Spawning and supervision: `props`, `placement`, `spawned`, `supervision`, `supervisor` and `blame`.
 * Durable state: `durable`, `stored`, `awaited`, `indexes`, `index_tokens`, `reminders` and `transaction_sources`.
 * Workflows: `resumable`, `step_policy`, `call_limits`, `concurrency`, `approvals`, `run_handle` and `run_operations`.
+* Jobs: `job_target` and `task_calls`.
 * Shared objects: `shared`, `locks`, `topics`, `queues`, `dicts` and `pools`.
 * Class names and serialization: `naming`, `named`, `released`, `pickler`, `bytecode`, `process_wide` and
   `serialization_marks`.

@@ -13,6 +13,7 @@ COMMANDS = {
     "arrays": "calls.arrays",
     "durable": "durable.command",
     "jobs": "jobs.command",
+    "django": "jobs.task_backends",
     "isolation": "isolation",
     "state": "state",
     "peers": "calls.peers",

@@ -1,9 +1,28 @@
 """The Django app. Add ``"ringcast.django"`` to ``INSTALLED_APPS``, and run ``manage.py migrate``.
 
 Nodes of the project then use Django's PostgreSQL database as their store, and their jobs can use the ORM.
-``manage.py ringcast up`` runs such a node, and `send` enqueues a job.
+``manage.py ringcast up`` runs such a node, and `send` enqueues a job. `TaskBackend` runs Django's own tasks there.
 """
+
+from importlib.util import find_spec
+from typing import TYPE_CHECKING
 
 from ._sending import send
 
 __all__ = ["send"]
+
+# Without either library, `import *` must not fail.
+if find_spec("django.tasks") or find_spec("django_tasks"):
+    __all__ += ["TaskBackend"]
+
+if TYPE_CHECKING:
+    from ._tasks.backend import TaskBackend as TaskBackend
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the backend only in the projects that use it."""
+        if name != "TaskBackend":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from ._tasks.backend import TaskBackend
+
+        return TaskBackend

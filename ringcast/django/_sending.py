@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import functools
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import ParamSpec
+from typing import TYPE_CHECKING, Any, ParamSpec
 
+from django.conf import settings
 from django.db import connection
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
@@ -17,10 +19,13 @@ from ..actors.unpickled import LateCaller
 from ..runtime.clients.enqueue import ClientSender
 from ..runtime.codec.codec import Codec
 from ..runtime.durable.enqueue.connections import ApplicationConnection
-from ..runtime.durable.enqueue.sender import Inserter, find_in_catalog
+from ..runtime.durable.enqueue.sender import Inserter, find_in_catalog, require_connection, run_blocking
 from ..runtime.jobs.definition import JobFunction, require_job
 from ..runtime.stores.enqueue_statements import DATABASE, Location
 from ._database import SCHEMA, named_store
+
+if TYPE_CHECKING:
+    from ..runtime.jobs.stored_job import StoredJob
 
 P = ParamSpec("P")
 
@@ -36,6 +41,8 @@ def send(job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwar
     The job runs if and only if the transaction commits. Outside ``atomic``, it is committed at once. No node is
     contacted, so none has to be running. In async code, call this through ``sync_to_async``.
 
+    With the setting ``RINGCAST_EAGER``, the job instead runs in this thread after the commit, and may raise there.
+
     Raises:
         TypeError: If `job` is not a job, or the arguments do not match its parameters.
         CodecError: If an argument cannot be stored.
@@ -44,34 +51,69 @@ def send(job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwar
     """
     require_job(job, "send")
     job._check_arguments(args, kwargs)
+    message = job._to_send(job_ref, kwargs)
+    if is_eager():
+        from ._eager import EagerJob
+
+        EagerJob(job, message.id, args, message.kwargs).run_after_commit()
+        return message.id
     if connection.vendor != "postgresql":
         raise ConfigError(
             f"send cannot enqueue {job.name} in a transaction of {connection.display_name}: use PostgreSQL as "
-            f"DATABASES['default']. {_WITHOUT_TRANSACTION}"
+            f"DATABASES['default'], or set RINGCAST_EAGER = True for development. {_WITHOUT_TRANSACTION}"
         )
-    message = job._to_send(_ref, kwargs)
     _sender_for(named_store()).send_blocking(connection, message.method, args, message.kwargs, message.random_id)
     return message.id
 
 
-def _ref(cls: type[Actor], key: str) -> ActorRef:
+def is_eager() -> bool:
+    """Return the present value of the setting ``RINGCAST_EAGER``."""
+    return bool(getattr(settings, "RINGCAST_EAGER", False))
+
+
+def job_ref(cls: type[Actor], key: str) -> Any:
+    """Return a ref that names a job's actor in a message."""
     actor = actor_type(cls)
     return ref_class(actor)(LateCaller(None, actor), actor.name, key, None)
 
 
-@functools.cache
-def _sender_for(address: str | None) -> ClientSender:
-    """Return the sender for a value of ``RINGCAST_STORE``. It remembers where the store's table is."""
-    make_codec = functools.partial(
-        Codec,
+def new_codec() -> Codec:
+    """Return a codec for stored values. It serves one thread."""
+    return Codec(
         allow_pickle=False,
         ref_type=ActorRef,
         ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
-        ref_from_wire=lambda parts: None,  # nothing is decoded
+        ref_from_wire=lambda parts: ActorRef(LateCaller(None, None), *parts),
         actor_type=Actor,
         is_for_store=True,
     )
-    return ClientSender(make_codec, Inserter(_locate if address is None else functools.partial(_locate_named, address)))
+
+
+def find_sent_job(names: Sequence[str], id: str) -> StoredJob | None:
+    """Read a job of one of the named functions on Django's connection. Raise `ConfigError` as `send` does."""
+    from ..runtime.jobs.stored_job import StoredJobReader  # Only the backend for tasks needs it.
+
+    if connection.vendor != "postgresql":
+        return None  # Nothing can have been sent.
+    location = run_blocking(_inserter_for(named_store()).location(require_connection(connection)))
+    return StoredJobReader(_fetch, location.schema, new_codec()).find(names, id)
+
+
+def _fetch(statement: str, parameters: list[Any]) -> list[Any]:
+    with connection.cursor() as cursor:
+        cursor.execute(statement, parameters)
+        return list(cursor.fetchall())
+
+
+@functools.cache
+def _sender_for(address: str | None) -> ClientSender:
+    return ClientSender(new_codec, _inserter_for(address))
+
+
+@functools.cache
+def _inserter_for(address: str | None) -> Inserter:
+    """Return the inserter for a value of ``RINGCAST_STORE``. It remembers where the store's table is."""
+    return Inserter(_locate if address is None else functools.partial(_locate_named, address))
 
 
 async def _locate(database: ApplicationConnection) -> Location:

@@ -443,9 +443,10 @@ const outcomeOf = step => step.status === "done" && step.decision || step.status
 const runsButton = (action, value, label, isPressed) =>
   el("button", { "data-runs": action, "data-value": value, "aria-pressed": isPressed }, label);
 
-/** A job's actor has the job's id as its key, so its function says enough. */
+/** A job's actor has the job's id as its key, so its function says enough. A queue of tasks runs many functions. */
 const runOwner = run => run.method === "run" && run.actor === `${run.class}['${run.id}']`
-  ? link(run.actor, code(run.class)) : [link(run.actor), code(`.${run.method}`)];
+  ? [link(run.actor, code(run.class)), ...(run.task ? [" ", code(run.task)] : [])]
+  : [link(run.actor), code(`.${run.method}`)];
 
 function runNotes(run) {
   const error = run.error ?? (run.blocked_reason ? withCommands(run.blocked_reason) : run.attempt_error);

@@ -21,4 +21,6 @@ On a node:
 * `short` runs the jobs that succeed quickly, without their actors.
 * `moves` brings a job that waits for a process to a node that has a free one.
 * `schedules` keeps the stored schedules in line with the code.
+
+Without a node, `stored_job` reads a job on the application's own connection.
 """

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import RingcastError
 
+from ..durable.workflows.handles.task_names import stored_task_field
 from ..durable.workflows.lifecycle.runner import CallMismatch, decode_call
 from .failure_log import log_failed_job
 from .one_attempt import sentry_tags
@@ -67,7 +68,7 @@ class JobFailures:
         details = run.for_sentry
         run.for_sentry = None  # After a retry, it would describe an earlier failure.
         fields = log_fields(cell, run, run.stop_reason)
-        tags = sentry_tags(self._job.name, str(cell.key))
+        tags = sentry_tags(self._job.name, str(cell.key), fields.get("task"))
         log_failed_job(cell.host.log, fields, run.header.failure, cell.store.codec, tags, details)
 
 
@@ -79,6 +80,7 @@ def log_fields(cell: DurableCell, run: WorkflowRun, error: str | None) -> dict[s
         "node": cell.host.node_id,
         "actor": cell.name,
         "method": run.header.method,
+        **stored_task_field(cell.actor_class.actor.cls, run.call or run.job_call, cell.store.codec),
         "id": run.id,
         "error": error,
         "advice": f"`{command} retry {run.id}` resumes it, and `{command} drop {run.id}` removes it",

@@ -14,7 +14,7 @@ from .quoting import print_traceback
 from .reporters import handlers_of, reporting_to, with_guarded_handlers
 from .sentry import active_sdk
 
-_SUBJECTS = ("actor", "method", "handler", "node", "error", "why", "reason")
+_SUBJECTS = ("actor", "method", "handler", "task", "node", "error", "why", "reason")
 """The fields that are part of a record's message. All fields are in its attribute ``ringcast``."""
 
 logging.getLogger("ringcast").addHandler(logging.NullHandler())  # or `logging` would print each error once more

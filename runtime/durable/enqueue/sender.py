@@ -91,6 +91,12 @@ class Inserter:
         self._locate = locate
         self._location = location
 
+    async def location(self, connection: ApplicationConnection) -> Location:
+        """Return where the store's table is."""
+        if self._location is None:
+            self._location = await self._locate(connection)
+        return self._location
+
     async def insert(self, connection: ApplicationConnection, item: Item) -> None:
         """Insert a message. Raise `ConfigError` if the connection leads to another database than the store's."""
         if self._location is not None and await self._try_insert(connection, self._location, item):

@@ -1,5 +1,7 @@
 """What jobs and commands take over from a Django project: its settings, its locale, its error mails, its database."""
 
+from importlib.metadata import version
+
 import pytest
 
 from tests.integration.django_app.project import Project
@@ -38,7 +40,8 @@ assert lines == ["return order['currency']"], lines
 
 def test_a_failed_job_is_mailed_to_the_admins(project: Project) -> None:
     project.append("shop/jobs.py", "@job\ndef currency_of(order):\n    return order['currency']\n")
-    project.append("shop/settings.py", "SECRET_KEY = 'test'\nADMINS = [('Ops', 'ops@example.com')]\n")
+    admin = ("Ops", "ops@example.com") if version("django").startswith("5.") else "ops@example.com"
+    project.append("shop/settings.py", f"SECRET_KEY = 'test'\nADMINS = [{admin!r}]\n")
     project.append("shop/settings.py", "EMAIL_BACKEND = 'django.core.mail.backends.locmem.EmailBackend'\n")
     project.script(MAILED_FAILURE)
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from ringcast import DurableActor, Node, NodeConfig, handler, start, using
+from ringcast import DurableActor, Node, NodeConfig, handler, job, start, using
 from tests.integration.web.processes import browser_page
 from tests.servers import free_port
 from tests.unit.runtime.places import new_cluster
@@ -78,4 +78,27 @@ async def test_an_approval_is_shown_as_text_and_fits_the_page() -> None:
         run = await start(node.ref(Import, "a").confirm)
         while not await run.approvals():  # noqa: ASYNC110
             await asyncio.sleep(0.05)
+        await asyncio.to_thread(look)
+
+
+@job(name="tasks.page", keep=600)
+async def task_queue(*call: object) -> None: ...
+
+
+task_queue._is_task_queue = True
+
+
+async def test_a_task_is_named_as_text_in_the_list_and_on_its_page() -> None:
+    address = f"127.0.0.1:{free_port()}"
+
+    def look() -> None:
+        with browser_page() as page:
+            page.goto(f"http://{address}/")
+            page.click("#runs td a")
+            for part in ("#runs", "#run"):
+                page.locator(part).get_by_text(MARKUP, exact=True).wait_for()
+            assert page.locator("img").count() == 0
+
+    async with Node(cluster=new_cluster(), discovery=[], store="memory:", http=address) as node:
+        await (await node.enqueue(task_queue, MARKUP, (), None, 0, 0, None)).result()
         await asyncio.to_thread(look)

@@ -1,0 +1,46 @@
+"""What the runtime knows of a *task queue*: one job that runs many functions, as for a queue of Django's tasks.
+
+Such a job's name says nothing about the code that it runs. So listings, logs and Sentry add the field ``task``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+
+class TaskCall(NamedTuple):
+    """The positional arguments of a task queue's job. They are stored in this order.
+
+    Attributes:
+        task: The dotted path of the function.
+        args: Its positional arguments.
+        kwargs: Its keyword arguments.
+        priority: A higher one starts first.
+        enqueued_at: The Unix time at which it was enqueued.
+        run_after: The Unix time before which it must not start, if any.
+    """
+
+    task: str
+    args: list[Any]
+    kwargs: dict[str, Any]
+    priority: int
+    enqueued_at: float
+    run_after: float | None
+
+
+def is_task_queue(cls: type) -> bool:
+    """Return whether an actor class is that of a job whose arguments are a `TaskCall`."""
+    job = getattr(cls, "__ringcast_job__", None)
+    return job is not None and job._is_task_queue
+
+
+def task_call_in(cls: type, args: Sequence[Any]) -> TaskCall | None:
+    """Return the task that a job of this class runs with these arguments. Ordinary jobs have none."""
+    return TaskCall(*args) if is_task_queue(cls) and len(args) == len(TaskCall._fields) else None
+
+
+def task_field(cls: type, args: Sequence[Any]) -> dict[str, str]:
+    """Return the field ``task`` for a job of this class with these arguments, or nothing for an ordinary job."""
+    call = task_call_in(cls, args)
+    return {} if call is None else {"task": str(call.task)}

@@ -1,0 +1,9 @@
+"""A backend for Django's tasks. Only a project that uses it imports this package.
+
+Each queue is one job, whose arguments name the task's function and hold its own; see `actors.task_calls`.
+
+* `library` chooses between ``django.tasks`` and its backport.
+* `backend` enqueues tasks, and looks them up.
+* `queues` defines the jobs, and `attempt` is what they run in a worker process.
+* `functions` finds the task for a stored path, and `results` describes a job as Django's ``TaskResult``.
+"""

@@ -1,0 +1,63 @@
+"""One attempt of a task, with Django's context and signals."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from traceback import format_exception
+from typing import Any
+
+from django.db import Error as DatabaseError
+
+from ringcast.errors import RingcastError
+
+from ...actors.supervision import Fatal
+from ...actors.task_calls import TaskCall
+from ...runtime.codec.exceptions import text_of, type_name_of
+from ...runtime.durable.workflows.history.status import RunStatus
+from ...runtime.jobs.current import CurrentJob, current_job
+from ...runtime.jobs.stored_job import StoredFailure, StoredJob
+from .._sending import find_sent_job
+from .library import base, signals
+from .results import stored_task, task_result, through_json
+
+
+def attempt_task(backend: Any, queue: str, job_name: str, call: TaskCall) -> Any:
+    """Call a task's function as the current job, and return its value."""
+    current = current_job()
+    assert current is not None, "only a queue's job calls this"
+    task = stored_task(backend, queue, call)
+
+    def announce(signal: Any, job: StoredJob) -> Any:
+        result = task_result(task, current.id, job)
+        # A receiver's exception is logged. It must not fail, and so repeat, a task that has done its work.
+        signal.send_robust(type(backend), task_result=result)
+        return result
+
+    running = _running_job(job_name, call, current)
+    started = announce(signals.task_started, running)
+    context = [base.TaskContext(task_result=started)] if task.takes_context else []
+    try:
+        value = through_json(task.call(*context, *call.args, **call.kwargs))
+    except BaseException as error:
+        failure = StoredFailure(type_name_of(error), text_of(error), "".join(format_exception(error)))
+        if current.attempt < current.tries and not isinstance(error, Fatal):
+            failed = running._replace(status=RunStatus.WAITING, failure=failure)
+        else:
+            failed = running._replace(status=RunStatus.FAILED, failure=failure, ended=time.time())
+        announce(signals.task_finished, failed)  # Django's own receiver logs the exception that is being handled.
+        raise
+    done = running._replace(status=RunStatus.DONE, result=value, failure=None, ended=time.time())
+    announce(signals.task_finished, done)
+    return value
+
+
+def _running_job(name: str, call: TaskCall, current: CurrentJob) -> StoredJob:
+    """Describe a job whose attempt begins now. Only a further attempt reads the store, to learn of the earlier ones."""
+    now = time.time()
+    job = StoredJob(name, call, RunStatus.RUNNING, current.attempt, first_began=now, last_began=now)
+    if current.attempt > 1:
+        with contextlib.suppress(DatabaseError, RingcastError):  # These details are not worth an attempt.
+            if (stored := find_sent_job([name], current.id)) is not None:
+                return job._replace(first_began=stored.first_began, failure=stored.failure)
+    return job

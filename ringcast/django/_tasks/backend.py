@@ -1,0 +1,94 @@
+"""`TaskBackend`: enqueues Django's tasks as jobs, and reads their results from the store."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from django.apps import apps
+from django.core import checks
+
+from ...actors.task_calls import TaskCall
+from ...runtime.durable.workflows.history.status import RunStatus
+from ...runtime.jobs.definition import AnyJob
+from ...runtime.jobs.stored_job import StoredJob
+from .._eager import EagerJob
+from .._sending import find_sent_job, is_eager, send
+from .library import BaseTaskBackend, exceptions, signals
+from .queues import jobs_of_backend
+from .results import stored_task, task_result, through_json, update_result
+
+
+class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annotations
+    """A backend for ``django.tasks`` and its backport ``django_tasks``, whose worker is ``manage.py ringcast up``.
+
+    Name it in the setting ``TASKS``. ``OPTIONS`` maps the name of a queue to its ``concurrency``, ``tries``,
+    ``backoff``, ``timeout``, ``keep`` and ``placement``, which are those of ``@job``.
+    """
+
+    supports_async_task = True
+    supports_defer = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
+        super().__init__(alias, params)
+        self._jobs = jobs_of_backend(alias, params.get("QUEUES", self.queues), self.options)
+
+    @property
+    def supports_get_result(self) -> bool:
+        """Whether results are stored, which they are not with ``RINGCAST_EAGER``."""
+        return not is_eager()
+
+    def enqueue(self, task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
+        """Store a task in the current transaction of the default database, and return its ``TaskResult``."""
+        self.validate_task(task)
+        call = TaskCall(
+            task=task.module_path,
+            args=through_json(args),
+            kwargs=through_json(kwargs),
+            priority=int(task.priority),
+            enqueued_at=time.time(),
+            run_after=None if task.run_after is None else task.run_after.timestamp(),
+        )
+        job = self._jobs[task.queue_name]
+        if call.run_after is not None:
+            job = job.using(delay=call.run_after - call.enqueued_at)
+        if is_eager():
+            return self._run_eagerly(task, job, call)
+        return self._announce(task, send(job, *call), StoredJob(job.name, call))
+
+    def _announce(self, task: Any, id: str, job: StoredJob) -> Any:
+        result = task_result(task, id, job)
+        signals.task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def _run_eagerly(self, task: Any, job: AnyJob, call: TaskCall) -> Any:
+        id = job._new_id()
+        eager = EagerJob(job, id, call, job._with_delay({}))
+        result = self._announce(task, id, StoredJob(job.name, call))
+
+        def complete(value: object) -> None:  # The caller cannot refresh its result.
+            began = call.enqueued_at
+            done = StoredJob(job.name, call, RunStatus.DONE, attempts=1, first_began=began, last_began=began)
+            update_result(result, done._replace(ended=time.time(), result=value))
+
+        eager.run_after_commit(complete)
+        return result
+
+    def get_result(self, result_id: str) -> Any:
+        """Read a task's ``TaskResult`` on Django's connection. No worker has to run, and no failure is handled."""
+        if not self.supports_get_result:
+            raise NotImplementedError("results cannot be retrieved or refreshed while RINGCAST_EAGER is set")
+        queues = {job.name: queue for queue, job in self._jobs.items()}
+        job = find_sent_job(list(queues), str(result_id))
+        if job is None:
+            raise exceptions.TaskResultDoesNotExist(result_id)
+        return task_result(stored_task(self, queues[job.name], TaskCall(*job.args)), result_id, job)
+
+    def check(self, **kwargs: Any) -> list[Any]:
+        """Report to ``manage.py check`` if the app is missing."""
+        if apps.is_installed("ringcast.django"):
+            return []
+        message = f"TASKS[{self.alias!r}] uses ringcast, but its app is not installed."
+        return [checks.Error(message, hint="Add 'ringcast.django' to INSTALLED_APPS.", id="ringcast.E001")]

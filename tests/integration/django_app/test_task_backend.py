@@ -1,0 +1,421 @@
+"""`TaskBackend` on real PostgreSQL. It uses ``django.tasks`` where that exists, as in ``.ci/full wagtail``."""
+
+import contextlib
+import json
+from collections.abc import Generator
+
+import pytest
+
+from tests.integration.django_app.project import Project
+from tests.integration.django_app.project import project as project
+from tests.integration.django_app.project import server as server
+from tests.servers import free_port
+
+pytestmark = pytest.mark.slow
+
+SETTINGS = """
+from ringcast import Backoff
+
+TASKS = {
+    "default": {
+        "BACKEND": "ringcast.django.TaskBackend",
+        "QUEUES": ["default", "serial", "retried", "limited", "brief"],
+        "OPTIONS": {
+            "serial": {"concurrency": 1},
+            "retried": {"tries": 3, "backoff": Backoff(first=0.1)},
+            "limited": {"timeout": 1},
+            "brief": {"keep": 1},
+        },
+    },
+    "other": {"BACKEND": "ringcast.django.TaskBackend"},
+}
+"""
+
+# `up` does not import this module.
+WORK = """
+import os, time
+import django
+from shop.models import Note
+
+if django.VERSION >= (6,):
+    from django.tasks import base, default_task_backend as backend, exceptions, signals, task
+else:
+    from django_tasks import base, default_task_backend as backend, exceptions, signals, task
+
+def undecorated(text):
+    Note.objects.create(text=text)
+
+@task
+def write(text):
+    undecorated(text)
+
+@task
+async def echo(*args, **kwargs):
+    return args, kwargs
+
+@task
+def hold(text):
+    while not Note.objects.filter(text=text).exists():
+        time.sleep(0.05)
+
+@task(takes_context=True)
+def flaky(context, failures):
+    if context.attempt <= failures:
+        raise KeyError(context.attempt)
+    result = context.task_result
+    return [result.id, len(result.errors), result.started_at < result.last_attempted_at]
+
+@task
+def end_badly(how):
+    return os._exit(1) if how == "crash" else {1}
+"""
+
+START = """
+import io, json, os, random, time
+from datetime import timedelta
+from unittest import TestCase
+from django.core.management import call_command
+from django.utils import timezone
+from shop.work import *
+
+raises = TestCase().assertRaises
+
+def until(result, *statuses):
+    while result.refresh() or result.status not in (statuses or ("SUCCESSFUL", "FAILED")):
+        assert not result.is_finished, result
+        time.sleep(0.05)
+    return result
+
+def error_of(result):
+    [error] = until(result, "FAILED").errors
+    assert result.finished_at and error.traceback, result
+    return error.exception_class.__name__
+
+def is_unknown(id):
+    try:
+        return not backend.get_result(id)
+    except exceptions.TaskResultDoesNotExist:
+        return True
+
+def runs(*arguments):
+    output = io.StringIO()
+    call_command("ringcast", "runs", *arguments, "--node", os.environ["RINGCAST_LISTEN"], stdout=output)
+    return output.getvalue()
+
+def notes():
+    return [note.text for note in Note.objects.order_by("id")]
+"""
+
+
+@pytest.fixture
+def site(project: Project) -> Project:
+    project.append("shop/settings.py", SETTINGS)
+    project.append("shop/work.py", WORK)
+    project.variables |= {"RINGCAST_LISTEN": f"127.0.0.1:{free_port()}", "RINGCAST_CONFIG": "job_workers=2"}
+    project.migrate()
+    return project
+
+
+@contextlib.contextmanager
+def worker(site: Project) -> Generator[None]:
+    with site.running("manage.py", "ringcast", "up"):
+        yield
+
+
+SUCCESSES = """
+with transaction.atomic():
+    lost = write.enqueue("rolled back")
+    assert write.get_result(lost.id) == lost
+    transaction.set_rollback(True)
+assert all(map(is_unknown, [lost.id, "", "%s'\\0", None, 7]))
+raises(TypeError, echo.enqueue, Note())
+
+result = until(echo.using(backend="other", priority=-7).enqueue((1, b"two", 2**70), task={3: None}))
+assert result.return_value == [[[1, "two", 2**70]], {"task": {"3": None}}]
+assert result.enqueued_at < result.started_at == result.last_attempted_at <= result.finished_at
+assert (result.attempts, result.errors) == (1, [])
+assert result.task.get_result(result.id) == result
+assert is_unknown(result.id)  # to the default backend
+
+first = until(hold.using(queue_name="serial").enqueue("go"), "RUNNING")
+began = first.started_at
+assert began and (first.attempts, first.finished_at) == (1, None)
+raises(exceptions.TaskResultMismatch, write.get_result, first.id)
+waiting = [write.using(queue_name="serial", priority=priority).enqueue(str(priority)) for priority in (-100, 100, 0)]
+while len(json.loads(runs("list", "--status", "queued", "--json"))["runs"]) < 3:
+    time.sleep(0.1)
+until(write.enqueue("go"))
+assert until(first).started_at == began
+until(waiting[0])
+assert notes() == ["go", "100", "0", "-100"], notes()
+"""
+
+
+@pytest.mark.smoke
+def test_tasks_follow_their_transactions_and_priorities(site: Project) -> None:
+    site.variables["RINGCAST_HOSTS"] = "ringcast.django"
+    with worker(site):
+        site.script(START + SUCCESSES)
+
+
+FAILURES = """
+assert error_of(end_badly.enqueue("crash")) == "WorkerLost"
+assert error_of(end_badly.enqueue("no JSON")) == "TypeError"
+
+late = hold.using(queue_name="limited").enqueue("go")
+assert error_of(late) == "CallTimeout"
+undecorated("go")
+runs("retry", late.id)
+assert (until(late, "SUCCESSFUL").errors, late.attempts) == ([], 1), late
+
+for options in ([], ["--force"]):
+    running = until(hold.enqueue("never"), "RUNNING")
+    runs("cancel", running.id, *options)
+    assert (error_of(running), running.attempts) == ("RunCancelled", 1), running
+
+    delayed = write.using(run_after=timezone.now() + timedelta(days=1)).enqueue("never")
+    while delayed.id not in runs("list", "--json"):
+        time.sleep(0.1)
+    runs("cancel", delayed.id, *options)
+    assert (error_of(delayed), delayed.attempts, delayed.started_at) == ("RunCancelled", 0, None), delayed
+
+failed = flaky.enqueue(1)
+assert error_of(failed) == "KeyError" and "raise KeyError(context.attempt)" in failed.errors[0].traceback
+runs("drop", failed.id)
+assert is_unknown(failed.id), backend.get_result(failed.id)
+
+brief = write.using(queue_name="brief").enqueue("brief")
+while not is_unknown(brief.id):
+    time.sleep(0.1)
+
+# Rows that name something else than a task.
+open("shop/__main__.py", "w").write("open('started', 'w')")
+for path in ["shop.work.undecorated", "os.mkdir", "shop.work.write.func", "gone.task", "shop.__main__.x", "..x", "x"]:
+    id = send(backend._jobs["default"], path, ["started"], {}, 0, time.time(), None)
+    assert error_of(backend.get_result(id)) == "ImportError", path
+assert notes() == ["go", "brief"] and not os.path.exists("started")
+"""
+
+
+def test_every_kind_of_failure_shows_in_the_result(site: Project) -> None:
+    with worker(site):
+        site.script(START + FAILURES)
+
+
+GENERATED = """
+rng = random.Random(int(os.environ["SEED"]))
+planned = []
+for _ in range(40):
+    failures = rng.choice([0, 0, 1, 2, 3])
+    queue, tries = rng.choice([("default", 1), ("serial", 1), ("retried", 3)])
+    run_after = rng.choice([None, timezone.now() + timedelta(seconds=rng.uniform(-2, 8))])
+    with transaction.atomic():
+        result = flaky.using(queue_name=queue, run_after=run_after, priority=rng.randint(-100, 100)).enqueue(failures)
+        transaction.set_rollback(is_rolled_back := rng.random() < 0.1)
+    assert is_unknown(result.id) == is_rolled_back
+    if not is_rolled_back:
+        planned.append((result, failures, tries))
+
+# Each task is found at every moment, wherever it is stored.
+while unfinished := [result for result, _, _ in planned if not result.is_finished]:
+    for result in unfinished:
+        before = result.attempts
+        result.refresh()
+        assert result.attempts >= before and bool(result.attempts) == bool(result.started_at), result
+        assert result.status == "READY" or result.attempts, result
+    time.sleep(0.02)
+
+for result, failures, tries in planned:
+    assert result.attempts == min(failures + 1, tries), result
+    assert result.started_at >= (result.task.run_after or result.enqueued_at), result
+    if failures < tries:
+        assert (result.return_value, result.errors) == ([result.id, min(failures, 1), failures > 0], []), result
+    else:
+        assert f"KeyError: {tries}" in result.errors[0].traceback, result
+"""
+
+
+@pytest.mark.parametrize("seed", range(1))
+def test_generated_tasks_end_as_planned_in_another_schema(site: Project, seed: int) -> None:
+    site.variables |= {"SEED": str(seed), "RINGCAST_STORE": f"{site.address()}?schema=Work"}
+    site.migrate()
+    with worker(site):
+        site.script(START + GENERATED)
+
+
+ANOTHER_JOB_OF_THAT_NAME = """
+from shop.settings import *
+from ringcast import job
+
+TASKS = {}
+
+@job(name="tasks.default")
+def takes_nothing(): ...
+"""
+
+REFUSED = """
+[error] = until(write.enqueue("0" * 32), "FAILED").errors
+assert error.exception_class.__name__ == "CallError" and "argument" in error.traceback, error
+assert is_unknown("0" * 32)
+"""
+
+
+def test_a_task_that_a_worker_refuses_has_failed(site: Project) -> None:
+    site.append("other.py", ANOTHER_JOB_OF_THAT_NAME)
+    with site.running("manage.py", "ringcast", "up", "--settings=other"):
+        site.script(START + REFUSED)
+
+
+ENQUEUED_YESTERDAY = """
+from unittest import mock
+with mock.patch("time.time", return_value=time.time() - 86_400):
+    write.using(run_after=timezone.now()).enqueue("overdue")
+"""
+
+
+def test_run_after_does_not_count_from_the_workers_start(site: Project) -> None:
+    site.script(START + ENQUEUED_YESTERDAY)
+    with worker(site):
+        site.wait_for_notes("overdue")
+
+
+REPORTERS = """
+import json, sentry_sdk, structlog
+
+def record(kind, value):
+    with open(kind, "a") as file:
+        print(json.dumps(value), file=file)
+
+class ToFile(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            record("sentry", [event["tags"]["job"], event["tags"]["task"]])
+
+def note_task(logger, method, event):
+    if "task" in event:
+        record("log", [method, event["task"]])
+    return event
+
+sentry_sdk.init(dsn="http://key@127.0.0.1/1", transport=ToFile, default_integrations=False, release="test")
+structlog.configure(processors=[note_task, structlog.processors.KeyValueRenderer()])
+"""
+
+RECEIVERS = """
+import sentry_sdk
+from shop.settings import record
+
+def note_signal(sender, task_result, **kwargs):
+    if task_result.task.name == "flaky":
+        record("signals", [sender.__name__, task_result.status, task_result.attempts])
+
+for signal in (signals.task_enqueued, signals.task_started, signals.task_finished):
+    signal.connect(note_signal)
+
+@task
+def greet():
+    sentry_sdk.capture_message("hello")
+"""
+
+REPORTS = """
+until(greet.enqueue())
+with transaction.atomic():
+    failed = flaky.using(queue_name="retried").enqueue(3)
+until(failed)
+until(end_badly.enqueue("crash"))
+listed = {run["task"]: (run["class"], run["status"]) for run in json.loads(runs("list", "--json"))["runs"]}
+assert listed["shop.work.greet"] == ("tasks.default", "done")
+assert listed["shop.work.flaky"] == ("tasks.retried", "failed")
+assert "shop.work.flaky" in runs("list")
+assert "Task: shop.work.flaky" in runs("show", failed.id)
+"""
+
+
+def test_listings_logs_sentry_and_signals_name_the_task(site: Project) -> None:
+    def recorded(kind: str) -> list[object]:
+        return [json.loads(line) for line in (site.folder / kind).read_text().splitlines()]
+
+    site.append("shop/settings.py", REPORTERS)
+    site.append("shop/work.py", RECEIVERS)
+    with worker(site):
+        site.script(START + REPORTS)
+    greet, flaky, crash = (f"shop.work.{name}" for name in ("greet", "flaky", "end_badly"))
+    assert recorded("sentry") == [["tasks.default", greet], ["tasks.retried", flaky], ["tasks.default", crash]]
+    assert recorded("log") == [["warning", flaky], ["warning", flaky], ["error", flaky], ["error", crash]]
+    statuses = ["READY", "RUNNING"] * 3 + ["FAILED"]
+    assert recorded("signals") == [["TaskBackend", status, (index + 1) // 2] for index, status in enumerate(statuses)]
+
+
+LARGE_STORE = """
+done = backend.get_result(os.environ["DONE"])
+with transaction.atomic():
+    backlog = [write.enqueue("waiting") for _ in range(20_000)]
+cursor = connection.cursor()
+# Copy the finished task's items and index entries under other ids.
+cursor.execute(
+    '''INSERT INTO ringcast.ringcast_item (id, key, value)
+    SELECT replace(id, %(id)s, md5(n::text)), replace(key, %(id)s, md5(n::text)), value
+    FROM (SELECT * FROM ringcast.ringcast_item WHERE strpos(key, %(id)s) > 0 OFFSET 0) AS one,
+        generate_series(1, 200000) AS n''',
+    {"id": done.id},
+)
+
+def rows_read():
+    cursor.execute(
+        '''SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class
+        WHERE relnamespace = 'ringcast'::regnamespace'''
+    )
+    return cursor.fetchone()[0]
+
+for _ in ("without statistics", "with them"):
+    for id, least in [(done.id, 1), (backlog[10_000].id, 1), ("0" * 32, 0)]:
+        with transaction.atomic():
+            before = rows_read()
+            assert is_unknown(id) == (not least)
+            assert least <= rows_read() - before <= 50, (id, rows_read() - before)
+    cursor.execute("ANALYZE")
+"""
+
+
+def test_a_result_is_found_with_a_few_rows_in_a_large_store(site: Project) -> None:
+    with worker(site):
+        site.variables["DONE"] = site.script(START + "print(until(write.enqueue('done')).id)").strip()
+    site.script(START + LARGE_STORE)
+
+
+WITHOUT_THE_BACKEND = """
+import sys
+from unittest import TestCase
+from django.core.exceptions import ImproperlyConfigured
+from ringcast.runtime.jobs.definition import defined_jobs
+
+assert not [name for name in sys.modules if name.startswith(("django_tasks", "django.tasks", "ringcast.django._tasks"))]
+assert not [name for name in defined_jobs if name.startswith("tasks.")]
+
+from ringcast.django import TaskBackend
+
+TaskBackend("a", {"QUEUES": ["b"]})
+for params in [
+    {"QUEUES": []},
+    {"QUEUES": "mail"},
+    {"QUEUES": ["a.b"]},
+    {"OPTIONS": {"tries": 3}},
+    {"OPTIONS": {"default": {"expose": True}}},
+    {"OPTIONS": {"default": {"tries": 0}}},
+    {"OPTIONS": {"default": {"keep": "long"}}},
+]:
+    TestCase().assertRaisesRegex(ImproperlyConfigured, "TASKS", TaskBackend, "default", params)
+"""
+
+
+def test_the_backend_is_imported_on_demand_and_refuses_wrong_settings(project: Project) -> None:
+    project.append("shop/settings.py", "TASKS = ['a setting of the project']\n")
+    project.script(WITHOUT_THE_BACKEND)
+
+
+def test_a_subclass_of_the_backend_runs_tasks(site: Project) -> None:
+    site.append("shop/backend.py", "from ringcast.django import TaskBackend\nclass Own(TaskBackend): ...\n")
+    site.append("shop/settings.py", "TASKS = {'default': {'BACKEND': 'shop.backend.Own'}}\n")
+    site.append("shop/tasks.py", "import shop.work\n")
+    site.script(START + "write.enqueue('done')")
+    with worker(site):
+        site.wait_for_notes("done")
