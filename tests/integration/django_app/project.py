@@ -110,6 +110,7 @@ class Project:
 
     def __init__(self, folder: Path, server: Server) -> None:
         self.folder = folder
+        self.timeout = TIMEOUT
         self._server = server
         self.database = self.new_database()
         self.variables = os.environ | {
@@ -148,7 +149,13 @@ class Project:
         """Run Python, check its exit code, and return its output, or its error output if it is to fail."""
         command = [sys.executable, *arguments]
         done = subprocess.run(
-            command, cwd=self.folder, env=self.variables, capture_output=True, text=True, timeout=TIMEOUT, check=False
+            command,
+            cwd=self.folder,
+            env=self.variables,
+            capture_output=True,
+            text=True,
+            timeout=self.timeout,
+            check=False,
         )
         assert done.returncode == code, done.stdout + done.stderr
         return done.stderr if code else done.stdout

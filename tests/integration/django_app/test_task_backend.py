@@ -379,6 +379,7 @@ for _ in ("without statistics", "with them"):
 def test_a_result_is_found_with_a_few_rows_in_a_large_store(site: Project) -> None:
     with worker(site):
         site.variables["DONE"] = site.script(START + "print(until(write.enqueue('done')).id)").strip()
+    site.timeout = 900  # It inserts over a million rows.
     site.script(START + LARGE_STORE)
 
 
