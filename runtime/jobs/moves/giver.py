@@ -47,8 +47,8 @@ class JobGiver:
         self._calls = calls
         self._line = line
         self._handovers = handovers
-        self._told_at: dict[str, float] = {}
-        """When each node was told that jobs wait here. It remembers that until it is answered that none is left."""
+        self._tell_again_at: dict[str, float] = {}
+        """The nodes that were told that jobs wait here. They remember that until they are answered that none does."""
         self._check_timer: asyncio.TimerHandle | None = None
         self._check_due = 0.0
         line.on_waiting = self._on_waiting
@@ -101,7 +101,7 @@ class JobGiver:
         if self._host.ended is not None or not self._line.waiting:
             return
         now = monotonic()
-        self._told_at = {node: at for node, at in self._told_at.items() if now - at < REPEAT_AFTER}
+        self._tell_again_at = {node: at for node, at in self._tell_again_at.items() if at > now}
         next_check = now + CHECK_INTERVAL
         for places in self._line.waiting.values():
             oldest = next(self._unoffered(places, now), None)
@@ -116,13 +116,13 @@ class JobGiver:
     def _tell(self, nodes: tuple[str, ...], now: float) -> None:
         me = self._host.node_id
         for node in nodes:
-            if node != me and node not in self._told_at and self._calls.can_call(node, rpc.JOBS_WAIT):
-                self._told_at[node] = now
+            if node != me and node not in self._tell_again_at and self._calls.can_call(node, rpc.JOBS_WAIT):
+                self._tell_again_at[node] = now + REPEAT_AFTER
                 self._calls.notify(node, rpc.JOBS_WAIT(me))
 
     # ---- offers ----
 
-    async def _offer(self, taker: str, most: int) -> tuple[list[list[Any]], bool]:
+    async def _offer(self, taker: str, most: int, unwanted: list[str]) -> tuple[list[list[Any]], bool]:
         """Serve `rpc.OFFER_JOBS`. Return the oldest jobs that the taker could run, and whether there are more."""
         now = monotonic()
 
@@ -132,18 +132,22 @@ class JobGiver:
                     return  # The same holds for all jobs behind it.
                 yield place
 
-        oldest_first = heapq.merge(*map(movable, self._line.waiting.values()), key=lambda place: place.since)
+        wanted = [places for function, places in self._line.waiting.items() if function not in unwanted]
+        oldest_first = heapq.merge(*map(movable, wanted), key=lambda place: place.since)
         offers = [list(self._make_offer(place, now)) for place in islice(oldest_first, most)]
         has_more = next(oldest_first, None) is not None
         if not has_more:
-            self._told_at.pop(taker, None)
+            has_unwanted = len(wanted) < len(self._line.waiting)
+            self._tell_again_at[taker] = now + CHECK_INTERVAL if has_unwanted else now
             self._check_by(now + CHECK_PAUSE)  # Younger jobs may be waiting.
         return offers, has_more
 
     def _make_offer(self, place: PlaceInLine, now: float) -> JobOffer:
         class_name, key = place.job
         place.offered_until = now + 2 * STEP_TIMEOUT
-        return JobOffer(class_name, self._host.classes.blob(class_name), key, parameters_of(self._class_of(place)))
+        return JobOffer(
+            place.function, class_name, self._host.classes.blob(class_name), key, parameters_of(self._class_of(place))
+        )
 
     async def _on_declined(self, class_name: str, key: Any) -> None:
         """Serve `rpc.DECLINE_JOB`: let other takers have the job."""

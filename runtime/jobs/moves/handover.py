@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 class JobOffer(NamedTuple):
     """A waiting job, which is sent as a list. `parameters` are those of its function in the giver's code."""
 
+    function: str
     class_name: str
     class_blob: bytes | None
     key: Any
@@ -51,11 +52,13 @@ class YieldedJob(NamedTuple):
         is_short: Whether it was still on that path.
         has_crashes: Whether a crash counts against it. The end of its activation takes one back, and its next start
             must count that again.
+        is_awaited: Whether a handle waits for it, and so is about to ask the next activation.
     """
 
     entry: list[Any] | None
     is_short: bool
     has_crashes: bool
+    is_awaited: bool
 
     @classmethod
     def of(cls, fields: Sequence[Any]) -> YieldedJob:
@@ -86,10 +89,11 @@ def can_move(cell: Cell) -> bool:
 def describe_job(cell: Cell) -> YieldedJob:
     """Return what the next activation must know of the waiting job in a cell."""
     has_crashes = any(run.header.crashes for run in _runs_in(cell))
+    is_awaited = any(turn.envelope.message.streams for turn in cell.side_turns)
     short_job = cast("ShortJob | None", cell.short_job)
     if short_job is None or short_job.attempt is None:
-        return YieldedJob(entry=None, is_short=False, has_crashes=has_crashes)
-    return YieldedJob(list(short_job.entry), short_job.state is ShortJobState.RUNNING, has_crashes)
+        return YieldedJob(entry=None, is_short=False, has_crashes=has_crashes, is_awaited=is_awaited)
+    return YieldedJob(list(short_job.entry), short_job.state is ShortJobState.RUNNING, has_crashes, is_awaited)
 
 
 def has_work_left(cell: Cell) -> bool:

@@ -117,7 +117,12 @@ class RetryingJobs:
 
     def actor_moved(self, actor_class: HostedClass, key: Any) -> None:
         """Search again if a retrying job has left. It may have finished its attempt long after the view had changed."""
-        if self._by_actor and _JobActorId(stored_name(actor_class.actor), key) in self._by_actor:
+        if not self._by_actor or _JobActorId(stored_name(actor_class.actor), key) not in self._by_actor:
+            return
+        lingering = self._host.lingering
+        if (actor_class.name, key) in lingering.pinned:  # Until the release, the search would find it this node's.
+            lingering.after_release((actor_class.name, key), self.search_soon)
+        else:
             self.search_soon()
 
     def _remember(self, actor: _JobActorId, run_id: str, attempt: FailedAttempt) -> None:

@@ -84,12 +84,12 @@ class TwoWorkers:
         self.busy, self.free = c.nodes
         self._keys = map(str, itertools.count())
 
-    def next_key(self) -> str:
+    def next_key(self, function: Any = work) -> str:
         """Return an idempotency key whose job the ring gives to the busy worker."""
-        return next(key for key in self._keys if self.c.owner(self.ref(key)) is self.busy)
+        return next(key for key in self._keys if self.c.owner(self._ref(function, key)) is self.busy)
 
-    def ref(self, key: str) -> Any:
-        return self.c.ref(work.actor_class, work.using(idempotency_key=key)._new_id())
+    def _ref(self, function: Any, key: str) -> Any:
+        return self.c.ref(function.actor_class, function.using(idempotency_key=key)._new_id())
 
     async def enqueue(self, *args: Any, **kwargs: Any) -> RunHandle[float]:
         return await self.c.enqueue(work.using(idempotency_key=self.next_key()), *args, **kwargs)
@@ -248,7 +248,51 @@ async def test_a_worker_whose_processes_cannot_start_attracts_no_backlog() -> No
     async with two_workers(busy_for=1, job_initializer=broken_initializer) as workers:
         runs = [await workers.enqueue(0.2) for _ in range(5)]
         await workers.c.until(lambda: all(run.id in began for run in runs), 10, "all jobs")
-        assert sum(began[run.id][0].attempt - 1 for run in runs) <= 1
+        assert sum(began[run.id][0].attempt - 1 for run in runs) == 0
+
+
+@simulated
+async def test_a_job_does_not_move_to_a_process_that_is_slow_to_start() -> None:
+    async with two_workers(busy_for=0.5, job_initializer=lambda: time.sleep(20)) as workers:
+        assert (await workers.begins(await workers.enqueue(0))).node is workers.busy
+
+
+@job(name="moves.needs_device", concurrency=None)
+def needs_device() -> None:
+    if clusters[0].here() is clusters[0].nodes[1]:
+        raise OSError("no such device")
+    time.sleep(0.3)
+
+
+@simulated
+async def test_a_worker_on_which_a_function_fails_attracts_no_backlog() -> None:
+    async with two_workers(busy_for=0) as workers:
+        for _ in range(12):
+            await workers.c.enqueue(needs_device.using(idempotency_key=workers.next_key(needs_device)))
+        await asyncio.sleep(4)
+        assert len([run async for run in workers.c.runs(needs_device, "done")]) >= 10
+
+
+@simulated
+async def test_a_failure_that_a_handle_awaits_is_not_logged_as_an_error() -> None:
+    async with two_workers(busy_for=0) as workers:
+        c = workers.c
+        await c.enqueue(needs_device.using(idempotency_key=workers.next_key(needs_device)))
+        run = await c.enqueue(needs_device.using(idempotency_key=workers.next_key(needs_device)))
+        with pytest.raises(OSError, match="no such device"):
+            await run.result()
+        assert not [entry for entry in c.sim.log if "put aside" in str(entry)]
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_new_member_that_blocks_interrupts_no_moved_job() -> None:
+    async with two_workers() as workers:
+        run = await workers.enqueue(40)
+        await workers.begins(run)
+        await workers.c.block(await workers.c.add(hosts=[]), 35)
+        assert await run.result() == 40
+        assert len(began[run.id]) == 1
 
 
 @simulated
