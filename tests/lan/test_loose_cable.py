@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any
 
 import pytest
@@ -16,6 +17,9 @@ from .addresses import give_new_address
 KEYS = 12
 slow = pytest.mark.slow
 with_and_without_disks = pytest.mark.parametrize("data_dir", [None, "/data"])
+
+# With `hosts`, no durable class of another test makes the nodes open the default store.
+storeless_cluster = partial(cluster, store=None, hosts=[__name__])
 
 
 class Tap(Actor, name="lan.Tap"):
@@ -41,7 +45,7 @@ async def remove_last_node(c: Cluster) -> None:
 @pytest.mark.parametrize("data_dir", [None, pytest.param("/data", marks=slow)])
 @simulated
 async def test_a_removed_node_serves_nothing_and_rejoins_soon_after_the_repair(data_dir: str | None) -> None:
-    async with cluster(3, store=None, data_dir=data_dir) as c:
+    async with storeless_cluster(3, data_dir=data_dir) as c:
         await remove_last_node(c)
         await asyncio.sleep(25)
         assert [await keys_served(c, number) for number in range(3)] == [KEYS, KEYS, 0]
@@ -54,7 +58,7 @@ async def test_a_removed_node_serves_nothing_and_rejoins_soon_after_the_repair(d
 @pytest.mark.parametrize("ending", ["leave", "power_off"])
 @simulated
 async def test_all_machines_serve_after_a_restart(data_dir: str | None, ending: str) -> None:
-    async with cluster(3, store=None, data_dir=data_dir) as c:
+    async with storeless_cluster(3, data_dir=data_dir) as c:
         await remove_last_node(c)
         await asyncio.gather(*map(getattr(c, ending), range(3)))
         await c.heal()
@@ -68,7 +72,7 @@ async def test_all_machines_serve_after_a_restart(data_dir: str | None, ending: 
 @pytest.mark.parametrize("ending", ["leave", "kill"])
 @simulated
 async def test_the_survivor_serves_once_the_others_ports_refuse(data_dir: str | None, ending: str) -> None:
-    async with cluster(3, store=None, data_dir=data_dir) as c:
+    async with storeless_cluster(3, data_dir=data_dir) as c:
         await remove_last_node(c)
         await asyncio.gather(*map(getattr(c, ending), range(2)))
         await c.heal()
@@ -80,7 +84,7 @@ async def test_the_survivor_serves_once_the_others_ports_refuse(data_dir: str | 
 @pytest.mark.parametrize(("data_dir", "returning"), [(None, 1), (None, 2), ("/data", 2)])
 @simulated
 async def test_the_others_lose_power_and_return(data_dir: str | None, returning: int) -> None:
-    async with cluster(3, store=None, data_dir=data_dir) as c:
+    async with storeless_cluster(3, data_dir=data_dir) as c:
         await remove_last_node(c)
         await asyncio.gather(c.power_off(0), c.power_off(1))
         await c.heal()
@@ -103,7 +107,7 @@ async def test_the_others_lose_power_and_return(data_dir: str | None, returning:
 async def test_without_proof_the_survivor_waits_to_be_dissolved(
     ending: str, options: dict[str, Any], returning: int
 ) -> None:
-    async with cluster(3, store=None, **options) as c:
+    async with storeless_cluster(3, **options) as c:
         survivor = c.node(2).node
         await remove_last_node(c)
         await asyncio.gather(*map(getattr(c, ending), range(2)))
@@ -124,7 +128,7 @@ async def test_without_proof_the_survivor_waits_to_be_dissolved(
 @slow
 @simulated
 async def test_with_continue_a_removed_node_serves_alone() -> None:
-    async with cluster(3, store=None, split_brain="continue", config=NodeConfig(takeover_after=20)) as c:
+    async with storeless_cluster(3, split_brain="continue", config=NodeConfig(takeover_after=20)) as c:
         await remove_last_node(c)
         assert await keys_served(c, 2) == KEYS
 
@@ -143,7 +147,7 @@ async def test_the_store_lets_a_removed_node_take_over() -> None:
 @pytest.mark.parametrize("expect", [1, 3])
 @simulated
 async def test_only_expect_holds_back_a_removed_node_that_restarts_while_cut_off(expect: int) -> None:
-    async with cluster(0, store=None, data_dir="/data", expect=expect) as c:
+    async with storeless_cluster(0, data_dir="/data", expect=expect) as c:
         await asyncio.gather(*(c.add() for _ in range(3)))
         await c.settled()
         await remove_last_node(c)
@@ -159,7 +163,7 @@ async def test_only_expect_holds_back_a_removed_node_that_restarts_while_cut_off
 @slow
 @simulated
 async def test_a_node_that_gets_a_new_address_while_cut_off_founds_nothing() -> None:
-    async with cluster(3, store=None) as c:
+    async with storeless_cluster(3) as c:
         give_new_address(c, c.node(2))
         await c.partition([0, 1], [2])
         assert await until_one_starts_over([c.node(2)], 20)
@@ -172,7 +176,7 @@ async def test_a_node_that_gets_a_new_address_while_cut_off_founds_nothing() -> 
 @pytest.mark.parametrize("size", [3, pytest.param(2, marks=slow)])
 @simulated
 async def test_dropouts_of_two_seconds_cost_neither_the_lease_nor_the_proof_of_death(size: int) -> None:
-    async with cluster(size, store=None) as c:
+    async with storeless_cluster(size) as c:
         view = c.node(0).view
         for _ in range(10):  # more than `LINKS_PER_PEER_MAX`, so that links which pile up would displace the watch
             await c.partition([0], [])

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import json
 import threading
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,9 @@ from ringcast.testing import Cluster, cluster, simulated
 from tests.sick_machines import hanging_disk, read_only_disk
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import new_cluster
+
+# With `hosts`, no durable class of another test makes the nodes open the default store.
+storeless_cluster = partial(cluster, store=None, hosts=[__name__])
 
 
 class Dimmer(Actor, name="lan.Dimmer", idle_after=2):
@@ -52,7 +56,7 @@ def logged(c: Cluster, text: str) -> list[str]:
 @pytest.mark.parametrize("sick", [0, 1, 2])
 @simulated
 async def test_a_timeout_names_the_hanging_disk_and_a_slow_save_succeeds(sick: int) -> None:
-    async with cluster(3, store=None, data_dir="/data", config=NodeConfig(ask_timeout=3)) as c:
+    async with storeless_cluster(3, data_dir="/data", config=NodeConfig(ask_timeout=3)) as c:
         dimmer = await dimmer_on(c.node(0))
         with hanging_disk(c, c.node(sick)):
             saving = asyncio.ensure_future(using(dimmer, timeout=60).save(1))
@@ -71,7 +75,7 @@ async def test_a_timeout_names_the_hanging_disk_and_a_slow_save_succeeds(sick: i
 @pytest.mark.parametrize("sick", [0, 1])
 @simulated
 async def test_a_read_goes_on_beside_a_hanging_disk(sick: int) -> None:
-    async with cluster(2, store=None, data_dir="/data") as c:
+    async with storeless_cluster(2, data_dir="/data") as c:
         dimmer = await dimmer_on(c.node(0))
         with hanging_disk(c, c.node(sick)):
             began = c.now
@@ -87,7 +91,7 @@ async def test_a_read_goes_on_beside_a_hanging_disk(sick: int) -> None:
 @pytest.mark.parametrize("disk_fault", [read_only_disk, hanging_disk])
 @simulated
 async def test_draining_the_sick_node_as_advised_ends_the_fault(size: int, disk_fault: Any) -> None:
-    async with cluster(size, store=None, data_dir="/data") as c:
+    async with storeless_cluster(size, data_dir="/data") as c:
         dimmer = await dimmer_on(c.node(0))
         with disk_fault(c, c.node(1)):
             with pytest.raises(CallError, match=f"ringcast drain {c.node(1).id}"):
@@ -103,7 +107,7 @@ async def test_draining_the_sick_node_as_advised_ends_the_fault(size: int, disk_
 @pytest.mark.parametrize("disk_fault", [read_only_disk, hanging_disk])
 @simulated
 async def test_a_node_that_a_sick_voter_keeps_out_points_at_disks(disk_fault: Any) -> None:
-    async with cluster(1, store=None, data_dir="/data") as c:
+    async with storeless_cluster(1, data_dir="/data") as c:
         membership = c.node(0).node._membership
         with disk_fault(c, c.node(0)):
             joining = asyncio.create_task(c.add())
@@ -120,7 +124,7 @@ async def test_a_node_that_a_sick_voter_keeps_out_points_at_disks(disk_fault: An
 async def test_a_lack_of_descriptors_is_no_broken_path(
     monkeypatch: pytest.MonkeyPatch, code: int, members: int
 ) -> None:
-    async with cluster(2, store=None) as c:
+    async with storeless_cluster(2) as c:
         healthy = c.node(1).node.address
 
         async def connect(address: str) -> Any:
@@ -142,7 +146,7 @@ async def test_a_lack_of_descriptors_is_no_broken_path(
 
 @simulated
 async def test_an_ask_that_a_move_cancels_says_how_to_prevent_that() -> None:
-    async with cluster(1, store=None) as c:
+    async with storeless_cluster(1) as c:
         calls = asyncio.gather(*(c.node(0).ref(Dimmer, key).fade() for key in range(20)), return_exceptions=True)
         await c.add()
         errors = [str(error) for error in await calls if error is not None]
