@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import errno
 import json
+import subprocess
+import sys
 import threading
 from functools import partial
 from pathlib import Path
@@ -152,6 +154,37 @@ async def test_an_ask_that_a_move_cancels_says_how_to_prevent_that() -> None:
         errors = [str(error) for error in await calls if error is not None]
         assert errors
         assert all("a move waits for a handler with @handler(timeout=…)" in error for error in errors)
+
+
+LEAKING_NODE = """
+import asyncio, resource, socket, sys
+from ringcast import Node
+from ringcast.logger import recent_warnings
+
+async def main():
+    async with Node(cluster=sys.argv[1], listen="127.0.0.1:0", discovery=[]) as node:
+        limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        with socket.socket() as caller:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+            caller.connect(("127.0.0.1", int(node.address.rpartition(":")[2])))
+            while not any("descriptors" in warning.event for warning in recent_warnings(node.id)):
+                await asyncio.sleep(0.05)
+            await asyncio.sleep(0.5)
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        assert node.ready
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+def test_a_process_without_descriptors_logs_that_and_keeps_serving(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RINGCAST_LOG", "error")
+    command = [sys.executable, "-c", LEAKING_NODE, new_cluster()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=100)
+    assert done.returncode == 0, done.stderr
+    assert "this node cannot open connections" in done.stderr
 
 
 def real_node(data_dir: Path, name: str) -> Node:
