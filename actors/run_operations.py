@@ -15,10 +15,10 @@ from .messages import HandlerOptions, Message, ResumableOptions
 RunVerb: TypeAlias = Literal["start", "status", "result", "follow", "steps", "cancel", "approvals", "approve", "deny"]
 """An operation of a run's handle, as an ``authorize`` hook sees it."""
 
-RunOperation: TypeAlias = RunVerb | Literal["outcome"]
+RunOperation: TypeAlias = Literal[RunVerb, "outcome"]
 """An operation on the wire. ``outcome`` is no option of ``result``, because release 0.8 would ignore that option."""
 
-OPERATIONS: Final[tuple[RunOperation, ...]] = (*get_args(RunVerb), "outcome")
+OPERATIONS: Final[tuple[RunOperation, ...]] = get_args(RunOperation)
 
 _STREAMS = frozenset({"result", "outcome", "follow"})
 
