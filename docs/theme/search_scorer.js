@@ -2,7 +2,7 @@
 var Scorer = {
   score([page, , , , score]) {
     if (/^docs\/(guides|operations)\//.test(page)) return score + 1;
-    if (/^(docs\/internals\/|tests\/|benchmarks\/|CHANGELOG|CONTRIBUTING)/.test(page)) return score / 2;
+    if (/^(docs\/internals\/|tests\/|benchmarks\/|\.ci\/|CHANGELOG|CONTRIBUTING)/.test(page)) return score / 2;
     if (page === "reference/log-events") return score / 2; // its many headings would precede the guides too
     return score;
   },
