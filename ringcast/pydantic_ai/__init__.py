@@ -22,7 +22,7 @@ from ringcast._agents.approvals import Approver, Question, denial_text, require_
 from ringcast._agents.cancellation import watched
 from ringcast._agents.errors import RETRY_AFTER_MAX, is_transient
 from ringcast._agents.events import Events, Output, ToolCall, check_events
-from ringcast._agents.imports import import_error
+from ringcast._agents.imports import import_error, warn_of_missing_names
 from ringcast._agents.steps import (
     MODEL_STEPS,
     between_steps,
@@ -57,6 +57,17 @@ try:
     from ._waits import _ExternalEvent as _ExternalEvent  # nodes look for the class in its `__module__`
 except ImportError as error:
     raise import_error("pydantic_ai", "pydantic-ai", "pydantic-ai-slim", error) from error
+
+warn_of_missing_names(
+    "pydantic-ai-slim",
+    {
+        "pydantic_ai:RunContext": ["_output_submitter"],
+        "pydantic_ai.capabilities:AbstractCapability": ["_handles_deferred_tool_calls"],
+        "pydantic_ai.capabilities:ModelFallback": ["_predicates"],
+        "pydantic_ai.capabilities:RetryOnModelErrors": ["_predicates"],
+        "pydantic_ai.models.fallback:FallbackModel": ["_predicates"],
+    },
+)
 
 __all__ = ["RingcastDurability", "fail_external_event", "resolve_external_event"]
 
