@@ -32,6 +32,12 @@ if TYPE_CHECKING:
     from ..rules.children import SupervisedChildren
     from ..supervision import Supervision
 
+SPAWN_WAIT = 2.0
+"""Seconds for which a child's halt or stop waits for its spawn. That may wait for a turn which calls a halted child."""
+
+SPAWN_CHECK_INTERVAL = 0.02
+"""Seconds between checks of whether that spawn has finished."""
+
 
 class _StartOptions(NamedTuple):
     """The fields of a `StartChild` beside the child, in the order in which the child's node takes them."""
@@ -166,9 +172,19 @@ class DirectiveExecutor:
             # A child that is lost meanwhile restarts on another node, and must not be halted there.
             return children.stopping != child
 
+        was_spawning = self._is_spawning(child)
+        request = rpc.HALT(child._type_name, child._key)
         is_halted: bool | None = await self._halt_batch(children, child)
         if not is_halted:
-            request = rpc.HALT(child._type_name, child._key)
+            is_halted = await self._relatives.call_host_of(child, request, is_obsolete=is_obsolete)
+        if not is_halted and was_spawning and parent is not None:
+            await self._wait_for_spawn(children, child)
+            if is_obsolete():
+                return
+            if self._is_spawning(child) and not self._relatives.is_here(child):
+                # Its siblings restart without it, and it reports by itself when it is up.
+                self._supervision.absent_children.mark_away(parent, child, is_expected=False)
+                return
             is_halted = await self._relatives.call_host_of(child, request, is_obsolete=is_obsolete)
         if not is_halted:
             if not is_obsolete():
@@ -195,6 +211,16 @@ class DirectiveExecutor:
             children.halted_ahead(batch[1:halted])
         return halted > 0
 
+    def _is_spawning(self, child: ActorRef) -> bool:
+        """Return whether an order could overtake a child's spawn. The registry then answers as if it had ended."""
+        return child in self._supervision.spawner.unfinished
+
+    async def _wait_for_spawn(self, children: SupervisedChildren, child: ActorRef) -> None:
+        """Wait up to `SPAWN_WAIT` seconds until a child's spawn has finished, or its stop is no longer pending."""
+        deadline = monotonic() + SPAWN_WAIT
+        while self._is_spawning(child) and children.stopping == child and monotonic() < deadline:
+            await self._host.wait_for_view(SPAWN_CHECK_INTERVAL)
+
     # ---- ending children -------------------------------------------------------------------------
 
     def _stop_for_good(self, parent: Cell | None, children: SupervisedChildren, child: ActorRef) -> None:
@@ -203,7 +229,12 @@ class DirectiveExecutor:
         report_gone = partial(self._reports.handle_event, parent, children, child, ChildEvent.GONE)
 
         async def stop() -> None:
+            was_spawning = self._is_spawning(child)
             await self._supervision.stopper.stop(child, supervisors_reason=reason)
+            if was_spawning:
+                await self._wait_for_spawn(children, child)
+                if children.stopping is child:
+                    await self._supervision.stopper.stop(child, supervisors_reason=reason)
             if children.stopping is child:  # otherwise it has reported its end, and its name may be in use again
                 report_gone()
 
