@@ -180,6 +180,10 @@ class CellState(Mailbox):
         """Return whether calls of `background` handlers are running."""
         return self.side is not None and self.side.background > 0
 
+    def has_awaited_runs(self) -> bool:
+        """Return whether a caller waits for the result of one of the actor's workflow runs."""
+        return False
+
     def has_task_work(self) -> bool:
         """Return whether a deactivation would lose the work of a task that a handler has started."""
         return bool(self.tasks)

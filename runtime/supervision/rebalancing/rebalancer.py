@@ -18,7 +18,7 @@ from ringcast.errors import CallError
 from ...activation.messages.envelope import Envelope
 from ...flow.slices import TASK, Job, run_to_end
 from ...transport import rpc
-from .inventory import LONG_TURN, RebalancedActors, can_move
+from .inventory import LONG_SIDE_TURN, LONG_TURN, RebalancedActors, can_move
 from .planning import NodeInventory, RebalanceStep, next_step
 
 if TYPE_CHECKING:
@@ -165,7 +165,7 @@ class Rebalancer:
         def move(cell: Cell) -> None:
             is_still_due = monotonic() < deadline and self._members is members and self._is_quiet()
             has_waiting_blocks = len(cell.requests or ()) > 1
-            if is_still_due and can_move(cell) and not has_waiting_blocks:
+            if is_still_due and can_move(cell) and not has_waiting_blocks and not cell.has_readers():
                 self._transfers.send(cell, taker)
 
         def request_all() -> Job:
@@ -190,6 +190,17 @@ class _BetweenTurns:
         self.envelope = Envelope(cell.actor_class.hooks["on_stop"])
         self.closed: asyncio.Future[None] = cell.host.loop.create_future()
         self._action = action
+        self._is_overdue = False
+        self._timer = cell.host.loop.call_later(LONG_SIDE_TURN, self._stop_waiting_for_readers, cell)
+
+    def _stop_waiting_for_readers(self, cell: Cell) -> None:
+        """Release the calls that have queued behind this request. Without it, they could run beside the readers."""
+        self._is_overdue = True
+        if cell.side is not None:
+            cell.side.wake()
+
+    def waits_for_readers(self) -> bool:
+        return not self._is_overdue
 
     def may_begin(self) -> bool:
         self._action()
@@ -199,5 +210,6 @@ class _BetweenTurns:
         raise AssertionError("the turn was declined")
 
     def close(self) -> None:
+        self._timer.cancel()
         if not self.closed.done():
             self.closed.set_result(None)

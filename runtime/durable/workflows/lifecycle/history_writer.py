@@ -180,6 +180,10 @@ class HistoryWriter:
 
     # ---- as a `TurnRequest` ----
 
+    def waits_for_readers(self) -> bool:
+        """See `TurnRequest.waits_for_readers`."""
+        return True
+
     def may_begin(self) -> bool:
         """Return whether the queued turn is still wanted, and could be saved."""
         self._pause = _LONGEST_PAUSE  # in case the turn does not take place; `reply` and `fail` set it anew

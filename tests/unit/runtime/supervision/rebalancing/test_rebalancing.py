@@ -107,6 +107,10 @@ class Camera(Actor, rebalance=True):
     async def record(self) -> None:
         await asyncio.sleep(100)
 
+    @handler(read_only=True, timeout=60)
+    async def look(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
     @handler(read_only=True)
     async def frames(self) -> AsyncIterator[int]:
         for number in range(100):
@@ -141,6 +145,10 @@ class Meter(DurableActor[int], name="rebalancing.Meter", rebalance=True):
     async def where(self, seconds: float = 0.0) -> str:
         self.state += 1
         return self.context.node_id
+
+    @handler(resumable=True)
+    async def calibrate(self) -> None:
+        await self.context.sleep(45, name="settle")
 
 
 class Cameras(Supervisor, supervision=OneForAll(max_restarts=0)):
@@ -484,3 +492,29 @@ async def test_the_least_loaded_children_of_a_lost_node_go_to_several_survivors(
         await c.kill(2)
         await asyncio.sleep(5)
         assert sorted(await spread(c, await tree.all())) in ([6, 6], [5, 7])
+
+
+@pytest.mark.slow
+@simulated(profile=CALM)
+async def test_an_actor_stays_while_a_caller_waits_for_its_sleeping_run() -> None:
+    async with cluster(1, config=CONFIG) as c:
+        refs = [await c.node(0).spawn(props(Meter), name) for name in "ab"]
+        await c.add()
+        await asyncio.gather(*(using(ref, timeout=60).calibrate() for ref in refs))
+        await asyncio.sleep(30)
+        assert await spread(c, refs) == [1, 1]
+
+
+@pytest.mark.slow
+@simulated(profile=CALM)
+async def test_a_long_reader_that_begins_just_before_a_move_does_not_hold_up_other_readers() -> None:
+    async with cluster(1, config=CONFIG) as c:
+        refs = await tree_of(c, 2)
+        await c.add()
+        await asyncio.sleep(28)
+        long_reads = asyncio.gather(*(using(ref, timeout=60).look(25) for ref in refs))
+        while not long_reads.done():
+            await asyncio.gather(*(using(ref, timeout=6).look(1) for ref in refs))
+        await long_reads
+        await asyncio.sleep(30)
+        assert await spread(c, refs) == [1, 1]
