@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import sys
 from urllib.parse import quote, urlencode
@@ -15,6 +14,8 @@ from ..security.variables import variable
 from ..system.sockets import HAS_UNIX_SOCKETS
 
 SCHEMA = "ringcast"
+
+_DEFAULT_HOST = "the default host"
 
 _FOR_PSYCOPG = frozenset({"autocommit", "client_encoding", "prepare_threshold"})
 """Plain values among Django's connection parameters that concern only its own driver."""
@@ -56,18 +57,34 @@ def configured_databases() -> dict[str, str]:
     Both Django's database and that of ``RINGCAST_STORE`` count: that variable may be set only for the worker, and
     projects with different databases may share a store.
     """
-    from ..runtime.stores.postgresql.address import PostgreSQLAddress
+    return _database_of_named_store() | _database_of_settings()
 
-    databases: dict[str, str] = {}
-    own = database_address() if connection.vendor == "postgresql" else None
-    for address in (named_store(), own):
-        if address is not None and address.startswith("postgres"):
-            with contextlib.suppress(ConfigError):  # Django accepts options that no store does.
-                parsed = PostgreSQLAddress(address)
-                servers = ["the default host" if place is None else f"{place[0]}:{place[1]}" for place in parsed.places]
-                if name := parsed.driver["database"]:  # It may be only in a service file.
-                    databases[name] = ",".join(servers)
-    return databases
+
+def _database_of_settings() -> dict[str, str]:
+    # A node calls this on its event loop, and an engine's `get_connection_params` may fetch a password from a service.
+    database = connection.settings_dict
+    options = database["OPTIONS"]
+    name = options.get("dbname") or database["NAME"]
+    if connection.vendor != "postgresql" or not name:  # The name may be only in a service file.
+        return {}
+    host = database["HOST"] or options.get("host") or os.environ.get("PGHOST") or _DEFAULT_HOST
+    port = database["PORT"] or options.get("port") or os.environ.get("PGPORT") or 5432
+    return {str(name): f"{host}:{port}"}
+
+
+def _database_of_named_store() -> dict[str, str]:
+    address = named_store()
+    if address is None or not address.startswith("postgres"):
+        return {}
+    try:
+        from ..runtime.stores.postgresql.address import PostgreSQLAddress
+
+        parsed = PostgreSQLAddress(address)
+    except (ConfigError, ImportError):  # Only a process that opens the store needs its driver and a valid address.
+        return {}
+    name = parsed.driver["database"]
+    servers = [_DEFAULT_HOST if place is None else f"{place[0]}:{place[1]}" for place in parsed.places]
+    return {name: ",".join(servers)} if name else {}
 
 
 def _with_brackets(host: str) -> str:

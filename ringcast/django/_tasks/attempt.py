@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import time
 from traceback import format_exception
 from typing import Any
@@ -37,8 +38,10 @@ def attempt_task(backend: Any, queue: str, job_name: str, call: TaskCall) -> Any
     running = _running_job(job_name, call, current)
     started = announce(signals.task_started, running)
     context = [base.TaskContext(task_result=started)] if task.takes_context else []
+    # The function may change its arguments, and the result for `task_finished` accepts only values of JSON.
+    args, kwargs = copy.deepcopy((call.args, call.kwargs))
     try:
-        value = through_json(task.call(*context, *call.args, **call.kwargs))
+        value = through_json(task.call(*context, *args, **kwargs))
     except BaseException as error:
         failure = StoredFailure(type_name_of(error), text_of(error), "".join(format_exception(error)))
         if current.attempt < current.tries and not isinstance(error, Fatal):

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, NamedTuple
 
+from django.apps import apps
+
 from .library import base
 
 
@@ -33,8 +35,10 @@ def find_task_function(path: str) -> TaskFunction:
 
 def _import_task(module_name: str, name: str) -> Any:
     parts = module_name.split(".")
+    # An app may hide a standard module, such as `profile`.
+    is_standard = parts[0] in sys.stdlib_module_names and apps.get_containing_app_config(module_name) is None
     # Importing one of these could start a program, as with `venv.__main__`, and none of them has tasks.
-    is_program = parts[0] in sys.stdlib_module_names or "__main__" in parts
+    is_program = is_standard or "__main__" in parts
     if not all(parts) or (is_program and module_name not in sys.modules):
         raise ImportError(f"{module_name!r} is not a module that can have tasks")
     task = getattr(import_module(module_name), name, None)

@@ -1,0 +1,105 @@
+"""Projects whose settings, packages or tasks differ from those of the guides."""
+
+import pytest
+
+from tests.integration.django_app.project import SQLITE, Project
+from tests.integration.django_app.project import project as project
+from tests.integration.django_app.project import server as server
+
+pytestmark = pytest.mark.slow
+
+BACKEND = "TASKS = {'default': {'BACKEND': 'ringcast.django.TaskBackend'}}\n"
+
+STATUS = """
+import asyncio
+from django.core.management import call_command
+from ringcast import Node
+
+async def main():
+    async with Node(store="memory:", listen="127.0.0.1:0") as node:
+        await asyncio.to_thread(call_command, "ringcast", "status", "--node", node.address)
+
+asyncio.run(main())
+"""
+
+
+def test_commands_work_without_the_postgresql_extra(project: Project) -> None:
+    project.append("shop/settings.py", SQLITE + "import sys\nsys.modules['asyncpg'] = None\n")
+    project.script(STATUS)
+
+
+ENGINE_WITH_TOKENS = """
+from django.db.backends.postgresql import base
+
+class DatabaseWrapper(base.DatabaseWrapper):
+    def get_connection_params(self):
+        print("a token was fetched")
+        return super().get_connection_params()
+"""
+
+
+def test_a_status_does_not_make_the_engine_fetch_a_password(project: Project) -> None:
+    project.append("shop/base.py", ENGINE_WITH_TOKENS)
+    project.append("shop/settings.py", "DATABASES['default']['ENGINE'] = 'shop'\n")
+    project.variables["RINGCAST_STORE"] = project.address()
+    assert "a token was fetched" not in project.script(STATUS)
+
+
+PLAIN_JOB = """
+import asyncio
+from ringcast import Node, NodeConfig
+
+async def main():
+    async with Node(store="memory:", config=NodeConfig(job_workers=1)) as node:
+        await (await node.enqueue(jobs.describe)).result()
+
+asyncio.run(main())
+"""
+
+
+def test_jobs_run_in_a_project_that_uses_the_systems_time_zone(project: Project) -> None:
+    project.append("shop/settings.py", "USE_TZ = False\nTIME_ZONE = None\n")
+    project.script(PLAIN_JOB)
+
+
+CHANGING_TASK = """
+from django_tasks import task
+
+@task
+def render(context, *, more):
+    context["note"] = Note()
+    more.append(Note())
+    return "rendered"
+"""
+
+
+def test_a_task_may_put_any_object_into_its_arguments(project: Project) -> None:
+    project.append("shop/settings.py", BACKEND + "RINGCAST_EAGER = True\n")
+    project.append("shop/tasks.py", CHANGING_TASK)
+    assert project.script("print(tasks.render.enqueue({}, more=[]).return_value)") == "rendered\n"
+
+
+TASK_OF_PROFILE = """
+import asyncio
+from profile.tasks import answer
+from ringcast import Node, NodeConfig
+from ringcast.testing import wait_for_sent_work
+
+async def main():
+    async with Node(config=NodeConfig(job_workers=1)) as node:
+        await wait_for_sent_work(node, within=100)
+
+result = answer.enqueue()
+asyncio.run(main())
+result.refresh()
+assert result.status == "SUCCESSFUL", result.errors
+"""
+
+
+def test_an_app_with_tasks_may_have_the_name_of_a_standard_module(project: Project) -> None:
+    project.append("shop/settings.py", BACKEND + "INSTALLED_APPS += ['profile']\n")
+    (project.folder / "profile").mkdir()
+    project.append("profile/__init__.py", "")
+    project.append("profile/tasks.py", "from django_tasks import task\n@task\ndef answer():\n    return 42\n")
+    project.migrate()
+    project.script(TASK_OF_PROFILE)
