@@ -92,6 +92,8 @@ class BareLan:
             await self._round()
             await asyncio.gather(*self._starts.values())
             self._starts.clear()
+            # The simulator draws all losses of a segment when that is sent, so they can outlast the repair by minutes.
+            await asyncio.sleep(max(c.sim.network.resends_until - c.now, 0))
             await c.settled()
             await self._load(2.0)
         for key in KEYS:
