@@ -173,6 +173,19 @@ async def test_a_node_that_gets_a_new_address_while_cut_off_founds_nothing() -> 
         await c.settled(5)
 
 
+@slow
+@simulated
+async def test_two_machines_serve_after_one_got_a_new_address_while_the_other_was_off() -> None:
+    async with storeless_cluster(2, data_dir="/data") as c:
+        await c.power_off(0)
+        give_new_address(c, c.node(1))
+        await asyncio.sleep(20)
+        async with asyncio.timeout(20):
+            await c.start(0)
+            await c.settled()
+        assert await keys_served(c, 0) == KEYS
+
+
 @pytest.mark.parametrize("size", [3, pytest.param(2, marks=slow)])
 @simulated
 async def test_dropouts_of_two_seconds_cost_neither_the_lease_nor_the_proof_of_death(size: int) -> None:
