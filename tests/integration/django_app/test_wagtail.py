@@ -14,10 +14,8 @@ from tests.integration.django_app.project import Project, wait_until
 from tests.integration.django_app.project import project as project
 from tests.integration.django_app.project import server as server
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(importlib.util.find_spec("wagtail") is None, reason="`.ci/full wagtail` installs it"),
-]
+needs_wagtail = pytest.mark.skipif(not importlib.util.find_spec("wagtail"), reason="`.ci/full wagtail` installs it")
+pytestmark = [pytest.mark.slow, needs_wagtail]
 
 PAGES = 30
 
