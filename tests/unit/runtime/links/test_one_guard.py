@@ -91,6 +91,7 @@ TABLE = {
     "start":      "O O O O O O O O -",
     "status":     "O O O O O O O O -",
     "steps":      "O O O O O - - - -",
+    "outcome":    "O O O O O - - - -",
     "cancel":     "O O O O O O O O -",
     "approvals":  "O O O O O O O O -",
     "approve":    "O O O O O O O O -",
@@ -200,7 +201,7 @@ class Vault(DurableActor[str], name="guard.Vault", expose=True):
 
 
 APPROVAL_OPERATIONS = ("approvals", "approve", "deny")
-RUN_OPERATIONS = ("start", "status", "steps", "cancel", "result", "follow", *APPROVAL_OPERATIONS)
+RUN_OPERATIONS = ("start", "status", "steps", "outcome", "cancel", "result", "follow", *APPROVAL_OPERATIONS)
 HANDLERS = (
     {
         "ask": "hold",
@@ -263,7 +264,7 @@ def through(caller: Any) -> Callable[[str, str], Awaitable[object]]:
         match operation:
             case "start":
                 return await start(ref.export) and DATA
-            case "status" | "steps" | "cancel" | "result":
+            case "status" | "steps" | "outcome" | "cancel" | "result":
                 return await getattr(RunHandle(ref.export, "shared"), operation)() and DATA
             case "follow":
                 return "".join([event.item async for event in RunHandle(ref.export, "shared").follow()])
@@ -304,7 +305,7 @@ def blocking(client: BlockingClient) -> Callable[[str, str], Awaitable[object]]:
         match operation:
             case "start":
                 return client.start(ref.export) and DATA
-            case "status" | "steps" | "cancel" | "result":
+            case "status" | "steps" | "outcome" | "cancel" | "result":
                 return client.call(getattr(RunHandle(ref.export, "shared"), operation)) and DATA
             case "follow":
                 return "".join(event.item for event in client.stream(RunHandle(ref.export, "shared").follow))
