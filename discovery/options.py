@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from ringcast.errors import ConfigError, HandshakeRefused
 
 from .agreement.joining import Founding
-from .cluster_row import Register
 from .lease_gate import Gate
 from .member import Event, Member, View
 from .messages.agreement import Charter
 from .messages.effects import Record
 from .partitions.handoff import Open, Shares
 from .storage.archive import Archive
+from .storage.cluster_row import Register
 
 __all__ = ["AgreementSetup", "Callbacks"]
 

@@ -39,8 +39,12 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from ..address import is_loopback, split_address
-from ..cluster_row import (
+from ..member import Member, View, once_per_view
+from ..messages.agreement import Meet, Seeking
+from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
+from ..pace import MembershipPace
+from ..profile import Profile
+from ..storage.cluster_row import (
     ClusterRowContents,
     alternatives_of,
     first_number,
@@ -50,11 +54,7 @@ from ..cluster_row import (
     is_decided_by_store,
     timeout_of,
 )
-from ..member import Member, View, once_per_view
-from ..messages.agreement import Meet, Seeking
-from ..messages.effects import AskStore, Depart, Dial, Effect, Send, StandBy, Warn
-from ..pace import MembershipPace
-from ..profile import Profile
+from ..transport.address import is_loopback, split_address
 from .generation import GenerationState
 from .guard import announces_next, is_ahead, is_guarded
 from .guests import OwnEntry, SeenGuests, Unproven, checks_guests, kept_guests, with_guest

@@ -20,8 +20,8 @@ References:
 
 from __future__ import annotations
 
-from ..cluster_row import ClusterRowContents, follows_row, has_store, is_decided_by_store
 from ..member import View, once_per_view
+from ..storage.cluster_row import ClusterRowContents, follows_row, has_store, is_decided_by_store
 from .quorum import voters_of
 
 __all__ = ["announces_next", "is_ahead", "is_guarded"]

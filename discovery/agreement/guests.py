@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ..cluster_row import DECIDER, ROW, WITHOUT_STORE, ClusterRowContents, Guest, follows_row, guest_of
 from ..member import Member, View, once_per_view
+from ..storage.cluster_row import DECIDER, ROW, WITHOUT_STORE, ClusterRowContents, Guest, follows_row, guest_of
 from .generation import GenerationState
 from .next_view import fits_store
 from .quorum import voters_of

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Literal
 
-from ..address import split_address
 from ..member import Member, View
+from ..transport.address import split_address
 from .quorum import lease_quorum, voters_of
 from .spread import domains_of
 

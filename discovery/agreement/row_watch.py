@@ -16,7 +16,7 @@ References:
 
 from __future__ import annotations
 
-from ..cluster_row import ClusterRowContents
+from ..storage.cluster_row import ClusterRowContents
 
 __all__ = ["RowWatch"]
 

@@ -13,12 +13,12 @@ References:
 
 from __future__ import annotations
 
-from ..cluster_row import is_storeless
 from ..member import CALLER, ROLE, Member, View
 from ..messages.agreement import Apply, Seeking
 from ..messages.effects import Effect, Send
 from ..profile import Profile
 from ..reachability import PATHS, Paths
+from ..storage.cluster_row import is_storeless
 from .quorum import callers_of
 
 __all__ = ["is_new_host", "is_stranded", "stand_aside"]

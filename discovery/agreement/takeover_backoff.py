@@ -11,8 +11,8 @@ A node on time that has seen no such loss takes the row as soon as it is stale. 
 
 from __future__ import annotations
 
-from ..cluster_row import ClusterRowContents
 from ..pace import MembershipPace
+from ..storage.cluster_row import ClusterRowContents
 
 __all__ = ["TakeoverBackoff"]
 

@@ -15,11 +15,11 @@ from typing import cast
 
 import msgpack
 
-from ..msgpack_check import SHORT, check_msgpack
 from .claims import MemberClaim, Status
 from .fields import address_of, array_of, node_id_of, number_of
 from .layouts import LAYOUTS
 from .membership import MembershipPacket, WrongCluster
+from .msgpack_check import SHORT, check_msgpack
 from .sizes import pack
 
 __all__ = ["LEVELS_MAX", "PROTOCOL", "MembershipCodec", "Rejected", "cluster_tag"]

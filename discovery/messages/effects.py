@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from ..cluster_row import ClusterRowContents
 from ..member import Event, Member, View
 from ..partitions.handoff import Open
+from ..storage.cluster_row import ClusterRowContents
 from .agreement import Ballot, Vote
 from .claims import MemberClaim
 from .membership import DatagramMessage, Message

@@ -8,8 +8,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import cast
 
-from ..address import split_address
 from ..member import FEATURE, KEY_BYTES, Member
+from ..transport.address import split_address
 
 __all__ = [
     "ADDRESS_MAX",

@@ -19,12 +19,12 @@ from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 
-from ..address import split_address
 from ..member import Identity, Member
 from ..messages.claims import MemberClaim
 from ..messages.effects import AddressFault, Effect
 from ..pace import MembershipPace
 from ..profile import Profile
+from ..transport.address import split_address
 
 __all__ = ["AddressFaults"]
 

@@ -13,7 +13,7 @@ from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
 from ringcast.system import host_names
 
-from ..address import join_address
+from ..transport.address import join_address
 from .source import Announcement
 
 __all__ = ["Dns"]

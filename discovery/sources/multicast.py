@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Any, cast
 from ringcast.errors import ConfigError
 from ringcast.logger import get_logger
 
-from ..address import join_address, split_address
+from ..transport.address import join_address, split_address
 from .source import Announcement
 
 if TYPE_CHECKING:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Sequence
 
 from ringcast.system.sockets import abstract_names, bind_abstract
 
-from ..address import ListenOn, is_loopback, join_address, split_address
+from ..transport.address import ListenOn, is_loopback, join_address, split_address
 from .multicast import Zeroconf
 from .source import Announcement, Source
 

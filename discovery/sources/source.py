@@ -12,7 +12,7 @@ from typing import Protocol
 from ringcast.errors import ConfigError
 from ringcast.security.redaction import shown_address
 
-from ..address import join_address, split_address
+from ..transport.address import join_address, split_address
 
 __all__ = ["Announcement", "Seeds", "Source"]
 

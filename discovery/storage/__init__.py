@@ -1,1 +1,1 @@
-"""Crash-safe storage of a node's id and voter record in its data_dir."""
+"""Stored membership data: a node's id and voter record in its data_dir, and the cluster row in the store."""

@@ -16,8 +16,8 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from ..cluster_row import TIMEOUT_MAX, ClusterRowContents, Guest, first_number
 from ..messages.fields import address_of, array_of, flag_of, number_of, text_of
+from .cluster_row import TIMEOUT_MAX, ClusterRowContents, Guest, first_number
 
 __all__ = ["counted_on", "decode_row", "encode_row"]
 

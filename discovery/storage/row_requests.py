@@ -16,8 +16,8 @@ from ringcast.errors import StoreError
 from ringcast.security.trust import Trust
 from ringcast.system.machine import has_ended, process_name
 
-from ..cluster_row import ClusterRowContents, Register
-from ..own_time import timeout_of_own_time
+from ..transport.own_time import timeout_of_own_time
+from .cluster_row import ClusterRowContents, Register
 from .row_json import counted_on, decode_row, encode_row
 
 __all__ = ["RowRequests", "count_on"]

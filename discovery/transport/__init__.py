@@ -1,1 +1,1 @@
-"""Networking for the membership protocol: the listening port, TCP links and encrypted UDP datagrams."""
+"""Networking for the membership protocol: addresses, the listening port, TCP links and encrypted UDP datagrams."""

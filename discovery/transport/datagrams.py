@@ -13,7 +13,7 @@ from functools import lru_cache
 from ipaddress import ip_address
 from typing import Any
 
-from ..address import split_address
+from .address import split_address
 
 __all__ = ["Datagrams"]
 

@@ -14,9 +14,9 @@ import asyncio
 import enum
 from collections.abc import Sequence
 
-from ..address import split_address
-from ..cluster_row import ClusterRowContents
-from ..own_time import timeout_of_own_time
+from ..storage.cluster_row import ClusterRowContents
+from .address import split_address
+from .own_time import timeout_of_own_time
 from .sockets import connected, host_toward, is_out_of_sockets
 
 __all__ = ["ConnectOutcome", "accepts_connection", "reached_only_at", "reported_host", "shared_host", "try_connection"]

@@ -10,7 +10,7 @@ import click
 
 from ringcast.errors import ConfigError
 
-from ...discovery.address import is_loopback
+from ...discovery.transport.address import is_loopback
 from .options import QueryOptions, checked_address, query_options, raised_as, run
 from .up import HTTP_TOKEN, on_stop
 

@@ -20,7 +20,7 @@ from ringcast.security.redaction import shown, shown_address
 from ringcast.security.trust import Trust
 from ringcast.security.variables import KNOWN, variable
 
-from ...discovery.address import is_loopback, is_wildcard, split_address
+from ...discovery.transport.address import is_loopback, is_wildcard, split_address
 from ..clients.announcements import Announced, announcements
 from ..reports.decider import decider_of
 from ..reports.throttling import THROTTLED, THROTTLING_ADVICE, throttling_text

@@ -14,7 +14,7 @@ import click
 from ringcast.errors import ConfigError, RingcastError
 
 from ...actors.actor import Actor, actor_type
-from ...discovery.address import is_loopback, join_address
+from ...discovery.transport.address import is_loopback, join_address
 from ..clients.client import Client
 from ..http.gateway.hooks import LOOPBACK_ONLY, MAX_BODY
 from ..http.ports import listen, reachable_host

@@ -18,7 +18,7 @@ from ringcast.security.channels import CONTROL
 from ringcast.security.streams import dialled
 from ringcast.security.trust import Trust, explained
 
-from ...discovery.address import split_address
+from ...discovery.transport.address import split_address
 from ...discovery.transport.preamble import preamble
 from ..clients.announcements import discover_local
 from ..node.control import framed, opened

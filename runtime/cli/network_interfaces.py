@@ -20,8 +20,8 @@ import ifaddr
 from ringcast.errors import ConfigError
 from ringcast.system.sockets import share_multicast_port
 
-from ...discovery.address import ListenOn, split_address
 from ...discovery.sources.multicast import SERVICE_TYPE
+from ...discovery.transport.address import ListenOn, split_address
 
 GROUP = "224.0.0.251"
 PORT = 5353

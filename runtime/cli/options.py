@@ -16,9 +16,9 @@ from ringcast.errors import ConfigError
 from ringcast.security.material import Certificates
 from ringcast.security.trust import Trust
 
-from ...discovery.address import split_address
 from ...discovery.sources.dns import Dns
 from ...discovery.sources.source import Seeds, Source
+from ...discovery.transport.address import split_address
 from ..logs.printable import as_json, on_lines
 from ..logs.setup import set_up_logs
 from .inquiry import Inquiry, NoAnswerError

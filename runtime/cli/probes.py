@@ -21,7 +21,7 @@ from ringcast.security.identity import identity_of
 from ringcast.security.streams import dialled
 from ringcast.security.trust import Trust, explained
 
-from ...discovery.address import split_address
+from ...discovery.transport.address import split_address
 from ...discovery.transport.knock import TOKEN_BYTES, knock, knocker, token_in
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.seal import START_RANDOM_BYTES, Seal, start_of

@@ -34,7 +34,7 @@ from ringcast.system.lifelines import take_lifeline, until_closed
 
 from ...actors.props import props
 from ...actors.supervisor import Supervisor
-from ...discovery.address import ListenOn, join_address, split_address
+from ...discovery.transport.address import ListenOn, join_address, split_address
 from ..logs.setup import set_up_logs
 from ..node.config_variable import config_from_environment
 from ..node.node import Node

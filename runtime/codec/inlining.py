@@ -14,7 +14,7 @@ import msgpack
 
 from ringcast.errors import CodecError
 
-from ...discovery.msgpack_check import check_msgpack
+from ...discovery.messages.msgpack_check import check_msgpack
 from .explain import TOO_DEEP, without_data
 from .extensions import Code
 from .nesting import MAX_DEPTH

@@ -8,7 +8,7 @@ import msgpack
 
 from ringcast.errors import CodecError
 
-from ...discovery.msgpack_check import check_msgpack
+from ...discovery.messages.msgpack_check import check_msgpack
 from .explain import TOO_DEEP
 
 MAX_DEPTH = 100

@@ -11,7 +11,7 @@ from starlette.responses import JSONResponse, Response
 
 from ringcast.security.audit import audit_refusal
 
-from ...discovery.address import host_and_port, is_loopback
+from ...discovery.transport.address import host_and_port, is_loopback
 
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip")
 

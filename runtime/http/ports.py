@@ -17,7 +17,7 @@ from ringcast.security.variables import variable
 from ringcast.system.locks import lock
 from ringcast.system.machine import network_name
 
-from ...discovery.address import join_address
+from ...discovery.transport.address import join_address
 
 FEATURE = "http"
 """The feature under which a member announces its `port_identity`."""

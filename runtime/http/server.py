@@ -13,8 +13,8 @@ from starlette.types import ASGIApp
 from ringcast.logger import get_logger
 from ringcast.system.forks import close_inherited, notify_after_fork
 
-from ...discovery.address import join_address
 from ...discovery.threads import LoopThread
+from ...discovery.transport.address import join_address
 
 GRACE = 6
 """Seconds for which requests in progress may delay a stop."""

@@ -10,7 +10,7 @@ from ringcast.security.private import path_of, read_private
 from ringcast.security.redaction import shown
 from ringcast.security.variables import variable
 
-from ...discovery.address import split_address
+from ...discovery.transport.address import split_address
 
 TokenFile = str | os.PathLike[str] | None
 

@@ -34,7 +34,7 @@ from ringcast.security.channels import LINKS
 from ringcast.security.identity import Identity
 from ringcast.security.streams import dialled
 
-from ...discovery.address import split_address
+from ...discovery.transport.address import split_address
 from ...discovery.transport.preamble import preamble
 from ..transport.frames import HEAD, MAX_HELLO, framed, hello_of
 

@@ -23,8 +23,8 @@ from dataclasses import dataclass
 
 from ringcast.security.channels import LINKS
 
-from ...discovery.address import split_address
 from ...discovery.member import Member
+from ...discovery.transport.address import split_address
 from ...discovery.transport.handshake_timer import TICKS, HandshakeTimer
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.sockets import UNREAD_SECONDS, connected, fail_fast, probe_often

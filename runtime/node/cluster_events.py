@@ -13,8 +13,6 @@ from typing import Any
 from ringcast.security.audit import audit
 from ringcast.security.channels import WATCHDOG
 
-from ...discovery.address import split_address
-from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.member import (
     Event,
     LeaseLost,
@@ -28,6 +26,8 @@ from ...discovery.member import (
 )
 from ...discovery.partitions.groups import digest_of
 from ...discovery.partitions.ring import precompute_node
+from ...discovery.storage.cluster_row import is_decided_by_store
+from ...discovery.transport.address import split_address
 from ..activation.eviction.fencing import fence_activations
 from ..flow.slices import Job, run_slice, run_to_end
 from ..reports.stalls import StallServer

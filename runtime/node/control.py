@@ -21,7 +21,7 @@ from ringcast.errors import HandshakeRefused, RingcastError
 from ringcast.security.channels import CONTROL
 from ringcast.security.streams import accepted
 
-from ...discovery.msgpack_check import check_msgpack
+from ...discovery.messages.msgpack_check import check_msgpack
 from ..transport.frames import HEAD
 
 if TYPE_CHECKING:

@@ -19,9 +19,9 @@ from ringcast.security.trust import Trust
 from ...actors.actor import Actor
 from ...actors.ref import ActorRef
 from ...discovery.agreement.continuing import all_continue
-from ...discovery.cluster_row import is_decided_by_store
 from ...discovery.lease_gate import Gate
 from ...discovery.profile import Profile
+from ...discovery.storage.cluster_row import is_decided_by_store
 from ...discovery.storage.disk import Disk
 from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..activation.host import Host

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.system.sockets import CAN_SHARE_PORTS
 
-from ...discovery.address import is_loopback
+from ...discovery.transport.address import is_loopback
 from ..http.extras import require_extra
 from ..http.ports import FEATURE, PortInUse, is_worker, listen, port_identity, reachable_host, reserved
 from ..http.settings import TokenFile, parse_address, read_token

@@ -31,9 +31,9 @@ from ringcast.system.forks import leave_to_parent
 
 from ...actors.actor import on_defined
 from ...actors.unpickled import serve_unpickled_refs
-from ...discovery.address import split_address
 from ...discovery.lease_gate import NEVER
 from ...discovery.member import Event, ViewChanged
+from ...discovery.transport.address import split_address
 from ..activation.placement.hosted_classes import hosting_features
 from ..reports.reports import Reports
 from ..reports.stalls import StallServer

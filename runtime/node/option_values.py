@@ -20,13 +20,13 @@ from ringcast.security.secret import REMOVED_BY_PARENT, was_removed_by_parent
 from ringcast.security.trust import Trust
 from ringcast.security.variables import variable
 
-from ...discovery.address import ListenOn, host_and_port, join_address
 from ...discovery.member import FEATURE
 from ...discovery.messages.fields import LABELS_MAX, TEXT_MAX
 from ...discovery.sources.dns import Dns
 from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Seeds, Source
 from ...discovery.storage.disk import Folder
+from ...discovery.transport.address import ListenOn, host_and_port, join_address
 
 if TYPE_CHECKING:
     from ...discovery.storage.archive import Archive

@@ -23,8 +23,8 @@ from ringcast.security.secret import Where, take_secret
 from ringcast.security.trust import Trust
 from ringcast.security.variables import variable
 
-from ...discovery.address import ListenOn, is_loopback
 from ...discovery.sources.source import Source
+from ...discovery.transport.address import ListenOn, is_loopback
 from .. import framework
 from ..activation.middleware import Middleware, checked_middleware
 from ..activation.turns.carry import checked_variables

@@ -19,7 +19,7 @@ from ringcast.security.audit import audit_refusal
 from ringcast.security.channels import WATCHDOG
 from ringcast.security.streams import accepted, dialled
 
-from ...discovery.address import split_address
+from ...discovery.transport.address import split_address
 from ...discovery.transport.preamble import preamble
 from .errors import BlockedError, NoAnswerError
 from .validation import validator

@@ -1,4 +1,4 @@
-"""Registers: single values beside a store's rows, which hold each cluster's row; see `discovery.cluster_row`.
+"""Registers: single values beside a store's rows, which hold each cluster's row; see `discovery.storage.cluster_row`.
 
 A store offers one with the method ``cluster_register(cluster)``. It does not queue behind the store's requests, and can
 be used on another event loop. Copies, backups and the detection of a rollback leave registers out, because what they

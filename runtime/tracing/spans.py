@@ -22,8 +22,8 @@ from ringcast.errors import CallError, RingcastError
 from ringcast.version import __version__
 
 from ...actors.ref import is_spawned
-from ...discovery.address import split_address
 from ...discovery.partitions.groups import BUILT_IN
+from ...discovery.transport.address import split_address
 from .propagation import attach, detach
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from ringcast.errors import HandshakeRefused, Unreachable
 from ringcast.security.tunnel import Tunnel
 from ringcast.system import host_names
 
-from ...discovery.address import split_address
+from ...discovery.transport.address import split_address
 from ...discovery.transport.preamble import preamble
 from ...discovery.transport.sockets import fail_fast
 from .connection import Connection

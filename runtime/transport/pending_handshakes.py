@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator, Mapping
 
 from ringcast.security.tunnel import Tunnel
 
-from ...discovery.address import is_loopback
 from ...discovery.member import Member
+from ...discovery.transport.address import is_loopback
 from ...discovery.transport.admission import Admission, Pending, origin_of
 from ..config import NodeConfig
 from .connection import Connection

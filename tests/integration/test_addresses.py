@@ -15,8 +15,8 @@ from structlog.testing import capture_logs
 from structlog.typing import EventDict
 
 from ringcast import ConfigError, Dns, Node, Seeds
-from ringcast.discovery.address import split_address
 from ringcast.discovery.reachability import unreached_ids
+from ringcast.discovery.transport.address import split_address
 from tests.integration.memberships import LIMIT, free_addresses
 from tests.servers import free_port
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ringcast import Node, Zeroconf
-from ringcast.discovery.address import split_address
+from ringcast.discovery.transport.address import split_address
 from ringcast.security.secret import Secret, new_key
 from tests.unit.runtime.places import new_cluster
 

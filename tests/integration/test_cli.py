@@ -9,7 +9,7 @@ import socket
 import pytest
 
 from ringcast import Event, MemberJoined, MemberLeft, MemberLost, Node, ViewChanged
-from ringcast.discovery.address import split_address
+from ringcast.discovery.transport.address import split_address
 from tests.integration.shops import LIMIT, Shop
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,8 @@ from typing import Any, cast
 import pytest
 
 from ringcast import Actor, Labels, LeastLoaded, Node, NodeConfig, Seeds, props
-from ringcast.discovery.address import split_address
 from ringcast.discovery.partitions.ring import Key
+from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.cli.inquiry import Inquiry, NoAnswerError
 from ringcast.runtime.cli.probes import DatagramResult, try_datagrams

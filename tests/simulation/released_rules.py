@@ -17,7 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from ringcast.discovery.cluster_row import ClusterRowContents
+from ringcast.discovery.storage.cluster_row import ClusterRowContents
 
 COMMIT = "973eae86"
 RELEASE_0_7 = "8e773a15"

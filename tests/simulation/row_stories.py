@@ -16,7 +16,9 @@ from functools import partial
 
 from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.cluster_row import (
+from ringcast.discovery.member import CALLER, HOST, ROLE, Identity, View
+from ringcast.discovery.messages.effects import AskStore, Dial, Effect, Excluded, StandBy
+from ringcast.discovery.storage.cluster_row import (
     DECIDER,
     ROW,
     WITHOUT_STORE,
@@ -24,8 +26,6 @@ from ringcast.discovery.cluster_row import (
     follows_row,
     is_decided_by_store,
 )
-from ringcast.discovery.member import CALLER, HOST, ROLE, Identity, View
-from ringcast.discovery.messages.effects import AskStore, Dial, Effect, Excluded, StandBy
 from tests.simulation.checkers import Checker, Violation
 from tests.simulation.core_stories import Outcome, Story, Stuck, recover
 from tests.simulation.released_rules import as_released, released_agreement

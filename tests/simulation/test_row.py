@@ -13,8 +13,8 @@ from ringcast.discovery.agreement.arbiter import REQUESTS, Arbiter
 from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.agreement.row_watch import RowWatch
-from ringcast.discovery.cluster_row import MARGIN, ClusterRowContents
 from ringcast.discovery.messages.agreement import Accept, Decided
+from ringcast.discovery.storage.cluster_row import MARGIN, ClusterRowContents
 from tests.simulation.checkers import Violation
 from tests.simulation.row_stories import Mode, RowWorld, T, run_row_story
 from tests.simulation.schedules import recover, until

@@ -14,10 +14,10 @@ from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.guests import GUESTS_MAX
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.voter import Voter
-from ringcast.discovery.cluster_row import ClusterRowContents, Guest
 from ringcast.discovery.member import Identity
 from ringcast.discovery.messages.agreement import Decided
 from ringcast.discovery.messages.fields import text_of
+from ringcast.discovery.storage.cluster_row import ClusterRowContents, Guest
 from tests.simulation.checkers import Violation
 from tests.simulation.released_rules import released_agreement
 from tests.simulation.row_stories import Mode, RowWorld, T

@@ -7,8 +7,8 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from ....discovery.cluster_row import is_decided_by_store
 from ....discovery.member import View
+from ....discovery.storage.cluster_row import is_decided_by_store
 from ...flow.slices import TASKS_PER_SLICE
 from ...registry.rows import RegistryRow, RowId
 from ..actor_ids import ActorId

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.delays import delays
 from ringcast.errors import ConfigError, NodeStopped, WorkerLost
 
-from ....discovery.address import join_address, split_address
+from ....discovery.transport.address import join_address, split_address
 from ..application.sources import wanted
 from ..packing import Packer
 from ..peers.channels import Channels

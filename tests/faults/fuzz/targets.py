@@ -16,7 +16,7 @@ from msgpack import UnpackException  # pyright: ignore[reportMissingTypeStubs]
 from ringcast import Actor, CodecError, HandshakeRefused, Node, NodeConfig
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.codec import MembershipCodec
-from ringcast.discovery.msgpack_check import check_msgpack
+from ringcast.discovery.messages.msgpack_check import check_msgpack
 from ringcast.discovery.transport.frames import Frames
 from ringcast.discovery.transport.knock import token_in
 from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of

@@ -34,7 +34,7 @@ import msgpack
 
 from benchmarks.harness.child import Child, ready
 from ringcast import Actor, Client, Node, NodeConfig, Seeds, handler, run
-from ringcast.discovery.address import split_address
+from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.clients.call_frame import KEY_MAX
 from ringcast.runtime.clients.client_link import WEIGHED

@@ -36,7 +36,7 @@ from rich.table import Table
 
 from benchmarks.harness.child import ready
 from ringcast import Actor, Node, Seeds, run
-from ringcast.discovery.address import split_address
+from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.security.channels import ALPN, LINKS, MEMBERSHIP
 from ringcast.security.private import write_private

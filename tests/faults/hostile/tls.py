@@ -26,11 +26,11 @@ from rich.console import Console
 from rich.table import Table
 
 from ringcast import Actor, CallError, HandshakeRefused, Node, NodeConfig, Seeds, run, using
-from ringcast.discovery.address import split_address
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.messages.codec import MembershipCodec
 from ringcast.discovery.messages.membership import Exchange, MembershipPacket, WrongCluster
+from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.frames import HEAD_BYTES, framed
 from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of, preamble
 from ringcast.runtime.codec.codec import Codec

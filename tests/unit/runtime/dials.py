@@ -6,7 +6,7 @@ import asyncio
 import socket
 
 from ringcast import Node
-from ringcast.discovery.address import split_address
+from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.security.trust import Trust
 

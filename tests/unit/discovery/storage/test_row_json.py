@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.cluster_row import MARGIN, ClusterRowContents, Guest
+from ringcast.discovery.storage.cluster_row import MARGIN, ClusterRowContents, Guest
 from ringcast.discovery.storage.row_json import counted_on, decode_row, encode_row
 
 KEY, OTHER = b"k" * 32, b"o" * 32

@@ -16,7 +16,7 @@ import msgpack
 import pytest
 
 from ringcast import Actor, CodecError, ConfigError, NodeConfig, submit
-from ringcast.discovery.address import split_address
+from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.clients.pace import BURST, INLINE, LONG, SLICE, Pace, TimeQuota
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES

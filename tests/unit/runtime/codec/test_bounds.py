@@ -20,7 +20,7 @@ import pytest
 
 from ringcast import Actor, NodeConfig
 from ringcast.actors.naming import find_class, wire_name
-from ringcast.discovery.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
+from ringcast.discovery.messages.msgpack_check import EXPANSION, LEVELS, SMALL, check_msgpack
 from ringcast.errors import CallError, CodecError
 from ringcast.runtime.codec.bounds import Bounds
 from ringcast.runtime.codec.codec import MEMBERS, Codec

@@ -16,7 +16,7 @@ import pydantic
 import pytest
 
 from ringcast import Actor, CodecError, handler, submit
-from ringcast.discovery.msgpack_check import EXPANSION
+from ringcast.discovery.messages.msgpack_check import EXPANSION
 from ringcast.runtime.codec.buffers import OUT_OF_BAND
 from ringcast.runtime.codec.columns import HELLO_KEY, SHORTEST, CompactFrame, put_together_columns
 from ringcast.runtime.codec.extensions import Code

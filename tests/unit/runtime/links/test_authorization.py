@@ -31,7 +31,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.discovery.address import split_address
+from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport.frames import framed

@@ -12,9 +12,9 @@ from typing import cast
 import pytest
 
 from ringcast import Node, NodeConfig
-from ringcast.discovery.address import split_address
 from ringcast.discovery.member import Member
 from ringcast.discovery.threads import LoopThread
+from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.links.slow_handshakes import SlowDial, connect_in_thread, may_run_at
 from ringcast.runtime.simulation.loop import VirtualLoop

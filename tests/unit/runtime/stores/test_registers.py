@@ -15,7 +15,7 @@ import pytest_asyncio
 from structlog.testing import capture_logs
 
 from ringcast import Actor, DurableActor, Node, Seeds, StoreError
-from ringcast.discovery.cluster_row import Register
+from ringcast.discovery.storage.cluster_row import Register
 from ringcast.runtime.cli.store import _store_at
 from ringcast.runtime.stores import Claim, Store, store_at
 from ringcast.runtime.stores.registers import RowRegister

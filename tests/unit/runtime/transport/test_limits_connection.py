@@ -17,7 +17,7 @@ import numpy as np
 import pytest
 
 from ringcast import Actor, Node, NodeConfig
-from ringcast.discovery.msgpack_check import SHORT, SMALL
+from ringcast.discovery.messages.msgpack_check import SHORT, SMALL
 from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.transport import connection as connections

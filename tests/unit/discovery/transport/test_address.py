@@ -1,6 +1,9 @@
 import pytest
 
-from ringcast.discovery.address import (
+from ringcast.discovery.sources.dns import Dns
+from ringcast.discovery.sources.multicast import Zeroconf
+from ringcast.discovery.sources.source import Seeds
+from ringcast.discovery.transport.address import (
     ListenOn,
     host_and_port,
     is_loopback,
@@ -8,9 +11,6 @@ from ringcast.discovery.address import (
     join_address,
     split_address,
 )
-from ringcast.discovery.sources.dns import Dns
-from ringcast.discovery.sources.multicast import Zeroconf
-from ringcast.discovery.sources.source import Seeds
 from ringcast.discovery.transport.preamble import channel_of, preamble
 from ringcast.errors import ConfigError
 

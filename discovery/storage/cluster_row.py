@@ -12,8 +12,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from .address import join_address, split_address
-from .member import Member, View, once_per_view
+from ..member import Member, View, once_per_view
+from ..transport.address import join_address, split_address
 
 __all__ = [
     "DECIDER",
