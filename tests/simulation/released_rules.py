@@ -23,6 +23,7 @@ COMMIT = "973eae86"
 RELEASE_0_7 = "8e773a15"
 _CHECKOUT = Path(__file__).parents[2]
 _RENAMED = {"Claim": "MemberClaim", "Hello": "Seeking", "Row": "ClusterRowContents", "Setup": "AgreementSetup"}
+_MOVED = {"address": "transport.address", "cluster_row": "storage.cluster_row"}
 
 
 @cache
@@ -34,12 +35,22 @@ def released_agreement(commit: str = COMMIT) -> Any:
         return None
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["tar", "x", "-C", folder], input=archive.stdout, check=True)
+        _use_todays_paths(Path(folder))
         if commit == COMMIT:
             _use_todays_names(Path(folder))
         name = f"ringcast.discovery.agreement_of_{commit}"
         package = sys.modules[name] = types.ModuleType(name)
         package.__path__ = [folder]
         return importlib.import_module(f"{name}.agreement").Agreement
+
+
+def _use_todays_paths(folder: Path) -> None:
+    """Import the shared modules from where they are now."""
+    for file in folder.glob("*.py"):
+        source = file.read_text("utf-8")
+        for old, new in _MOVED.items():
+            source = source.replace(f"from ..{old} import", f"from ..{new} import")
+        file.write_text(source, "utf-8")
 
 
 def _use_todays_names(folder: Path) -> None:
