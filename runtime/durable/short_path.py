@@ -25,6 +25,22 @@ LISTING_TIMEOUT = 1.5
 """The most seconds for which a listing waits for the hosts of its jobs."""
 
 
+class ActorHandoverPort(Protocol):
+    """The calls that a cell with a short job makes while it starts its actor, in their order."""
+
+    async def release_row(self) -> None:
+        """Stop using the row, and return once the actor may claim it."""
+        ...
+
+    def continue_activation(self) -> None:
+        """Let the actor that is being created continue the attempt's activation, instead of beginning another."""
+        ...
+
+    async def update_run(self) -> None:
+        """Have the actor, which has loaded the row, save that the job has started, before it takes any message."""
+        ...
+
+
 class ShortJobPort(Protocol):
     """The job that uses a cell without an actor, or has done so before the actor was woken."""
 
@@ -38,20 +54,13 @@ class ShortJobPort(Protocol):
         """Whether the actor has been started, and its step is about to take over the attempt."""
         ...
 
-    async def hand_over_row(self) -> None:
-        """Stop using the row, and return once the actor may claim it."""
+    @property
+    def handover(self) -> ActorHandoverPort:
+        """The steps by which a starting actor takes the job over."""
         ...
 
-    def continue_activation(self) -> None:
-        """Let the actor that is being created continue the attempt's activation, instead of beginning another."""
-        ...
-
-    async def hand_over_work(self) -> None:
-        """Have the actor, which has loaded the row, save that the job has started, before it takes any message."""
-        ...
-
-    def postpones_end(self, reason: str) -> bool:
-        """Return whether the activation must not end yet. The job then ends it, once the actor has taken over."""
+    def try_postpone_end(self, reason: str) -> bool:
+        """React to `Cell.retire`. Return True if the activation must not end yet; the job then retires it later."""
         ...
 
     async def abort(self) -> None:
@@ -59,7 +68,7 @@ class ShortJobPort(Protocol):
         ...
 
     def close(self) -> None:
-        """Follow the end of the activation."""
+        """Detach the job from its cell, whose activation is ending."""
         ...
 
 
@@ -71,7 +80,7 @@ class ShortJobsPort(Protocol):
         """Whether a job is on its way to its queue or from it, or is running."""
         ...
 
-    def takes(self, cell: Cell, ask: Envelope) -> bool:
+    def try_answer(self, cell: Cell, ask: Envelope) -> bool:
         """Handle an ask that enqueues a job or waits for its result, and return True, unless it needs the actor."""
         ...
 

@@ -11,7 +11,8 @@ from ringcast.errors import RingcastError
 
 from ....actors.signatures import signature
 from ...durable.workflows.lifecycle.crash_suspects import SUSPECT_AT
-from ..short.job import ShortJob, ShortJobState
+from ..short.job import ShortJob
+from ..short.states import ShortJobState
 from .timing import STEP_TIMEOUT
 
 if TYPE_CHECKING:
@@ -151,7 +152,7 @@ class JobHandovers:
             if yielded.entry is None:  # Its row shows the slot, so any activation resumes it.
                 return await self._workflows.operator_turn(actor_class, key, _change_nothing)
             if yielded.is_short:
-                refused = await self._short_jobs.start(actor_class.name, None, [yielded.entry])
+                refused = await self._short_jobs.start_or_refuse(actor_class.name, None, [yielded.entry])
                 if not refused:
                     return True
             await self._workflows.start_queued_run(actor_class.name, key, None, yielded.entry, is_limited=True)

@@ -50,5 +50,5 @@ class EarlyContext:
             yield
 
     def create_task(self, coroutine: Coroutine[Any, Any, Any], name: str | None) -> asyncio.Task[Any]:
-        self._job.wake()  # The task may outlive the function, and its exception fails the actor.
+        self._job.waker.wake()  # The task may outlive the function, and its exception fails the actor.
         return self._usual.create_task(coroutine, name)

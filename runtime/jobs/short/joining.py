@@ -34,7 +34,7 @@ class JoiningAttempts(JobAttempts):
 
     async def _make_try(self, step: ActiveStep) -> bool:
         short_job = cast("ShortJob | None", self._cell.short_job)
-        first = None if short_job is None else short_job.take_attempt()
+        first = None if short_job is None else short_job.handover.take_attempt()
         if first is None:
             return await super()._make_try(step)
         self._first = first

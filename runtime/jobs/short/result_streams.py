@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ...activation.turns.streams import serve_stream, stream_turn
 
 if TYPE_CHECKING:
     from ...activation.messages.envelope import Envelope
     from ...durable.durable_cell import DurableCell
+    from .storage import SavedResult
 
 
 class ResultStreams:
@@ -19,11 +20,12 @@ class ResultStreams:
     def __init__(self, cell: DurableCell) -> None:
         self._cell = cell
         self._may_continue = asyncio.Event()
-        self._result: tuple[Any] | None = None
+        self._result: SavedResult | None = None
 
-    def release(self, result: tuple[Any] | None) -> None:
+    def release(self, result: SavedResult | None) -> None:
         """End the wait, because this result is saved. With None, the actor is there, or the activation ends."""
-        self._result = self._result or result
+        if self._result is None:
+            self._result = result
         self._may_continue.set()
 
     async def serve(self, request: Envelope) -> None:
@@ -42,7 +44,7 @@ class ResultStreams:
         cell = self._cell
         await self._may_continue.wait()
         if self._result is not None:
-            await serve_stream(cell, request, _only(list(self._result)))
+            await serve_stream(cell, request, _only([self._result.value]))
         elif cell.actor is not None and cell.life.is_serving:
             await cell.invoke(request)
         # Otherwise the stream ends without an item, and the handle asks the next activation.

@@ -7,7 +7,7 @@ import contextlib
 import math
 import os
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import CodecError, ConfigError, RingcastError, StoreError
 
@@ -32,6 +32,12 @@ if TYPE_CHECKING:
 
 _NO_RUNS: Any = ()
 """Stands in for the `RunTable` of a new row."""
+
+
+class SavedResult(NamedTuple):
+    """The stored result of a job. Its `value` may be None, like that of any function."""
+
+    value: Any
 
 
 class _Requesting:
@@ -147,7 +153,7 @@ class ShortJobStorage:
 
     # ---- a job that has succeeded ----
 
-    async def archive(self, row: QueuedRow, encoded: bytes, times: tuple[float, float]) -> tuple[Any] | None:
+    async def archive(self, row: QueuedRow, encoded: bytes, times: tuple[float, float]) -> SavedResult | None:
         """End a job as `RunFinisher` would. `encoded` is its result, and `times` are those of its attempt.
 
         Returns:
@@ -165,7 +171,7 @@ class ShortJobStorage:
             now = self._cell.host.wall_clock.latest()
             change = row.archiving(encoded, times, now, keep or REPLY_TTL, is_whole=bool(keep))
             await self._write(change, replies=replies)
-            return (result,)
+            return SavedResult(result)
         return None
 
     # ---- the store ----
