@@ -1,4 +1,4 @@
-"""What the runtime knows of a *task queue*: one job that runs many functions, as for a queue of Django's tasks.
+"""Reads the arguments of a *task queue*: one job that runs many functions, as for a queue of Django's tasks.
 
 Such a job's name says nothing about the code that it runs. So listings, logs and Sentry add the field ``task``.
 """

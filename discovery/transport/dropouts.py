@@ -60,6 +60,7 @@ class DropoutRecovery:
         self._renewals[address] = frame
 
     async def _recover(self, address: str) -> None:
+        """Send a voter the latest renewal again, if the path to it was down and comes back."""
         try:
             if await self._wait_for_path(address):
                 self._resend(address, self._renewals[address])

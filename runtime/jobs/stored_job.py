@@ -46,15 +46,15 @@ class StoredFailure(NamedTuple):
 
 
 class StoredJob(NamedTuple):
-    """What the store has of one job.
+    """One job's arguments, progress and outcome, as read from the store.
 
     Attributes:
         name: The name of its function.
         args: Its positional arguments.
         status: It is ``running`` only from the saved beginning of an attempt. An undelivered job is ``queued``.
-        attempts: How many have begun.
+        attempts: How many attempts have begun.
         first_began: The Unix time at which the first attempt began.
-        last_began: The same for the latest attempt.
+        last_began: The Unix time at which the latest attempt began.
         ended: When it has ended or failed, if that is stored.
         result: What it has returned.
         failure: Why it has failed, or else the exception of its latest attempt. A success has none.
@@ -96,6 +96,7 @@ class StoredJobReader:
         return self._find_where(by_key, names, id) or self._find_where(by_key + searches, names, id)
 
     def _find_where(self, conditions: list[tuple[str, list[Any]]], names: Sequence[str], id: str) -> StoredJob | None:
+        """Read the items that meet any of the SQL conditions in one statement, and look for the job among them."""
         # With OR, the planner might prefer one scan of the whole table.
         statement = " UNION ALL ".join(self._select + condition for condition, _ in conditions)
         rows: dict[str, dict[str, bytes]] = {}
@@ -111,6 +112,7 @@ class StoredJobReader:
         return self._undelivered(names, id, rows.get(ROW, {}))
 
     def _undelivered(self, names: Sequence[str], id: str, items: dict[str, bytes]) -> StoredJob | None:
+        """Return a job that is still only a message, which is waiting or was refused. None if there is none."""
         for key, value in items.items():
             message = messages.decode(key, value, self._codec)
             name, job_id = message.target_name
@@ -122,6 +124,7 @@ class StoredJobReader:
         return None
 
     def _live(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
+        """Decode an unfinished or failed job from the items of its row. Return None if they hold no such job."""
         header_key = next((key for key in items if key.endswith(f":{id}")), None)
         if header_key is None:
             return None
@@ -145,6 +148,7 @@ class StoredJobReader:
         return job._replace(status=status)
 
     def _archived(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
+        """Decode a finished job from the items of its row. Return None if it has expired, or is being removed."""
         run = ArchivedRun.read(id, items[archive_item(id)])
         call = items.get(archive_item(id, CALL))
         stored_outcome = items.get(archive_item(id, OUTCOME))
@@ -174,7 +178,7 @@ def _step_among(records: Iterable[StepRecord], metadata: RunMetadata) -> StepRec
 
 
 def _is_in_attempt(step: StepRecord) -> bool:
-    return len(step.times) % 2 == 1  # They alternate between beginnings and ends.
+    return len(step.times) % 2 == 1  # The times alternate between beginnings and ends.
 
 
 def _was_cancelled_in_attempt(step: StepRecord) -> bool:
@@ -185,6 +189,7 @@ def _was_cancelled_in_attempt(step: StepRecord) -> bool:
 
 
 def _with_attempts(job: StoredJob, step: StepRecord) -> StoredJob:
+    """Add to a job the number, the times and the latest failure of the attempts that its step has recorded."""
     attempts = step.tries + (_is_in_attempt(step) or _was_cancelled_in_attempt(step))  # `tries` counts neither.
     if not attempts or not step.times:
         return job

@@ -44,6 +44,8 @@ def with_guarded_handlers(logger: logging.Logger) -> logging.Logger:
 
 
 class _GuardedHandler(logging.Handler):
+    """Passes records to another handler, and writes that handler's exceptions to stderr instead of raising them."""
+
     def __init__(self, handler: logging.Handler) -> None:
         super().__init__(handler.level)
         self._handler = handler

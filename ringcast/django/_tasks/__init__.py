@@ -1,6 +1,6 @@
 """A backend for Django's tasks. Only a project that uses it imports this package.
 
-Each queue is one job, whose arguments name the task's function and hold its own; see `actors.task_calls`.
+Each queue is one job, whose arguments name the task's function and hold its arguments; see `actors.task_calls`.
 
 * `library` chooses between ``django.tasks`` and its backport.
 * `backend` enqueues tasks, and looks them up.

@@ -59,11 +59,13 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         return self._announce(task, send(job, *call), StoredJob(job.name, call))
 
     def _announce(self, task: Any, id: str, job: StoredJob) -> Any:
+        """Send Django's signal ``task_enqueued``, and return the new task's ``TaskResult``."""
         result = task_result(task, id, job)
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def _run_eagerly(self, task: Any, job: AnyJob, call: TaskCall) -> Any:
+        """Run a task in this thread after the commit, for ``RINGCAST_EAGER``. Its result is updated in place."""
         id = job._new_id()
         eager = EagerJob(job, id, call, job._with_delay({}))
         result = self._announce(task, id, StoredJob(job.name, call))
@@ -77,7 +79,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         return result
 
     def get_result(self, result_id: str) -> Any:
-        """Read a task's ``TaskResult`` on Django's connection. No worker has to run, and no failure is handled."""
+        """Read a task's ``TaskResult`` on Django's connection. This needs no worker, and changes nothing."""
         if not self.supports_get_result:
             raise NotImplementedError("results cannot be retrieved or refreshed while RINGCAST_EAGER is set")
         queues = {job.name: queue for queue, job in self._jobs.items()}

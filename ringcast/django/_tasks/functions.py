@@ -13,7 +13,7 @@ from .library import base
 
 
 class TaskFunction(NamedTuple):
-    """What ``@task`` has decorated, and whether that takes a context as its first argument."""
+    """A function that ``@task`` has decorated, and whether it takes a context as its first argument."""
 
     function: Callable[..., Any]
     takes_context: bool = False
@@ -34,6 +34,7 @@ def find_task_function(path: str) -> TaskFunction:
 
 
 def _import_task(module_name: str, name: str) -> Any:
+    """Import an object that ``@task`` has made. Raise `ImportError` for anything else, which must not be run."""
     parts = module_name.split(".")
     # An app may hide a standard module, such as `profile`.
     is_standard = parts[0] in sys.stdlib_module_names and apps.get_containing_app_config(module_name) is None

@@ -28,7 +28,7 @@ class _DefinedQueue(NamedTuple):
 
 
 _queues: dict[str, _DefinedQueue] = {}
-"""By the job's name. Django creates a backend for each thread, and these must share their jobs."""
+"""The queues by the names of their jobs. Django creates a backend for each thread, and these must share their jobs."""
 _defining = threading.Lock()
 
 
@@ -88,7 +88,10 @@ def _define(
 
 
 def __getattr__(name: str) -> Any:
-    """Define a job when a worker process imports it. The app does not recognise a subclass of the backend earlier."""
+    """Define a queue's job when a worker process imports it.
+
+    This is needed if the settings name a subclass of `TaskBackend`, which the app does not recognise at its start.
+    """
     if name.startswith(_ATTRIBUTE_PREFIX):
         task_backends.all()
     if name not in globals():

@@ -20,7 +20,7 @@ _STATUSES = {
     RunStatus.FAILED: "FAILED",
     RunStatus.CANCELLED: "FAILED",
 }
-"""Django's names. Every other status is ``READY``."""
+"""Django's name for each status of a job. Every other status is ``READY``."""
 
 
 def through_json(value: object) -> Any:

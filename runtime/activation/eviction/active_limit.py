@@ -80,6 +80,7 @@ class ActiveLimit:
         heapq.heappush(self._heap, (last_used, turns, next(self._serial_numbers), key))
 
     def _refill_heap(self) -> Job:
+        """Give each actor an entry in the emptied heap, in slices that do not hold up the event loop."""
         for cell in self._class.pages.walk():
             self._push(cell.last_used, cell.number, cell.key)
             yield CHECK
@@ -106,6 +107,7 @@ class ActiveLimit:
                 yield UPDATE
 
     async def _retire_surplus_later(self) -> None:
+        """Keep checking while the class is above its limit, since actors that were in use may have become idle."""
         try:
             while self._heap and self._is_exceeded():
                 await run_to_end(self._retire_surplus())

@@ -4,8 +4,9 @@
 
 The first two phases also lead straight to `WITHDRAWN`, as does any phase if the node is declared lost.
 
-Once all members know a pin, none starts an activation of its key. If a node still has the activation after that, it has
-the only one. It may end that and pass the right to the next one on to a single invitation, which uses it once.
+A *pin* tells all members that an actor's key belongs to one node, whatever the ring says. Once they all know it, none
+starts an activation of that key. A node that still has an activation then has the only one. It may end that activation,
+and allow a single invitation to start the next one, once.
 
 References:
     docs/internals/agreement.md, "Hand-off".
@@ -29,13 +30,13 @@ class InvitationPhase(enum.Enum):
     PINNED = "pinned"
     """The actor is still on its former node. Its messages wait here."""
     MAY_START = "may start"
-    """That node has ended its activation."""
+    """The former node has ended the actor's activation, so the next one may start here."""
     ACTIVE = "active"
-    """It has an activation here."""
+    """The actor has an activation here."""
     ENDED = "ended"
-    """That has ended. The key is still pinned, and no other activation starts."""
+    """The activation on this node has ended. The key is still pinned, and no other activation starts."""
     WITHDRAWN = "withdrawn"
-    """The key is being released."""
+    """The pin is being released, so that the ring decides about the key again."""
 
 
 class Invitation:
@@ -43,7 +44,7 @@ class Invitation:
 
     Attributes:
         on_ended: Called with the actor's cell while that is removed, and still has all its parts.
-        has_ended: Set after that, and when the node is declared lost.
+        has_ended: Set after `on_ended` was called, or when this node is declared lost.
     """
 
     def __init__(self, key: Key) -> None:
@@ -53,12 +54,12 @@ class Invitation:
         self.has_ended = asyncio.Event()
 
     def end(self, cell: Cell) -> None:
-        """Follow the end of the actor's activation on this node."""
+        """Record that the actor's activation on this node has ended, and notify the inviter."""
         self.phase = InvitationPhase.ENDED
         self.on_ended(cell)
         self.has_ended.set()
 
     def void(self) -> None:
-        """Follow the loss of all this node's pins."""
+        """End the invitation because this node was declared lost, which cancels all its pins."""
         self.phase = InvitationPhase.WITHDRAWN
         self.has_ended.set()

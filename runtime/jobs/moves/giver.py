@@ -60,6 +60,7 @@ class JobGiver:
     # ---- which jobs may move ----
 
     def _movable_from(self, place: PlaceInLine) -> float:
+        """Return the monotonic time from which a job has waited for long enough to be worth a move."""
         mean_seconds = self._line.mean_seconds.get(place.function, 0.0)
         return place.since + wait_before_move(mean_seconds, len(self._host.members))
 
@@ -88,6 +89,7 @@ class JobGiver:
         self._check_by(self._movable_from(place))
 
     def _check_by(self, due: float) -> None:
+        """Make sure that `_check` runs no later than at the monotonic time `due`."""
         if self._check_timer is not None:
             if self._check_due <= due:
                 return
@@ -96,7 +98,7 @@ class JobGiver:
         self._check_timer = self._host.loop.call_later(max(due - monotonic(), 0.0), self._check, context=Context())
 
     def _check(self) -> None:
-        """Tell the hosts of each function whose oldest job has waited for long enough."""
+        """Announce waiting jobs to the other hosts of each function whose oldest job is worth a move."""
         self._check_timer = None
         if self._host.ended is not None or not self._line.waiting:
             return
@@ -114,6 +116,7 @@ class JobGiver:
         self._check_by(max(next_check, now + CHECK_PAUSE))
 
     def _tell(self, nodes: tuple[str, ...], now: float) -> None:
+        """Notify nodes that jobs wait here, except those that were told recently or cannot take jobs."""
         me = self._host.node_id
         for node in nodes:
             if node != me and node not in self._tell_again_at and self._calls.can_call(node, rpc.JOBS_WAIT):
@@ -143,6 +146,7 @@ class JobGiver:
         return offers, has_more
 
     def _make_offer(self, place: PlaceInLine, now: float) -> JobOffer:
+        """Describe a job for one taker, and withhold it from the others while that taker prepares."""
         class_name, key = place.job
         place.offered_until = now + 2 * STEP_TIMEOUT
         return JobOffer(
@@ -213,5 +217,5 @@ class JobGiver:
             await host.wait_for_view(next(pauses))
 
     async def _on_returned(self, class_name: str, class_blob: bytes | None, key: Any) -> None:
-        """Serve `rpc.RETURN_JOB`."""
+        """Serve `rpc.RETURN_JOB`: load a job that is this node's again, after its activation on a taker has ended."""
         self._handovers.adopt(self._host.classes.learn(class_name, class_blob), key)

@@ -46,11 +46,11 @@ class JobOffer(NamedTuple):
 
 
 class YieldedJob(NamedTuple):
-    """What only the ended activation knew of its job. It is sent as a list.
+    """The facts about a moving job that its next activation cannot read from the store. It is sent as a list.
 
     Attributes:
-        entry: The queue's entry of a job that has got its slot on the short path, so that its row may not show that.
-        is_short: Whether it was still on that path.
+        entry: The job's entry in its queue, if it got its slot without an actor. Its row may then not show the slot.
+        is_short: Whether the job still had no actor; see `jobs.short`.
         has_crashes: Whether a crash counts against it. The end of its activation takes one back, and its next start
             must count that again.
         is_awaited: Whether a handle waits for it, and so is about to ask the next activation.
@@ -68,7 +68,7 @@ class YieldedJob(NamedTuple):
 
 
 def function_of(actor_class: HostedClass) -> AnyJob:
-    """Return the job for which a class was generated."""
+    """Return the ``@job`` function for which an actor class was generated."""
     return cast("type[JobActor]", actor_class.actor.cls).__ringcast_job__
 
 
@@ -109,7 +109,7 @@ def _runs_in(cell: Cell) -> list[WorkflowRun]:
 
 
 class JobHandovers:
-    """All that a move asks of one node's store and workflows."""
+    """Ends, starts and forgets the jobs that move, so that giver and taker need not know the store or workflows."""
 
     def __init__(self, host: Host, store: NodeStore, workflows: NodeWorkflows, short_jobs: ShortJobs) -> None:
         self._host = host
@@ -176,4 +176,4 @@ class JobHandovers:
 
 
 async def _change_nothing(_workflows: object) -> None:
-    """Be a turn that only makes its actor load."""
+    """Do nothing. Running this as a turn activates the actor, which then resumes its job."""

@@ -83,7 +83,7 @@ class FallbackTells:
             feeder.cancel()
 
     async def _feed(self, fallback: Any, tells: list[PoolTell]) -> None:
-        """Give a fallback the next of some tells each time that it is idle."""
+        """Send overdue tells to their fallback one at a time, whenever it is idle."""
         for tell in tells:
             pause = SHORTEST_PAUSE
             while self._cell.is_queued(tell):
@@ -118,7 +118,7 @@ def take_share(pools: Pools, cell: Cell) -> None:
 
 
 def give_share(pools: Pools, cell: Cell, key: Any) -> None:
-    """Send the actor with a key those tells in a cell's mailbox that are meant for it."""
+    """Forward the tells in a cell's mailbox that are meant for the pool's actor `key`, which has now started."""
     if cell.spawn_state is None or not _are_siblings(key, cell.key):
         return
     _, path = key

@@ -35,7 +35,7 @@ class GroupCount:
 
 @dataclass(frozen=True, slots=True)
 class NodeInventory:
-    """What one node reports.
+    """One node's report of the actors that it has, and of the classes that it can take.
 
     Attributes:
         groups: Its actors.

@@ -93,7 +93,7 @@ class Rebalancer:
             await asyncio.sleep(quiet_in + STEP_PAUSE if quiet_in > 0 else QUIET)
 
     async def _rebalance(self) -> None:
-        """Follow the steps, and make this node's own, until none is due or the cluster is disturbed."""
+        """Plan step after step, and carry out those in which this node gives. Stop when none is due or safe."""
         pause = STEP_PAUSE
         previous: dict[str, list[int]] = {}
         while self._actors and self._is_quiet():
@@ -110,6 +110,7 @@ class Rebalancer:
             await asyncio.sleep(pause)
 
     def _is_quiet(self) -> bool:
+        """Return whether the cluster is stable enough for moves that nobody needs urgently."""
         host = self._host
         if host.is_leaving or not self._registry.has_view or host.lease_watch.is_overdue:
             return False

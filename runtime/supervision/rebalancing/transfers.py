@@ -78,6 +78,7 @@ class ActorTransfers:
         self._retire(cell, target, self._registry.me)
 
     def _retire(self, cell: Cell, target: Identity, fallback: Identity | None) -> None:
+        """End an actor's activation for a move to `target`. If it cannot start there, it goes to `fallback`."""
         state = require_spawn_state(cell)
         number = 1 if state.last_move is None else state.last_move.number + 1
         state.next_move = MoveMark(number, target, fallback)
@@ -147,6 +148,7 @@ class ActorTransfers:
         return True
 
     def _is_trial(self, move: MoveMark | None) -> bool:
+        """Return whether a move has brought its actor to this node, and allows it to return."""
         return move is not None and move.fallback is not None and move.target == self._registry.me
 
     def _refuse_class(self, type_name: str, actor: str, error: BaseException) -> None:
