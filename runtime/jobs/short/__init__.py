@@ -21,6 +21,8 @@ Terms:
   the *inbox*, and the node that polls the inbox brings it here. The *outbox* is the slower, general way to deliver such
   a message, and always starts the actor.
 * A *follow-up* is a job that the function enqueues, and that is saved together with its success.
+* A *plain success* leaves only a result to save: no follow-up, and no emitted item.
+* A *handle* is the `RunHandle` through which a caller waits for a job's result, or cancels it.
 * A *side turn* is a task that a cell has on record, and waits for or cancels when its activation ends.
 
 Modules, in reading order:

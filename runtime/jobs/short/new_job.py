@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ....actors.job_target import DELAY_KEYWORD, KEYED_PREFIX, OWNER_KEYWORD, without_job_options
 from ...activation.messages.envelope import Envelope
@@ -48,12 +48,12 @@ class NewJob(NamedTuple):
             args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
         except Exception:
             return None
-        kwargs = kwargs or {}
-        call = Envelope(handler, tuple(args), without_job_options(kwargs))
+        keywords: dict[str, Any] = kwargs or {}
+        call = Envelope(handler, tuple(args), without_job_options(keywords))
 
         # An id that was derived from an idempotency key stands for that key. The key's owner, such as a client, is
         # stored in front of it, as `JobStarter` does.
         job_id = cell.key
-        owner = kwargs.get(OWNER_KEYWORD, "")
+        owner = keywords.get(OWNER_KEYWORD, "")
         idempotency_key = f"{owner}{job_id}" if job_id.startswith(KEYED_PREFIX) else None
-        return cls(call, DELAY_KEYWORD in kwargs, idempotency_key, inbox_key)
+        return cls(call, DELAY_KEYWORD in keywords, idempotency_key, inbox_key)
