@@ -260,7 +260,7 @@ class Arbiter:
             return False
         if takes_over and row is not None and standing.generation in (None, row.generation):
             return standing.is_candidate and now >= self._started_at + self._profile.discovery_window
-        return standing.is_due(now)
+        return standing.must_found(now)
 
     def _is_free(self, standing: GenerationState | Joiner, now: float) -> bool:
         """Return whether no member of the row's generation can count on the row."""
@@ -381,11 +381,11 @@ class Arbiter:
         if isinstance(standing, Joiner):
             self.own_entry.saw(row, standing.me, now)
             if standing.generation not in (None, row.generation) and row.decides and self.watch.is_live(now):
-                standing.abandon(now)
+                standing.search_again(now)
             dials = self._dials(row, standing.me, now, with_guests=standing.needs_votes)
             if standing.generation == row.generation and standing.hears_target(now):
                 # It has found them, and each dial costs both ends a list of all nodes.
-                dials = [] if standing.is_in_crowd else dials[:1]
+                dials = [] if standing.rounds.is_in_crowd else dials[:1]
             return [*dials, *self._stand_by(standing, now), *self._warn(row, now)]
         if self._names(standing.view):
             if self._seen_guests.add(row):

@@ -89,7 +89,7 @@ def _rank(planner: NextViewPlanner, proven: Collection[Identity], now: float, me
         again = back.get(voter.id)
         if voter.id == my_id:
             answering.append(me)
-        elif voter.identity not in proven and not planner.is_suspect(voter, now):
+        elif voter.identity not in proven and not planner.tracker.is_suspect(voter, now):
             answering.append(voter.identity)
         elif voter.has_record and again is not None and again.incarnation > voter.incarnation:
             answering.append(again.identity)

@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary
 from ..member import KEY_BYTES, Identity, Member, View, once_per_view
 from ..messages.sizes import view_bytes
 
-__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "fitting", "wire_digest_of"]
+__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "fitting", "record_in", "wire_digest_of"]
 
 T = TypeVar("T")
 
@@ -28,6 +28,13 @@ _SENT_MAX = 16
 
 _SENT_BYTES = 256 << 10
 """A message takes no further view beyond this size, so that it fits into a frame whenever its first view does."""
+
+
+def record_in(view: View, who: Identity) -> Member | None:
+    """Return the view's record of exactly this incarnation; None if it has none, or another of the same node."""
+    node_id, incarnation = who
+    listed = view.member(node_id)
+    return listed if listed is not None and listed.incarnation == incarnation else None
 
 
 def fitting(items: Iterable[T], bytes_of: Callable[[T], int]) -> tuple[T, ...]:

@@ -39,7 +39,7 @@ class Voting:
     ) -> None:
         """Start voting on the successor of the planner's current view."""
         self.voter = Voter(profile, planner.view, now)
-        self.proposer = Proposer(profile, rng, planner.address_of)
+        self.proposer = Proposer(profile, rng, planner.tracker.address_of)
         self.decided: View | None = None
         self.is_view_wanted = False
         """Whether a next view is needed for a reason outside Paxos, even if the members stay the same."""
@@ -138,7 +138,9 @@ class Voting:
         generation = self._planner.view.lineage
         to = [voter for voter in voters_of(self._planner.view) if voter.id != self._planner.me.id]
         in_view = [who for who in accused if self._planner.is_in_view(who)]
-        return [Send(self._planner.address_of(voter), Proof(generation, who)) for who in in_view for voter in to]
+        return [
+            Send(self._planner.tracker.address_of(voter), Proof(generation, who)) for who in in_view for voter in to
+        ]
 
     # Timers
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from ringcast.discovery.agreement import quorum
+from ringcast.discovery.agreement import next_view, quorum
 from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.next_view import Application, NextViewPlanner
 from ringcast.discovery.agreement.proposal_turn import Proposal
@@ -91,14 +91,14 @@ def incarnation_reset(patch: Patch) -> None:
 
 def double_join(patch: Patch) -> None:
     def apply_anyone(self: NextViewPlanner, member: Member, now: float) -> bool:
-        self._applications[member.id] = Application(member, now + 3.75 * self._profile.retry)
+        self._applications[member.id] = Application(member, now, now + 3.75 * self._profile.retry)
         return True
 
-    def consider(self: NextViewPlanner, members: dict[str, Member], applicant: Member, out: set[Identity]) -> None:
-        members[applicant.id] = applicant
+    def next_record(applicant: Member, listed: Member | None, removed: set[Identity]) -> Member:
+        return applicant
 
     patch.setattr(NextViewPlanner, "apply", apply_anyone)
-    patch.setattr(NextViewPlanner, "_consider", consider)
+    patch.setattr(next_view, "_next_record", next_record)
 
 
 def gate_before_batching(patch: Patch) -> None:

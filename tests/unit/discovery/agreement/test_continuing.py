@@ -15,10 +15,12 @@ from ringcast.discovery.profile import LAN
 @pytest.mark.parametrize("is_alone", [True, False])
 def test_only_a_node_with_peers_waits_for_them_and_none_for_the_old_generation(is_alone: bool) -> None:
     joiner = Joiner(Member("a", "a:1"), LAN, random.Random(1), Founding(), Charter(), 100.0)
-    joiner.give_up("old", is_alone=is_alone)
+    joiner.ignore_unless_serving("old")
+    if is_alone:
+        joiner.skip_discovery_window(100.0)
     joiner.on_meet(Meet("old", 3, 4, False, True, ("b:1",)), MemberClaim("b", "b:1", 1), 100.0)
-    assert joiner.is_due(100.0) == is_alone
-    assert joiner.is_due(100.0 + LAN.discovery_window)
+    assert joiner.must_found(100.0) == is_alone
+    assert joiner.must_found(100.0 + LAN.discovery_window)
 
 
 def test_one_member_without_the_setting_turns_it_off() -> None:

@@ -19,7 +19,7 @@ Z = MemberClaim("z", "z:1", 6)
 
 def applicant(founding: Founding | None = None, me: Member = ME) -> Joiner:
     made = Joiner(me, LOCAL, random.Random(1), founding or Founding(), Charter(), NOW)
-    made.set_peers(["a:1", "z:1"], NOW)
+    made.rounds.set_peers(["a:1", "z:1"], NOW)
     return made
 
 
@@ -38,9 +38,9 @@ def test_only_the_application_lists_a_nodes_classes() -> None:
 def test_new_peers_are_greeted_at_once_unless_a_crowd_is_known_already() -> None:
     joiner = applicant()
     joiner.tick(NOW)
-    joiner.set_peers([f"{number}:1" for number in range(9)], NOW)
+    joiner.rounds.set_peers([f"{number}:1" for number in range(9)], NOW)
     assert len(joiner.tick(NOW)) == 9
-    joiner.set_peers([f"{number}:1" for number in range(10)], NOW)
+    joiner.rounds.set_peers([f"{number}:1" for number in range(10)], NOW)
     assert joiner.tick(NOW) == []
     assert len(joiner.tick(joiner.next_deadline())) == 10
 
@@ -58,47 +58,47 @@ def test_known_nodes_are_greeted_repeatedly() -> None:
     assert said(made.tick(NOW)) == [("a:1", hello(ME, "m")), ("z:1", hello(ME, "m"))]
     assert made.tick(NOW) == []
     assert NOW + 0.75 * LOCAL.retry <= made.next_deadline() <= NOW + 1.5 * LOCAL.retry
-    made.set_peers(["a:1"], NOW)
+    made.rounds.set_peers(["a:1"], NOW)
     assert made.tick(NOW) == []
-    made.set_peers(["a:1", "b:1"], NOW)
+    made.rounds.set_peers(["a:1", "b:1"], NOW)
     assert [address for address, _ in said(made.tick(NOW))] == ["a:1", "b:1"]
 
 
 def test_a_lone_node_founds_after_a_window_or_at_once_without_discovery() -> None:
-    assert not applicant().is_due(NOW + WINDOW - 0.01)
-    assert applicant().is_due(NOW + WINDOW)
-    assert applicant(Founding(has_discovery=False)).is_due(NOW)
-    assert not applicant(Founding(is_allowed=False)).is_due(NOW + 99)
+    assert not applicant().must_found(NOW + WINDOW - 0.01)
+    assert applicant().must_found(NOW + WINDOW)
+    assert applicant(Founding(has_discovery=False)).must_found(NOW)
+    assert not applicant(Founding(is_allowed=False)).must_found(NOW + 99)
 
 
 def test_a_lower_id_goes_first_but_not_for_ever() -> None:
     made = applicant()
-    made.on_hello(hello(HIGH), NOW)
-    made.on_hello(hello(LOW), NOW + WINDOW)
-    assert not made.is_due(NOW + WINDOW)
-    assert made.is_due(NOW + 2.5 * WINDOW)
-    made.on_hello(hello(LOW), NOW + 4 * WINDOW)
-    assert made.is_due(NOW + 4 * WINDOW)
-    made.on_hello(hello(LOW, is_candidate=False), NOW + WINDOW)
-    assert made.is_due(NOW + WINDOW)
+    made.on_seeking(hello(HIGH), NOW)
+    made.on_seeking(hello(LOW), NOW + WINDOW)
+    assert not made.must_found(NOW + WINDOW)
+    assert made.must_found(NOW + 2.5 * WINDOW)
+    made.on_seeking(hello(LOW), NOW + 4 * WINDOW)
+    assert made.must_found(NOW + 4 * WINDOW)
+    made.on_seeking(hello(LOW, is_candidate=False), NOW + WINDOW)
+    assert made.must_found(NOW + WINDOW)
 
 
 def test_with_expect_it_waits_for_votes() -> None:
     made = applicant(Founding(expect=3))
     made.tick(NOW)
-    assert not made.is_due(NOW + WINDOW)
-    made.on_hello(hello(LOW, "m"), NOW + WINDOW)
-    assert made.is_due(NOW + WINDOW)
-    assert not made.is_due(NOW + 2 * WINDOW)
+    assert not made.must_found(NOW + WINDOW)
+    made.on_seeking(hello(LOW, "m"), NOW + WINDOW)
+    assert made.must_found(NOW + WINDOW)
+    assert not made.must_found(NOW + 2 * WINDOW)
 
 
 def test_a_vote_is_kept_for_two_windows() -> None:
     made = applicant()
     assert said(made.tick(NOW))[0][1] == hello(ME, "m")
-    made.on_hello(hello(LOW), NOW + WINDOW)
+    made.on_seeking(hello(LOW), NOW + WINDOW)
     assert said(made.tick(NOW + WINDOW))[0][1] == hello(ME, "m")
-    made.on_hello(hello(LOW), NOW + 2 * WINDOW)
-    made.on_hello(hello(Member("0", "0:1"), is_candidate=False), NOW + 2 * WINDOW)
+    made.on_seeking(hello(LOW), NOW + 2 * WINDOW)
+    made.on_seeking(hello(Member("0", "0:1"), is_candidate=False), NOW + 2 * WINDOW)
     assert said(made.tick(NOW + 2 * WINDOW))[0][1] == hello(ME, "a")
     only_joins = applicant(Founding(is_allowed=False))
     assert said(only_joins.tick(NOW))[0][1] == hello(ME, "", is_candidate=False)
@@ -110,7 +110,7 @@ def test_any_answer_of_a_generation_is_enough_to_apply_there() -> None:
     assert made.generation == "x"
     application = Apply("x", 0, ME, Charter())
     assert said(made.tick(NOW)) == [(address, application) for address in ("a:1", "b:1", "z:1")]
-    assert not made.is_due(NOW + 9)
+    assert not made.must_found(NOW + 9)
 
 
 def test_an_applicant_switches_only_to_a_serving_generation_and_after_a_timeout() -> None:
@@ -132,7 +132,7 @@ def test_a_generation_that_falls_silent_is_given_up() -> None:
     assert made.generation == "x"
     made.tick(NOW + 2 + 3 * LOCAL.lease)
     assert made.generation is None
-    assert not made.is_due(NOW + 2 + 3 * LOCAL.lease)
+    assert not made.must_found(NOW + 2 + 3 * LOCAL.lease)
 
 
 def test_a_generation_that_more_than_half_of_its_voters_have_left_is_given_up() -> None:
@@ -143,7 +143,7 @@ def test_a_generation_that_more_than_half_of_its_voters_have_left_is_given_up() 
     assert made.generation == "x"  # half of them could decide, with a proof
     made.on_left(Z, NOW + 1)
     assert made.generation is None
-    assert not made.is_due(NOW + 1 + WINDOW - 0.01)
+    assert not made.must_found(NOW + 1 + WINDOW - 0.01)
     assert said(made.tick(NOW + 1))[0][1] == hello(ME, "m")
     made.on_left(Z, NOW + 1)  # there is no target generation
 
@@ -184,13 +184,13 @@ def test_a_generation_is_abandoned_when_all_its_contacts_have_left() -> None:
 
 
 def test_a_leaving_node_founds_no_generation() -> None:
-    assert not applicant(me=Member("m", "m:1", {}, 5, leaving=True)).is_due(NOW + WINDOW)
+    assert not applicant(me=Member("m", "m:1", {}, 5, leaving=True)).must_found(NOW + WINDOW)
 
 
 def test_each_round_of_applications_goes_to_all_voters_and_to_other_peers_in_turn() -> None:
     made = applicant()
     others = {f"other-{number}:1" for number in range(9)}
-    made.set_peers({"a:1", "b:1", *others}, NOW)
+    made.rounds.set_peers({"a:1", "b:1", *others}, NOW)
     assert not made.hears_target(NOW)
     made.on_meet(meet("x"), A, NOW)
     assert made.hears_target(NOW)

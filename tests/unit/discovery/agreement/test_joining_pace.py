@@ -16,7 +16,7 @@ def rounds_in_five_seconds(*, peers: int, delay: float = 0.0, has_target: bool =
     for _ in range(30):
         pace.record_delay(delay)
     joiner = Joiner(ME, LAN, random.Random(1), Founding(), Charter(), 0.0, pace)
-    joiner.set_peers([f"p{number}:1" for number in range(peers)], 0.0)
+    joiner.rounds.set_peers([f"p{number}:1" for number in range(peers)], 0.0)
     if has_target:
         joiner.set_target("x", ("p0:1",), 0.0)
     rounds = 0

@@ -20,7 +20,7 @@ def claim(member: Member, status: Status = Status.ALIVE) -> MemberClaim:
 
 def planner(*members: Member) -> NextViewPlanner:
     made = NextViewPlanner(A, LOCAL, ViewLog([View("x", 3, members or (A, B, C))]), NOW)
-    made.believe([claim(member) for member in (A, B, C, D)])
+    made.tracker.believe([claim(member) for member in (A, B, C, D)])
     return made
 
 
@@ -30,9 +30,9 @@ def test_without_changes_the_view_stays() -> None:
 
 def test_a_suspect_is_out_until_it_is_heard() -> None:
     made = planner()
-    made.believe([claim(A), claim(B, Status.DEAD), claim(C)])
+    made.tracker.believe([claim(A), claim(B, Status.DEAD), claim(C)])
     assert made.desired((), NOW) == (A, C)
-    assert made.heard(claim(B), NOW)
+    assert made.tracker.record_message(claim(B), NOW)
     assert made.desired((), NOW) == (A, B, C)
     assert made.next_deadline(NOW) == NOW + LOCAL.lease
     assert made.desired((), NOW + LOCAL.lease) == (A, C)
@@ -40,12 +40,12 @@ def test_a_suspect_is_out_until_it_is_heard() -> None:
 
 def test_a_member_of_whom_nothing_is_ever_heard_becomes_suspect() -> None:
     made = planner()
-    made.believe([claim(A), claim(B)])
+    made.tracker.believe([claim(A), claim(B)])
     assert made.desired((), NOW) == (A, B, C)
     assert made.next_deadline(NOW) == NOW + 2 * LOCAL.lease
     assert made.desired((), NOW + 2 * LOCAL.lease) == (A, B)
     assert made.next_deadline(NOW + 2 * LOCAL.lease) == float("inf")
-    made.believe([claim(A), claim(B), claim(replace(C, incarnation=7))])
+    made.tracker.believe([claim(A), claim(B), claim(replace(C, incarnation=7))])
     assert made.desired((), NOW) == (A, B)
 
 
@@ -61,19 +61,19 @@ def test_applicants_are_in_for_a_while() -> None:
     made = planner()
     assert made.apply(D, NOW)
     assert made.desired((), NOW) == (A, B, C, D)
-    made.believe([claim(D, Status.DEAD)])
+    made.tracker.believe([claim(D, Status.DEAD)])
     assert D not in made.desired((), NOW)
-    made.believe([claim(D)])
+    made.tracker.believe([claim(D)])
     assert made.desired((), NOW + 3.75 * LOCAL.retry) == (A, B, C)
 
 
 def test_an_applicant_is_out_once_a_member_speaks_from_its_address() -> None:
     made = planner()
     newcomer = replace(D, address=C.address)
-    assert made.heard(claim(C), NOW - 0.01)
+    assert made.tracker.record_message(claim(C), NOW - 0.01)
     assert made.apply(newcomer, NOW)
     assert newcomer in made.desired((), NOW), "it may be the successor of a member that has ended"
-    assert made.heard(claim(C), NOW + 0.01)
+    assert made.tracker.record_message(claim(C), NOW + 0.01)
     assert made.desired((), NOW + 0.01) == (A, B, C)
     assert made.apply(newcomer, NOW + 0.02)
     assert newcomer in made.desired((), NOW + 0.02), "the member's message may have been a late one"
@@ -153,30 +153,30 @@ def test_a_draining_member_takes_over_from_the_last_voter_once_that_has_released
 def test_the_latest_address_of_each_node_is_tracked() -> None:
     made = planner()
     moved = replace(B, address="b:2", incarnation=7)
-    assert made.address_of(B) == "b:1"
-    assert made.heard(claim(moved), NOW)
-    assert not made.heard(claim(B), NOW)
-    assert made.address_of(B) == "b:2"
+    assert made.tracker.address_of(B) == "b:1"
+    assert made.tracker.record_message(claim(moved), NOW)
+    assert not made.tracker.record_message(claim(B), NOW)
+    assert made.tracker.address_of(B) == "b:2"
     assert made.address_of_incarnation(B.identity) == "b:2"
     assert made.address_of_incarnation(("nobody", 1)) == ""
-    made.me = replace(A, address="a:2")
-    assert made.address_of(A) == "a:2"
+    made.tracker.me = replace(A, address="a:2")
+    assert made.tracker.address_of(A) == "a:2"
 
 
 def test_a_gossiped_address_is_used_until_the_node_sends_a_message() -> None:
     made = planner()
     moved = replace(B, address="b:2", incarnation=7)
-    made.believe([claim(A), claim(moved), claim(C)])
-    assert made.address_of(B) == "b:2"
-    assert made.heard(claim(replace(moved, address="b:3", incarnation=8)), NOW)
-    assert made.address_of(B) == "b:3"
+    made.tracker.believe([claim(A), claim(moved), claim(C)])
+    assert made.tracker.address_of(B) == "b:2"
+    assert made.tracker.record_message(claim(replace(moved, address="b:3", incarnation=8)), NOW)
+    assert made.tracker.address_of(B) == "b:3"
     # An earlier incarnation's address does not apply to the incarnation in the view.
-    assert made.address_of(replace(B, incarnation=9, address="b:4")) == "b:4"
+    assert made.tracker.address_of(replace(B, incarnation=9, address="b:4")) == "b:4"
 
 
 def test_rank_counts_only_voters_that_can_answer() -> None:
     made = planner()
-    made.believe([claim(A), claim(B, Status.DEAD), claim(C)])
+    made.tracker.believe([claim(A), claim(B, Status.DEAD), claim(C)])
     proposal = make_proposal(made, (), (), NOW, needs_view=False, me=C.identity)
     assert (proposal.rank, proposal.desired, proposal.is_empty, proposal.is_departure) == (1, (A, C), False, False)
     assert make_proposal(made, {A.identity}, (), NOW, needs_view=False, me=C.identity).rank is None
@@ -187,7 +187,7 @@ def test_a_voter_that_came_back_with_its_record_can_answer() -> None:
     kept = replace(B, has_record=True)
     made = planner(A, kept, C)
     again = replace(kept, incarnation=7)
-    made.believe([claim(A), claim(again), claim(C, Status.DEAD)])
+    made.tracker.believe([claim(A), claim(again), claim(C, Status.DEAD)])
     assert make_proposal(made, (), (), NOW, needs_view=False, me=A.identity).rank is None
     made.apply(again, NOW)
     assert make_proposal(made, (), (), NOW, needs_view=False, me=A.identity).rank == 0
