@@ -19,12 +19,27 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ..member import Member, View, once_per_view
+from ..messages.claims import MemberClaim
+from ..messages.effects import Effect, Warn
 from ..storage.cluster_row import DECIDER, ROW, WITHOUT_STORE, ClusterRowContents, Guest, follows_row, guest_of
 from .generation import GenerationState
 from .next_view import fits_store
 from .quorum import voters_of
+from .row_schedule import RowSchedule
+from .row_watch import RowWatch
 
-__all__ = ["COPY", "OwnEntry", "SeenGuests", "Unproven", "checks_guests", "kept_guests", "needs_proof", "with_guest"]
+__all__ = [
+    "COPY",
+    "CopyWarning",
+    "GuestCheck",
+    "OwnEntry",
+    "SeenGuests",
+    "Unproven",
+    "checks_guests",
+    "kept_guests",
+    "needs_proof",
+    "with_guest",
+]
 
 GUESTS_MAX = 16
 """The most guests in a row. A beat keeps half as many, so guests can spoil only so many swaps between two beats."""
@@ -78,6 +93,65 @@ def kept_guests(row: ClusterRowContents, view: View) -> tuple[Guest, ...]:
 @once_per_view
 def _names_of(view: View) -> frozenset[str]:
     return frozenset(guest_of(member).name for member in view.members)
+
+
+class GuestCheck:
+    """A member's side of the proof: looks for each applicant's entry in the row, and gives up on it after T."""
+
+    def __init__(self, timeout: float, watch: RowWatch, schedule: RowSchedule) -> None:
+        """Start without applicants. `timeout` is T, that is ``takeover_after``, in seconds."""
+        self._watch = watch
+        self._schedule = schedule
+        self._seen = SeenGuests()
+        self._unproven = Unproven(timeout)
+
+    def saw(self, row: ClusterRowContents) -> None:
+        """Remember the guests in a row of this member's generation, as proof for their applications."""
+        has_new_guest = self._seen.add(row)
+        if has_new_guest:
+            # Only one of the applicants that swap at the same time succeeds. So the others are still in line.
+            self.restart_waits()
+
+    def restart_waits(self) -> None:
+        """Give every applicant another T, because its entry may be missing through no fault of its store."""
+        self._unproven.clear()
+
+    def has_proof(self, applicant: Member, view: View, now: float) -> bool:
+        """Return whether the row has shown an applicant's entry, or is another cluster's, so that it can make none."""
+        if self._watch.row is not None and self._watch.row.is_foreign:
+            return self._watch.is_live(now)
+        row = self._watch.row_naming(view)
+        if row is None:
+            return False
+        name = guest_of(applicant).name
+        return any(guest.name == name for guest in row.guests) or self._seen.has(name, view.lineage)
+
+    def has_waited_in_vain(self, applicant: Member, view: View, now: float) -> bool:
+        """Record an application without proof; return whether its entry has been missing for T. If not, look again."""
+        if self._watch.row_naming(view) is None or not self._watch.is_current(now):
+            self.restart_waits()  # this member could not have seen an entry
+        if self._unproven.is_overdue(applicant, now):
+            return True
+        self._schedule.hurry()
+        return False
+
+
+class CopyWarning:
+    """Tells the operator that a node or a generation is kept apart, because it seems to use a copy of the store."""
+
+    def __init__(self) -> None:
+        self._last_subject = ""
+
+    def once_for(self, subject: str, sender: MemberClaim) -> list[Effect]:
+        """Return the warning, unless the last one had the same subject: a node's id, or a generation's name."""
+        if subject == self._last_subject:
+            return []
+        self._last_subject = subject
+        what = (
+            "a node of this cluster's name and secret stays apart, because it does not see the same cluster's row: it "
+            "runs on a copy of the store, or one side does not reach the store"
+        )
+        return [Warn(what, sender.id, sender.address)]
 
 
 class SeenGuests:

@@ -35,7 +35,17 @@ from collections.abc import Collection
 from ..member import CALLER, MACHINE, ROLE, Identity, Member, View, once_per_view
 from .spread import spread_voters
 
-__all__ = ["VOTERS_MAX", "callers_of", "is_full", "is_quorum", "is_small", "lease_quorum", "voters_of", "weight_of"]
+__all__ = [
+    "VOTERS_MAX",
+    "callers_of",
+    "counts_as_voter",
+    "is_full",
+    "is_quorum",
+    "is_small",
+    "lease_quorum",
+    "voters_of",
+    "weight_of",
+]
 
 VOTERS_MAX = 7
 """Maximum number of voters. More would make decisions slower and hardly any safer."""
@@ -57,6 +67,12 @@ def voters_of(view: View) -> tuple[Member, ...]:
         chosen = (*hosts, *spare[: 1 - len(hosts) % 2])[:VOTERS_MAX]
     ids = {member.id for member in chosen}
     return tuple(member for member in staying if member.id in ids)
+
+
+def counts_as_voter(view: View, who: Identity) -> bool:
+    """Return whether an incarnation's votes count: it is a voter of the view, or that voter after a restart."""
+    node_id, incarnation = who
+    return any(voter.id == node_id and voter.incarnation <= incarnation for voter in voters_of(view))
 
 
 def _knows_machines(view: View) -> bool:

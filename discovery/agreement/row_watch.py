@@ -16,6 +16,7 @@ References:
 
 from __future__ import annotations
 
+from ..member import View
 from ..storage.cluster_row import ClusterRowContents
 
 __all__ = ["RowWatch"]
@@ -74,6 +75,11 @@ class RowWatch:
     def failed(self, why: str) -> None:
         """Record a request without an answer. The members may have had none either, so the wait starts again."""
         self.trouble = why
+
+    def row_naming(self, view: View) -> ClusterRowContents | None:
+        """Return the last row seen if it names the view's generation, and was written with this cluster's secret."""
+        row = self.row
+        return row if row is not None and not row.is_foreign and row.generation == view.lineage else None
 
     def is_current(self, now: float) -> bool:
         """Return whether the last request was answered, and not long ago."""

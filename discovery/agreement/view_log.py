@@ -18,7 +18,7 @@ from weakref import WeakKeyDictionary
 from ..member import KEY_BYTES, Identity, Member, View, once_per_view
 from ..messages.sizes import view_bytes
 
-__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "fitting", "record_in", "wire_digest_of"]
+__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "fitting", "is_next_view", "record_in", "wire_digest_of"]
 
 T = TypeVar("T")
 
@@ -35,6 +35,11 @@ def record_in(view: View, who: Identity) -> Member | None:
     node_id, incarnation = who
     listed = view.member(node_id)
     return listed if listed is not None and listed.incarnation == incarnation else None
+
+
+def is_next_view(view: View, other: View) -> bool:
+    """Return whether `other` directly follows `view`, in the same generation."""
+    return other.lineage == view.lineage and other.number == view.number + 1
 
 
 def fitting(items: Iterable[T], bytes_of: Callable[[T], int]) -> tuple[T, ...]:

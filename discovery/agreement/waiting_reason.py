@@ -8,11 +8,13 @@ explanation names them and says what to do in either case.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ..member import Member, View
+from .member_tracker import MemberTracker
+from .quorum import lease_quorum, voters_of
 
-__all__ = ["LogThrottle", "WaitingReason", "format_members"]
+__all__ = ["LogThrottle", "WaitingReason", "format_members", "waiting_for_voters"]
 
 _REPEATED_AFTER = 600.0
 """Seconds before the same reason is logged again, so that it stays near the end of the log."""
@@ -42,6 +44,29 @@ class WaitingReason:
 def format_members(members: Iterable[Member]) -> str:
     """Format members as a comma-separated list of ``id (address)``."""
     return ", ".join(f"{member.id} ({member.address})" for member in members)
+
+
+def waiting_for_voters(me: Member, view: View, tracker: MemberTracker, now: float) -> WaitingReason:
+    """Return why a node gets no lease: too many voters are silent, or enough reply but they do not agree."""
+    # The operator needs the addresses that the nodes have now, which may not be those in the view.
+    located = {member.id: replace(member, address=tracker.address_of(member)) for member in view.members}
+    voters = [located[voter.id] for voter in voters_of(view)]
+    silent = [voter for voter in voters if voter.id != me.id and tracker.is_node_silent(voter.id, now)]
+    if len(voters) - len(silent) >= lease_quorum(view):
+        waits_for = (
+            f"the voters of view {view.number} to agree on the next one, or on its lease. If this lasts, check "
+            f"that each can write to its disk, and remove one that cannot with `ringcast drain`: "
+            f"{format_members(voters)}"
+        )
+    else:
+        waits_for = (
+            f"more than half of the {len(voters)} voters of view {view.number}: there is no reply from "
+            f"{format_members(silent)}. Start them again, with their data_dir if they had one; only if they are gone "
+            "for good, make this node start a new generation without them: "
+            f"ringcast dissolve --node {me.address} {me.id}"
+        )
+    members = tuple(me if member.id == me.id else member for member in located.values())
+    return WaitingReason(replace(view, members=members), waits_for)
 
 
 class LogThrottle:

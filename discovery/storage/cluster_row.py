@@ -1,7 +1,7 @@
 """The cluster's row: the one record in the store that says which generation of a cluster may serve.
 
 This module has the row's contents, its place in a store, and the feature by which a member asks that the store decide.
-The rules are in `agreement/arbiter.py`, and the stored form in `storage/row_json.py`.
+The rules are in `agreement/arbiter.py` and `agreement/row_writer.py`, and the stored form in `storage/row_json.py`.
 
 References:
     docs/internals/agreement.md, "The cluster's row".

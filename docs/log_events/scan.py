@@ -29,7 +29,7 @@ FORWARDERS = [
 """Calls that pass an event on to a logger: their path's prefix, their name, the event's position, and its level."""
 
 COMPOSERS = [
-    ("discovery/agreement/arbiter.py", "_why_foreign", "warning"),
+    ("discovery/agreement/row_reasons.py", "why_foreign", "warning"),
     ("runtime/node/start_warnings.py", "start_warnings", "warning"),
     ("runtime/stores/interfaces.py", "rolled_back_error", "error"),
     ("runtime/stores/postgresql/access.py", "__str__", "warning"),

@@ -8,11 +8,15 @@ from typing import Any
 
 import pytest
 
-from ringcast.discovery.agreement import arbiter
-from ringcast.discovery.agreement.arbiter import REQUESTS, Arbiter
+from ringcast.discovery.agreement import row_writer
+from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.joining import Founding, Joiner
+from ringcast.discovery.agreement.renewals import RenewalGranter
+from ringcast.discovery.agreement.row_schedule import REQUESTS
 from ringcast.discovery.agreement.row_watch import RowWatch
+from ringcast.discovery.agreement.row_writer import RowWriter
+from ringcast.discovery.agreement.serving import ServingPermit
 from ringcast.discovery.messages.agreement import Accept, Decided
 from ringcast.discovery.storage.cluster_row import MARGIN, ClusterRowContents
 from tests.simulation.checkers import Violation
@@ -156,23 +160,23 @@ def always(value: object) -> Callable[..., object]:
 
 
 def found_without_the_row(patch: Patch) -> None:
-    patch.setattr(Arbiter, "holds_back", always(False))
+    patch.setattr(Arbiter, "needs_row_to_found", always(False))
     found: Any = GenerationState.begin
 
     def begin(self: GenerationState, now: float) -> object:
-        self.anchored_until = now + T
+        self.permit.anchored_until = now + T
         return found(self, now)
 
     patch.setattr(GenerationState, "begin", begin)
 
 
 def found_on_a_live_row(patch: Patch) -> None:
-    is_free: Any = Arbiter._is_free
+    is_free: Any = RowWriter.is_free
 
-    def is_free_for_joiners(self: Arbiter, standing: GenerationState | Joiner, now: float) -> bool:
-        return (isinstance(standing, Joiner) and self.watch.is_current(now)) or is_free(self, standing, now)
+    def is_free_for_joiners(self: RowWriter, standing: GenerationState | Joiner, now: float) -> bool:
+        return (isinstance(standing, Joiner) and self._watch.is_current(now)) or is_free(self, standing, now)
 
-    patch.setattr(Arbiter, "_is_free", is_free_for_joiners)
+    patch.setattr(RowWriter, "is_free", is_free_for_joiners)
 
 
 def anchor_at_the_answer_to_a_beat(patch: Patch) -> None:
@@ -195,7 +199,7 @@ def anchor_at_the_answer_to_a_read(patch: Patch) -> None:
 
 
 def no_gate(patch: Patch) -> None:
-    patch.setattr(GenerationState, "_until", property(lambda self: self._lease.until))
+    patch.setattr(ServingPermit, "until", property(lambda self: self.lease.until))
 
 
 def take_over_early(patch: Patch) -> None:
@@ -206,15 +210,15 @@ def take_over_early(patch: Patch) -> None:
 
 
 def admit_without_opening(patch: Patch) -> None:
-    patch.setattr(Arbiter, "permits", always(True))
+    patch.setattr(RowWriter, "is_ready_for", always(True))
 
 
 def vouch_without_an_anchor(patch: Patch) -> None:
-    patch.setattr(GenerationState, "_can_vouch_for", always(True))
+    patch.setattr(RenewalGranter, "_can_vouch_for", always(True))
 
 
 def count_from_one(patch: Patch) -> None:
-    patch.setattr(arbiter, "first_number", always(1))
+    patch.setattr(row_writer, "first_number", always(1))
 
 
 PLANTED: dict[Callable[[Patch], None], Callable[[], None]] = {

@@ -8,11 +8,13 @@ from typing import Any
 
 import pytest
 
-from ringcast.discovery.agreement import agreement, arbiter
+from ringcast.discovery.agreement import arbiter, row_gate, row_writer
 from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.generation import GenerationState
-from ringcast.discovery.agreement.guests import GUESTS_MAX
+from ringcast.discovery.agreement.guests import GUESTS_MAX, GuestCheck
 from ringcast.discovery.agreement.joining import Founding
+from ringcast.discovery.agreement.row_writer import RowWriter
+from ringcast.discovery.agreement.serving import ServingPermit
 from ringcast.discovery.agreement.voter import Voter
 from ringcast.discovery.member import Identity
 from ringcast.discovery.messages.agreement import Decided
@@ -134,7 +136,7 @@ def larger_cluster_on_a_copy() -> None:
 
 
 def accept_without_an_announcement(patch: Patch) -> None:
-    patch.setattr(Arbiter, "permits", always(True))
+    patch.setattr(RowWriter, "is_ready_for", always(True))
 
 
 def announce_without_a_promise(patch: Patch) -> None:
@@ -142,35 +144,36 @@ def announce_without_a_promise(patch: Patch) -> None:
 
 
 def spare_after_the_announcement(patch: Patch) -> None:
-    follow_own: Any = Arbiter._follow_own
+    follow_own: Any = Arbiter._follow_own_row
 
     def follow_and_spare(self: Arbiter, state: GenerationState, row: ClusterRowContents, now: float) -> object:
-        return follow_own(self, state, row, now) + state.spare(self._sent_at)
+        return follow_own(self, state, row, now) + state.permit.spare(self._schedule.sent_at)
 
-    patch.setattr(Arbiter, "_follow_own", follow_and_spare)
+    patch.setattr(Arbiter, "_follow_own_row", follow_and_spare)
 
 
 def keep_a_lease_without_an_anchor(patch: Patch) -> None:
-    patch.setattr(GenerationState, "_doubt_lease", always(None))
+    patch.setattr(ServingPermit, "drop_unanchored_lease", always(None))
 
 
 def carry_on_after_the_announcement(patch: Patch) -> None:
-    patch.setattr(Arbiter, "_may_carry_on", always(True))
+    patch.setattr(RowWriter, "_may_carry_on", always(True))
 
 
 def follow_a_later_row(patch: Patch) -> None:
     patch.setattr(arbiter, "is_ahead", always(False))
+    patch.setattr(row_writer, "is_ahead", always(False))
 
 
 def admit_without_proof(patch: Patch) -> None:
-    patch.setattr(agreement, "needs_proof", always(False))
+    patch.setattr(row_gate, "needs_proof", always(False))
 
 
 def take_beats_for_proof(patch: Patch) -> None:
-    def has_proof(self: Arbiter, applicant: object, view: object, now: float) -> bool:
-        return self.watch.is_live(now)
+    def has_proof(self: GuestCheck, applicant: object, view: object, now: float) -> bool:
+        return self._watch.is_live(now)
 
-    patch.setattr(Arbiter, "has_proof", has_proof)
+    patch.setattr(GuestCheck, "has_proof", has_proof)
 
 
 def merge_with_a_copy(patch: Patch) -> None:

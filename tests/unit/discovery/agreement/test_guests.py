@@ -39,11 +39,11 @@ def test_an_applicant_is_refused_only_after_no_new_guest_has_appeared_for_a_time
     reader = Reader()
     for guest in OTHERS:
         reader.read(guest)
-        assert not reader.arbiter.is_on_copy(LAST, VIEW, reader.now)
+        assert not reader.arbiter.guests.has_waited_in_vain(LAST, VIEW, reader.now)
     verdicts: list[bool] = []
     for _ in range(5):
         reader.read(OTHERS[-1])
-        verdicts.append(reader.arbiter.is_on_copy(LAST, VIEW, reader.now))
+        verdicts.append(reader.arbiter.guests.has_waited_in_vain(LAST, VIEW, reader.now))
     assert verdicts == [False, False, False, False, True]
 
 
@@ -70,6 +70,6 @@ def test_a_proof_outlasts_its_entry() -> None:
     reader = Reader()
     reader.read(LAST)
     reader.read()
-    assert reader.arbiter.has_proof(LAST, VIEW, reader.now)
-    assert not reader.arbiter.has_proof(OTHERS[0], VIEW, reader.now)
-    assert not reader.arbiter.has_proof(LAST, replace(VIEW, lineage="y"), reader.now)
+    assert reader.arbiter.guests.has_proof(LAST, VIEW, reader.now)
+    assert not reader.arbiter.guests.has_proof(OTHERS[0], VIEW, reader.now)
+    assert not reader.arbiter.guests.has_proof(LAST, replace(VIEW, lineage="y"), reader.now)
