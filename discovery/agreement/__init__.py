@@ -5,6 +5,9 @@ views, each decided by the *voters* of the one before. A member acts only while 
 remove it only after that lease has expired or was released, or the member is proven dead. So within a generation, a
 removed member has stopped before others take over its actors.
 
+*SWIM* is the gossip protocol that detects failures. Its *claims* that a node is alive or dead are only hints for the
+voters. A node that cannot continue *fences* itself: it stops its actors, and starts over as a new incarnation.
+
 The classes take messages and the time, and return effects for their caller to carry out. docs/internals/agreement.md
 explains the protocol.
 

@@ -7,7 +7,8 @@ Terms:
 * T stands for ``takeover_after``. A row is *live* while members keep rewriting it with their *beats*, and *stale* once
   it has been unchanged for T. A *foreign* row was written with another secret, or cannot be read.
 * *The store decides* if all members have ``split_brain="store"``; `row.decides` records that. Most such views are
-  *guarded*: their voters announce the next view in the row before they decide it (`guard.py`).
+  *guarded*: their voters announce the next view in the row before they decide it (`guard.py`). `has_store` says that
+  a member has this setting, and reads the row itself.
 * A node's *standing* is its `GenerationState`, or its `Joiner` while it has no generation.
 
 The rules for what a node reads:
@@ -140,7 +141,9 @@ class Arbiter:
         """When this node was last in a generation, or else when it started."""
         self._has_warned_of_foreign_row = False
         self._yielded_generation = ""
+        """The last generation that this node has left by the rule "Yield", and should not simply join again."""
         self._generation_to_empty = ""
+        """During a shutdown: the generation whose last member this node was, until its row is emptied."""
 
     # Sending requests
 

@@ -47,7 +47,7 @@ class MemberTracker:
         """By node id: the latest incarnation that has sent a message."""
         self._heard_at: dict[Identity, float] = {}
         self._heard_but_reported_dead: set[Identity] = set()
-        """The incarnations that only a message keeps from being suspect. This spares `deadlines` a look at all."""
+        """The incarnations that become suspect once their last message is too old. `deadlines` needs only these."""
 
     # Evidence
 

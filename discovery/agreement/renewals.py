@@ -3,7 +3,7 @@
 `lease.py` counts the grants, and `voter.py` keeps the promises behind them. This module checks that both sides are
 under the same view, since a grant counts only for that view.
 
-Where the store decides, a member also needs an *anchor*: a time before which nobody can take the cluster's row
+With ``split_brain="store"``, a member also needs an *anchor*: a time before which nobody can take the cluster's row
 (`serving.py`). A member without a store cannot read the row, so the voters that have a store *vouch* for it. They renew
 its lease only if their own anchor outlasts that lease, and it takes their renewal as its anchor.
 """

@@ -2,6 +2,7 @@
 
 Each reason completes the sentence "This node waits for …". An empty one means that the row is not the obstacle. A row
 is *live* while its members keep rewriting it, and *foreign* if it was written with another secret or cannot be read.
+*The store decides* if all members have ``split_brain="store"``: a node may then take over a row that stays unchanged.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ own time limit:
 * Where the store decides, another node takes the cluster's row. It first waits until the row has been unchanged for
   ``takeover_after``. So each write of the row *anchors* the members for that long (`arbiter.py`).
 
+The *cluster's row* is a record in the store. *The store decides* if all members have ``split_brain="store"``. Such a
+view is *guarded*, unless it has a member of a release before 0.4, or too few voters with a store.
+
 The effect `LeaseUntil` passes the resulting time to the gate that each turn of an actor goes through.
 """
 

@@ -1,6 +1,6 @@
 """The rule "Step aside": a member that alone cannot reach the store leaves its generation. No I/O.
 
-Where the store decides, such a member cannot serve. But it still renews its lease, so the others would never remove it,
+With ``split_brain="store"``, such a member cannot serve. But it still renews its lease, so the others never remove it,
 and its actors would stay unavailable. It therefore ends its incarnation, and joins again when the store answers.
 
 If the store is down for everybody, that would only restart actors in vain. So the member first asks the others whether
