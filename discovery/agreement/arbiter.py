@@ -47,7 +47,7 @@ from .joining import Founding, Joiner
 from .row_reasons import reason_of_applicant, reason_of_founder, reason_of_member, why_foreign
 from .row_schedule import RowPurpose, RowRequest, RowSchedule
 from .row_watch import RowWatch
-from .row_writer import RowWriter
+from .row_writer import ClusterRowWriter
 from .step_aside import StepAside
 from .takeover_backoff import TakeoverBackoff
 
@@ -129,7 +129,7 @@ class Arbiter:
         self.watch = RowWatch(timeout, profile.clock_drift)
         self._schedule = RowSchedule(timeout, self.watch, self._pace, rng, now)
         self._backoff = TakeoverBackoff(timeout, self._pace)
-        self.writer = RowWriter(timeout, profile, founding, self.watch, self._schedule, self._backoff, now)
+        self.writer = ClusterRowWriter(timeout, profile, founding, self.watch, self._schedule, self._backoff, now)
         self.guests = GuestCheck(timeout, self.watch, self._schedule)
         self.own_entry = OwnEntry(timeout)
         self.step_aside = StepAside(timeout)

@@ -46,13 +46,13 @@ from .row_watch import RowWatch
 from .takeover_backoff import TakeoverBackoff
 from .view_log import is_next_view
 
-__all__ = ["RowWriter"]
+__all__ = ["ClusterRowWriter"]
 
 _CLASSES_MAX = 64
 """The most digests of classes in a row."""
 
 
-class RowWriter:
+class ClusterRowWriter:
     """Builds one node's next request for the cluster's row, from the row that it has last seen."""
 
     def __init__(

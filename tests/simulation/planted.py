@@ -15,7 +15,7 @@ from ringcast.discovery.agreement import next_view, quorum
 from ringcast.discovery.agreement.next_view import Application, NextViewPlanner
 from ringcast.discovery.agreement.proposal_turn import Proposal
 from ringcast.discovery.agreement.proposer import Proposer
-from ringcast.discovery.agreement.row_writer import RowWriter
+from ringcast.discovery.agreement.row_writer import ClusterRowWriter
 from ringcast.discovery.agreement.voter import Voter
 from ringcast.discovery.agreement.voting import Voting
 from ringcast.discovery.member import Identity, Member, View
@@ -166,10 +166,10 @@ def orphan_not_finished(patch: Patch) -> None:
 def found_a_generation(patch: Patch) -> None:
     """Make each takeover found a generation, as one beside an earlier release does. This is no bug."""
 
-    def may_carry_on(self: RowWriter, state: object) -> bool:
+    def may_carry_on(self: ClusterRowWriter, state: object) -> bool:
         return False
 
-    patch.setattr(RowWriter, "_may_carry_on", may_carry_on)
+    patch.setattr(ClusterRowWriter, "_may_carry_on", may_carry_on)
 
 
 PLANTED: dict[str, Callable[[Patch], None]] = {

@@ -15,7 +15,7 @@ from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.agreement.renewals import RenewalGranter
 from ringcast.discovery.agreement.row_schedule import REQUESTS
 from ringcast.discovery.agreement.row_watch import RowWatch
-from ringcast.discovery.agreement.row_writer import RowWriter
+from ringcast.discovery.agreement.row_writer import ClusterRowWriter
 from ringcast.discovery.agreement.serving import ServingPermit
 from ringcast.discovery.messages.agreement import Accept, Decided
 from ringcast.discovery.storage.cluster_row import MARGIN, ClusterRowContents
@@ -171,12 +171,12 @@ def found_without_the_row(patch: Patch) -> None:
 
 
 def found_on_a_live_row(patch: Patch) -> None:
-    is_free: Any = RowWriter.is_free
+    is_free: Any = ClusterRowWriter.is_free
 
-    def is_free_for_joiners(self: RowWriter, standing: GenerationState | Joiner, now: float) -> bool:
+    def is_free_for_joiners(self: ClusterRowWriter, standing: GenerationState | Joiner, now: float) -> bool:
         return (isinstance(standing, Joiner) and self._watch.is_current(now)) or is_free(self, standing, now)
 
-    patch.setattr(RowWriter, "is_free", is_free_for_joiners)
+    patch.setattr(ClusterRowWriter, "is_free", is_free_for_joiners)
 
 
 def anchor_at_the_answer_to_a_beat(patch: Patch) -> None:
@@ -210,7 +210,7 @@ def take_over_early(patch: Patch) -> None:
 
 
 def admit_without_opening(patch: Patch) -> None:
-    patch.setattr(RowWriter, "is_ready_for", always(True))
+    patch.setattr(ClusterRowWriter, "is_ready_for", always(True))
 
 
 def vouch_without_an_anchor(patch: Patch) -> None:

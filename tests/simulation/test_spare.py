@@ -13,7 +13,7 @@ from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.guests import GUESTS_MAX, GuestCheck
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.agreement.row_writer import RowWriter
+from ringcast.discovery.agreement.row_writer import ClusterRowWriter
 from ringcast.discovery.agreement.serving import ServingPermit
 from ringcast.discovery.agreement.voter import Voter
 from ringcast.discovery.member import Identity
@@ -136,7 +136,7 @@ def larger_cluster_on_a_copy() -> None:
 
 
 def accept_without_an_announcement(patch: Patch) -> None:
-    patch.setattr(RowWriter, "is_ready_for", always(True))
+    patch.setattr(ClusterRowWriter, "is_ready_for", always(True))
 
 
 def announce_without_a_promise(patch: Patch) -> None:
@@ -157,7 +157,7 @@ def keep_a_lease_without_an_anchor(patch: Patch) -> None:
 
 
 def carry_on_after_the_announcement(patch: Patch) -> None:
-    patch.setattr(RowWriter, "_may_carry_on", always(True))
+    patch.setattr(ClusterRowWriter, "_may_carry_on", always(True))
 
 
 def follow_a_later_row(patch: Patch) -> None:
