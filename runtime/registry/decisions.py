@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from ...discovery.member import Identity
-from .replicas import RowsLost, SendToMember
+from .replication.effects import RowsLost, SendToMember
 from .rows import RegistryRow, RowId
 
 LEAVES = "the node leaves"

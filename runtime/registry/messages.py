@@ -12,6 +12,9 @@ from typing import Any, cast
 
 from .rows import RegistryRow, RowId, Version, rows_from_wire, rows_to_wire
 
+BATCH = 100
+"""The most rows in one message. Only a node of release 0.1 gets a whole partition at once."""
+
 
 @dataclass(frozen=True, slots=True)
 class Offer:
@@ -69,6 +72,16 @@ class Rows:
     rows: tuple[RegistryRow, ...]
     before: int = 0
     after: int = 0
+
+    @property
+    def is_first(self) -> bool:
+        """Whether this part begins the partition."""
+        return self.before == 0
+
+    @property
+    def is_last(self) -> bool:
+        """Whether this part ends the partition."""
+        return self.after == 0
 
     def parts(self, size: int) -> Iterator[Rows]:
         """Split a whole partition into messages of at most `size` rows."""

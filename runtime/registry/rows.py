@@ -191,6 +191,12 @@ def notes_from_wire(parts: Sequence[Any] | None) -> Notes:
     return Notes(tuple(removed), tuple((name, key, hint) for name, key, hint in watching))
 
 
+def partition_of_row(row_id: RowId) -> int:
+    """Return the partition that stores a row."""
+    _, path = row_id
+    return partition_of_path(path)
+
+
 @lru_cache(maxsize=1 << 10)
 def partition_of_path(path: str) -> int:
     """Return the partition that stores the supervision tree of the actor at `path`."""

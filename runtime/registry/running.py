@@ -1,7 +1,7 @@
 """An index of the spawned actors that run on this node, by the partition of their registry rows. No I/O and no clock.
 
 Each of these actors has a copy of its own row. If all replicas of a partition are lost at once, its new leader rebuilds
-it from these copies; see `replicas`.
+it from these copies; see `replication.rebuild`.
 """
 
 from __future__ import annotations

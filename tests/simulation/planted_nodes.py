@@ -28,7 +28,9 @@ from ringcast.runtime.activation.placement import ownership
 from ringcast.runtime.activation.placement.ownership import PartitionOwnership
 from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.registry.messages import Digests, InSync
-from ringcast.runtime.registry.replicas import Replica, ReplicaEffect, Replicas, SendToMember
+from ringcast.runtime.registry.replication.effects import ReplicaEffect, SendToMember
+from ringcast.runtime.registry.replication.following import ReplicaFollower
+from ringcast.runtime.registry.replication.local_replicas import Replica
 from ringcast.runtime.routing import local_replies
 from ringcast.runtime.routing.incoming import IncomingMessages
 from ringcast.runtime.simulation.disk import VirtualFolder
@@ -160,12 +162,12 @@ def no_fence_acknowledgement(patch: Patch) -> None:
 def copies_not_compared(patch: Patch) -> None:
     """A registry replica assumes that its copy equals the leader's."""
 
-    def compare(self: Replicas, message: Digests, sender: str) -> list[ReplicaEffect]:
+    def compare(self: ReplicaFollower, message: Digests, sender: str) -> list[ReplicaEffect]:
         for partition in message.digests:
-            self.partitions.setdefault(partition, Replica()).complete_in = message.view
+            self._local.partitions.setdefault(partition, Replica()).complete_in = message.view
         return [SendToMember(sender, InSync(message.view, tuple(message.digests)))]
 
-    patch.setattr(Replicas, "_compare", compare)
+    patch.setattr(ReplicaFollower, "on_digests", compare)
 
 
 PLANTED: dict[str, Callable[[Patch], None]] = {

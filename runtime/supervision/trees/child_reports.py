@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
-from ...registry.replicas import BATCH
+from ...registry.messages import BATCH
 from ...transport import rpc
 from ..child_events import ChildEvent
 from ..spawn_state import children_of, require_spawn_state, spawn_state_of

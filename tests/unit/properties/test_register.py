@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from ringcast.runtime.registry.decisions import Gone, SpawnReply
-from ringcast.runtime.registry.replicas import REPLICAS
+from ringcast.runtime.registry.replication.holders import REPLICAS
 from ringcast.runtime.registry.rows import RowId
 from tests.unit.runtime.registry_model import World, a_row, view
 

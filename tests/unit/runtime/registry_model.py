@@ -19,7 +19,8 @@ from ringcast.runtime.registry.decisions import (
 )
 from ringcast.runtime.registry.leader import Leader
 from ringcast.runtime.registry.messages import Message, from_wire, to_wire
-from ringcast.runtime.registry.replicas import REPEAT, SendToMember
+from ringcast.runtime.registry.replicas import REPEAT
+from ringcast.runtime.registry.replication.effects import SendToMember
 from ringcast.runtime.registry.rows import RegistryRow, RowId
 
 

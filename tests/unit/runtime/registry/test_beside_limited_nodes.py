@@ -11,7 +11,8 @@ from typing import Any
 
 from ringcast import Actor, Labels, LeastLoaded, Near, Node, NodeConfig, Seeds, Unreachable, props
 from ringcast.discovery.member import Member, View
-from ringcast.runtime.registry.replicas import Committed, Replicas
+from ringcast.runtime.registry.replicas import Replicas
+from ringcast.runtime.registry.replication.effects import Committed
 from ringcast.security.credential import issue
 from ringcast.security.identity import NODE
 from ringcast.security.private import write_private

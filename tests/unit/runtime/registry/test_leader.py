@@ -22,8 +22,11 @@ from ringcast.runtime.registry.decisions import (
     Unplaced,
 )
 from ringcast.runtime.registry.leader import Leader
-from ringcast.runtime.registry.messages import FetchRows, Message, Put, PutAck
-from ringcast.runtime.registry.replicas import BATCH, REPEAT, REPLICAS, Replica, Replicas, SendToMember
+from ringcast.runtime.registry.messages import BATCH, FetchRows, Message, Put, PutAck
+from ringcast.runtime.registry.replicas import REPEAT, Replicas
+from ringcast.runtime.registry.replication.effects import SendToMember
+from ringcast.runtime.registry.replication.holders import REPLICAS
+from ringcast.runtime.registry.replication.local_replicas import Replica
 from ringcast.runtime.registry.rows import Notes, RegistryRow, row_from_wire
 from tests.unit.runtime.registry_model import World, a_row, view
 

@@ -9,7 +9,9 @@ import pytest
 from ringcast.discovery.member import MACHINE, View
 from ringcast.discovery.partitions.ring import HashRing
 from ringcast.runtime.registry.messages import Digests, Forget, InSync, Offer, OfferAck, Put, PutAck, Rows
-from ringcast.runtime.registry.replicas import LOSSES_KEPT, REPEAT, Acquired, Replicas, SendToMember
+from ringcast.runtime.registry.replicas import REPEAT, Replicas
+from ringcast.runtime.registry.replication.effects import Acquired, SendToMember
+from ringcast.runtime.registry.replication.holders import LOSSES_KEPT
 from tests.unit.runtime.registry_model import World, a_row, view
 
 ROW = replace(a_row("/a"), version=(1, 1))

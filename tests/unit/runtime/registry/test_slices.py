@@ -8,8 +8,9 @@ from dataclasses import replace
 from ringcast import TEMPORARY
 from ringcast.runtime.registry.decisions import Located, ReplyEffect
 from ringcast.runtime.registry.leader import STEPS
-from ringcast.runtime.registry.messages import Digests, InSync, Offer, Put, Rows, Safe, from_wire, to_wire
-from ringcast.runtime.registry.replicas import BATCH, Replicas, SendToMember
+from ringcast.runtime.registry.messages import BATCH, Digests, InSync, Offer, Put, Rows, Safe, from_wire, to_wire
+from ringcast.runtime.registry.replicas import Replicas
+from ringcast.runtime.registry.replication.effects import SendToMember
 from ringcast.runtime.registry.rows import Notes, RegistryRow
 from tests.unit.runtime.registry_model import World, a_row, view
 

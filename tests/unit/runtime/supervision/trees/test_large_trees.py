@@ -12,7 +12,7 @@ from ringcast import Actor, ChildSpec, Labels, OneForAll, Supervisor, props, tel
 from ringcast.runtime.flow.slices import TASKS_PER_SLICE
 from ringcast.runtime.node import features
 from ringcast.runtime.registry import serving
-from ringcast.runtime.registry.replicas import BATCH
+from ringcast.runtime.registry.messages import BATCH
 from ringcast.runtime.supervision.spawning import departures
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.places import LOCAL, a_place
