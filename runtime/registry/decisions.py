@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from ...discovery.member import Identity
 from .replication.effects import RowsLost, SendToMember
@@ -53,6 +54,13 @@ class Moved:
 
 
 Reply = SpawnReply | Located | Gone | Unplaced | Noted | Moved
+
+
+class AwaitedNodes(NamedTuple):
+    """The nodes that hold up a spawn, and their role as a phrase for its error message, such as "is to start it"."""
+
+    nodes: tuple[str, ...]
+    role: str
 
 
 @dataclass(frozen=True, slots=True)

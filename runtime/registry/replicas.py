@@ -157,6 +157,10 @@ class Replicas:
         """Return the row of an actor, if this member has it."""
         return self._local.row(row_id)
 
+    def children(self, parent: RegistryRow) -> dict[RowId, RegistryRow]:
+        """Return the rows of an actor's children, in creation order. A whole tree is in one partition."""
+        return self._local.partitions[parent.partition].children.get(parent.id, {})
+
     def holders(self, partition: int) -> tuple[str, ...]:
         """Return the ids of the members that replicate a partition, leader first."""
         return self._current.state.holders(partition)

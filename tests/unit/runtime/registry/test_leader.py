@@ -22,6 +22,7 @@ from ringcast.runtime.registry.decisions import (
     Unplaced,
 )
 from ringcast.runtime.registry.leader import Leader
+from ringcast.runtime.registry.leading.review import ReviewPhase
 from ringcast.runtime.registry.messages import BATCH, FetchRows, Message, Put, PutAck
 from ringcast.runtime.registry.replicas import REPEAT, Replicas
 from ringcast.runtime.registry.replication.effects import SendToMember
@@ -50,7 +51,7 @@ def test_reconciling_leaves_a_running_actor_alone() -> None:
     reply = world.claim(A)
     assert isinstance(reply, SpawnReply)
     leader = world.members[world.leader(A.id)]
-    assert leader._reconcile(reply.row, True, 0.0) == []
+    assert leader._reviews._reconcile(reply.row, ReviewPhase.STILL_LED) == []
     world.run_until_quiet()
     assert len(world.begun) == 1
 

@@ -44,9 +44,9 @@ def test_an_actor_that_its_target_refuses_returns() -> None:
     leader = world.members[world.leader(ROW.id)]
     world.refused.add(ROW.id)
     token = world.ask(ROW.id, "moved", ROW.id, A, OUTWARD)
-    while (row := leader.replicas.row(ROW.id)) is not None and row.host == B and not leader.why:
+    while (row := leader.replicas.row(ROW.id)) is not None and row.host == B and not leader.waiting():
         world.deliver()
-    assert not leader.why, "it does not wait for a new placement"
+    assert not leader.waiting(), "it does not wait for a new placement"
     world.refused.clear()
     world.run_until_quiet()
     assert world.answers[token] == Located(A)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from ringcast import TEMPORARY
 from ringcast.runtime.registry.decisions import Located, ReplyEffect
-from ringcast.runtime.registry.leader import STEPS
+from ringcast.runtime.registry.leading.sweeps import UNITS_PER_FLUSH
 from ringcast.runtime.registry.messages import BATCH, Digests, InSync, Offer, Put, Rows, Safe, from_wire, to_wire
 from ringcast.runtime.registry.replicas import Replicas
 from ringcast.runtime.registry.replication.effects import SendToMember
@@ -93,13 +93,13 @@ def test_a_write_is_withheld_until_the_follower_is_in_sync() -> None:
 
 
 def test_lost_rows_are_placed_in_slices_while_requests_wait() -> None:
-    rows = children(6 * STEPS)
+    rows = children(6 * UNITS_PER_FLUSH)
     world = a_tree(rows)
     leader = world.leader(ROOT.id)
     lost = next(node for node in world.ids if node not in (leader, world.host_of(ROOT.id)))
     core, row_ids = world.members[leader], list(world.running[lost])
     world.install(view(2, *(node for node in world.ids if node != lost)))
-    assert 0 < core.restarts <= STEPS < len(row_ids)
+    assert 0 < core.restarts <= UNITS_PER_FLUSH < len(row_ids)
     assert not any(isinstance(effect, ReplyEffect) for effect in core.where(-1, row_ids[-1], world.now))
     world.run_until_quiet(20)
     assert world.answers[-1] == Located((world.host_of(row_ids[-1]) or "", 1))
@@ -107,7 +107,7 @@ def test_lost_rows_are_placed_in_slices_while_requests_wait() -> None:
 
 
 def test_a_view_that_interrupts_a_new_leader_loses_no_row() -> None:
-    rows = children(4 * STEPS)
+    rows = children(4 * UNITS_PER_FLUSH)
     world = a_tree(rows)
     rest = [node for node in world.ids if node != world.leader(ROOT.id)]
     world.install(view(2, *rest))
