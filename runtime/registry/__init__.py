@@ -15,8 +15,8 @@ The rules, without I/O or a clock. Read these first:
 
 The code that carries them out:
 
-* `registry` is the entry point, and executes the leader's decisions.
-* `requests` sends requests to a row's leader, and `serving` answers them there.
+* `registry` is the entry point, and executes the leader's decisions. `message_sender` sends its messages.
+* `requests` sends requests to a row's leader, and `serving` answers them there, in the format of `replies`.
 * `starting` has a host start an actor. `class_fetch` fetches a class that is sent by value.
 * `locator` holds the messages for an actor whose host is not known.
 

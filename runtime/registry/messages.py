@@ -155,6 +155,11 @@ _KINDS: tuple[type[Message], ...] = (
 """The position of each class is its code on the wire."""
 
 
+def cost_in_rows(message: Message) -> int:
+    """Estimate the work of handling a message, to limit a batch. The message itself counts as two rows."""
+    return 2 + (len(message.rows) if isinstance(message, Rows | Put | PutAck | Forget) else 0)
+
+
 def to_wire(message: Message, as_table: bool = False) -> list[Any]:
     """Encode a message as plain values; see `rows_to_wire`."""
     code = _KINDS.index(type(message))

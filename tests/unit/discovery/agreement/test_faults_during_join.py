@@ -11,7 +11,7 @@ from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.profile import LOCAL
 from ringcast.runtime.links.link import PeerLink
 from ringcast.runtime.links.peers import PeerConnections
-from ringcast.runtime.registry.registry import DIALS_EVERY, JOIN_WAIT
+from ringcast.runtime.registry.message_sender import DIALS_EVERY, JOIN_WAIT
 from ringcast.testing import Cluster, Quality, cluster, simulated
 
 

@@ -149,7 +149,7 @@ async def test_members_with_the_secret_keep_all_rows(tmp_path: Path) -> None:
         assert await spawned(member, "a") == [*range(COUNT)]
         registry = member._parts.registry
         assert {registry.holders(partition) for partition in range(1024)} == {(member.id,)}
-        await eventually(lambda: not registry._outbox)
+        await eventually(lambda: not registry._sender._queues)
 
 
 def test_a_replica_that_turns_out_to_be_limited_is_not_waited_for() -> None:

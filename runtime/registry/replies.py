@@ -1,0 +1,65 @@
+"""The wire format of a leader's replies, and the results that callers read from it.
+
+A reply is a list whose first item names its kind. Nodes of all releases exchange these lists, so they must not change.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from ...discovery.member import Identity
+from ..transport.rpc import WireReply
+from .decisions import Gone, Located, Moved, Noted, Reply, SpawnReply, Unplaced
+
+
+class SpawnOutcome(NamedTuple):
+    """A spawned actor's host, which is None while it waits for one, and whether this spawn has created the actor."""
+
+    host: Identity | None
+    is_new: bool
+
+
+class Whereabouts(NamedTuple):
+    """The host on which an actor runs. If it has ended, `host` is None, and `end_reason` says why if that is known."""
+
+    host: Identity | None
+    end_reason: str | None
+
+
+def reply_to_wire(reply: Reply) -> WireReply:
+    """Encode a leader's reply as plain values. `Moved` becomes None, on which `requests` asks again."""
+    match reply:
+        case SpawnReply():
+            return ["claimed", reply.is_new, *(reply.row.host or ())]
+        case Located(host):
+            return ["located", *host]
+        case Gone(reason):
+            return ["gone", reason]
+        case Unplaced(why):
+            return ["unplaced", why]
+        case Noted():
+            return ["noted"]
+        case Moved():
+            return None
+
+
+def spawn_outcome_from_wire(reply: list[Any]) -> SpawnOutcome | Unplaced:
+    """Decode the reply to a spawn."""
+    match reply:
+        case ["unplaced", why, *_]:
+            return Unplaced(why)
+        case ["claimed", is_new, node, incarnation, *_]:
+            return SpawnOutcome((node, incarnation), is_new)
+        case _:  # "claimed", but the actor waits for a host
+            _, is_new = reply
+            return SpawnOutcome(None, is_new)
+
+
+def whereabouts_from_wire(reply: list[Any]) -> Whereabouts:
+    """Decode the reply to a lookup, or to the hand-over of an actor that moves."""
+    match reply:
+        case ["located", node, incarnation, *_]:
+            return Whereabouts((node, incarnation), end_reason=None)
+        case _:  # "gone"
+            _, reason, *_ = reply
+            return Whereabouts(None, reason)
