@@ -652,3 +652,22 @@ def test_an_inner_supervisor_that_is_stopped_without_a_host_takes_its_children_a
     world.lose(str(world.host_of(inner.id)))
     assert world.where(inner.id, or_end=True) == Gone("stopped")
     assert world.stopped == [below.id] or world.where(below.id) == Gone(None)
+
+
+def a_lone_leader() -> Leader:
+    """Return the only member of a cluster. It is ready for requests about `A`, and its writes commit at once."""
+    leader = Leader("a")
+    leader.install(view(1, "a"), 0.0)
+    leader.where(0, A.id, 0.0)
+    return leader
+
+
+def test_a_start_is_not_ended_by_a_stop_and_is_ordered_again_in_a_new_view() -> None:
+    leader = a_lone_leader()
+    assert leader.claim(1, A, 0.0, host=("a", 1)) == [], "no host has to be chosen"
+    (order,) = leader.flush()
+    assert isinstance(order, Begin)
+    assert leader.where(2, A.id, 0.0, or_end=True) == [], "only its host can stop it"
+    assert leader.still_to_start([A.id], ("a", 1)) == list(order.rows)
+    leader.install(view(2, "a"), 0.0)
+    assert leader.flush() == [replace(order, is_restart=True)]

@@ -10,7 +10,7 @@ from ringcast.discovery.member import MACHINE, View
 from ringcast.discovery.partitions.ring import HashRing
 from ringcast.runtime.registry.messages import Digests, Forget, InSync, Offer, OfferAck, Put, PutAck, Rows
 from ringcast.runtime.registry.replicas import REPEAT, Replicas
-from ringcast.runtime.registry.replication.effects import Acquired, SendToMember
+from ringcast.runtime.registry.replication.effects import Acquired, Committed, SendToMember
 from ringcast.runtime.registry.replication.holders import LOSSES_KEPT
 from tests.unit.runtime.registry_model import World, a_row, view
 
@@ -126,3 +126,46 @@ def test_holders_that_are_removed_one_soon_after_the_other_count_as_lost_togethe
         replicas.install(smaller, step * pause)
     assert on_def
     assert reported == [set(), set(), set(), on_def if pause < LOSSES_KEPT else set(), set()]
+
+
+def test_a_leader_takes_a_fetched_replica_once_it_is_whole_and_only_once() -> None:
+    leader = member(LEADER)
+    leader.receive(Offer(1, {PARTITION: (0, 1)}), FOLLOWER, 0.0)
+    first, last = Rows(1, 1, PARTITION, (ROW, a_row("/a/b"))).parts(1)
+    assert leader.receive(first, FOLLOWER, 0.0) == []
+    assert Acquired(PARTITION) in leader.receive(last, FOLLOWER, 0.0)
+    assert leader.receive(Rows(1, 2, PARTITION, ()), FOLLOWER, 0.0) == []
+    assert leader.row(ROW.id) == ROW
+
+
+def test_a_copy_that_a_later_message_has_overtaken_is_ignored() -> None:
+    follower = member(FOLLOWER)
+    follower.receive(Digests(1, {PARTITION: ROW.digest}), LEADER, 0.0)
+    follower.receive(Put(1, 2, ()), LEADER, 0.0)
+    assert follower.receive(Rows(1, 1, PARTITION, (ROW,)), LEADER, 0.0) == []
+    assert follower.row(ROW.id) is None
+
+
+def test_only_the_acknowledgement_of_the_latest_version_commits_a_row() -> None:
+    leader = member(LEADER)
+    leader.receive(Offer(1, {PARTITION: (0, 0)}), FOLLOWER, 0.0)
+    leader.write(ROW)
+    leader.write(replace(ROW, version=(1, 2)))
+    assert leader.receive(PutAck(1, ((ROW.id, (1, 1)),)), FOLLOWER, 0.0) == []
+    assert leader.receive(PutAck(1, ((ROW.id, (1, 2)),)), FOLLOWER, 0.0) == [Committed(ROW.id, (1, 2))]
+
+
+def test_a_member_without_actors_or_replicas_sends_no_offers() -> None:
+    host, other = view(1, "a", "b").members
+    assert Replicas("b").install(View("l", 1, (host, replace(other, hosts=frozenset()))), 0.0) == []
+
+
+def test_a_lost_partition_is_not_reported_again_at_the_next_loss() -> None:
+    replicas = Replicas("a")
+    replicas.install(view(1, *"abcde"), 0.0)
+    first = replicas.note_losses(view(2, "a", "b"), 0.0)
+    replicas.install(view(2, "a", "b"), 0.0)
+    second = replicas.note_losses(view(3, "a"), 1.0)
+    assert first
+    assert second
+    assert first.isdisjoint(second)
