@@ -31,13 +31,14 @@ class Replica:
     def put(self, row: RegistryRow) -> None:
         """Insert or update a row. An update keeps the row's position among its siblings, which start in that order."""
         old = self.rows.get(row.id)
-        if old is not None and old.parent_id == row.parent_id:
+        parent = row.parent_id
+        if old is not None and old.parent_id == parent:
             self.digest ^= old.digest
         elif old is not None:
             self.drop(row.id)  # it must leave its former parent's children
         self.rows[row.id] = row
         self.digest ^= row.digest
-        if (parent := row.parent_id) is not None:
+        if parent is not None:
             self.children.setdefault(parent, {})[row.id] = row
 
     def drop(self, row_id: RowId) -> None:

@@ -158,14 +158,18 @@ class ReplicatedWrites:
 
     def _commit_if_acknowledged(self, row_ids: Iterable[RowId]) -> list[ReplicaEffect]:
         """Return `Committed` for each of these rows that all followers have acknowledged."""
-        state = self._state
         effects: list[ReplicaEffect] = []
         for row_id in row_ids:
             row = self._local.row(row_id)
             assert row is not None, "a row is not deleted before it is committed"
-            for node in state.followers(row.partition):
-                if row_id in state.peers[node].unacknowledged:
-                    break
-            else:
+            if not self._awaits_acknowledgement(row):
                 effects.append(Committed(row_id, row.version))
         return effects
+
+    def _awaits_acknowledgement(self, row: RegistryRow) -> bool:
+        """Return whether some follower has yet to acknowledge a row's latest write, which is then not committed."""
+        for node in self._state.holders(row.partition):
+            peer = self._state.peers.get(node)  # None for the leader itself, and for an excluded member
+            if peer is not None and row.id in peer.unacknowledged:
+                return True
+        return False
