@@ -131,10 +131,12 @@ class RowLifecycle:
         return next(iter(self._retry_at.values()), math.inf)
 
     def on_unplaceable(self, row_id: RowId, why: str) -> list[Effect]:
-        """Fail the spawn of a new actor that no node can run, unless the actor has ended meanwhile."""
+        """Fail the spawn of a new actor that no node can run, unless that finding is outdated."""
         row = self._replicas.row(row_id)
         if row is None or row.ended is not None:
             return []
+        if row.host is not None or row_id not in self._pending:
+            return []  # a new view has given the actor a host, or the row another leader
         return self._fail_spawn(row, why)
 
     def _fail_spawn(self, row: RegistryRow, why: str) -> list[Effect]:

@@ -671,3 +671,21 @@ def test_a_start_is_not_ended_by_a_stop_and_is_ordered_again_in_a_new_view() -> 
     assert leader.still_to_start([A.id], ("a", 1)) == list(order.rows)
     leader.install(view(2, "a"), 0.0)
     assert leader.flush() == [replace(order, is_restart=True)]
+
+
+def test_a_late_failure_to_choose_a_host_does_not_end_an_actor_that_has_one() -> None:
+    leader = a_lone_leader()
+    leader.claim(1, A, 0.0)
+    leader.install(view(2, "a"), 0.0)  # begins a second choice, which finishes first
+    leader.placed(A.id, ("a", 1), "", 0.0)
+    leader.flush()
+    leader.unplaceable(A.id, "nobody", 0.0)
+    leader.begun(("a", 1), {A.id: None}, 0.0)
+    assert leader.where(2, A.id, 0.0) == [ReplyEffect(2, Located(("a", 1)))]
+
+
+def test_a_former_leader_ignores_its_late_failure_to_choose_a_host() -> None:
+    leader = a_lone_leader()
+    leader.claim(1, A, 0.0)
+    leader.install(view(2, "a", "b", leaving="a"), 0.0)
+    assert leader.unplaceable(A.id, "nobody", 0.0) == []
