@@ -8,6 +8,15 @@ removed member has stopped before others take over its actors.
 *SWIM* is the gossip protocol that detects failures. Its *claims* that a node is alive or dead are only hints for the
 voters. A node that cannot continue *fences* itself: it stops its actors, and starts over as a new incarnation.
 
+Other terms:
+
+* The *cluster's row* is one record in the store that says which generation may serve. A *swap* is a compare-and-swap
+  of it. The rules that are cited by name, such as "Anchor" and "Carry on", are listed in `arbiter` and `row_writer`.
+* A *host* is a member that runs actors, and a *caller* one that only calls them.
+* `Meet` is the message that describes its sender's generation. `View.lineage` is a generation's name.
+* A *discovery window* is the time for which a starting node searches for others before it founds a generation.
+* A node's *pace* has a `factor` that stretches its pauses and timeouts. It is 1 unless the node is short of CPU time.
+
 The classes take messages and the time, and return effects for their caller to carry out. docs/internals/agreement.md
 explains the protocol.
 

@@ -58,7 +58,7 @@ class ApplicationHandler:
         return self._from_newcomer(application, sender, now)
 
     def _from_member(self, application: Apply, sender: MemberClaim, now: float) -> list[Effect]:
-        """Store the record that a member wants, and send it the views that it lacks, which may already have that."""
+        """Store the record that a member asks for, and send it any views that it lacks. One may grant the request."""
         applicant = application.member
         view = self._own.view
         if _is_unchecked(applicant):
@@ -101,7 +101,7 @@ class ApplicationHandler:
         return self._planner.lack_of_room(applicant, now) if self._voting.is_voter else ""
 
     def _show_view(self, application: Apply, sender: MemberClaim, now: float) -> list[Effect]:
-        """Answer an unchecked newcomer. A voter adds the view if it lacks that, so that it knows whom to connect to."""
+        """Answer an unchecked newcomer. A voter also sends the view, if needed, to show it whom to connect to."""
         view = self._own.view
         effects: list[Effect] = [Send(sender.address, self._views.meet(now, is_reply=True))]
         if self._voting.is_voter and application.number != view.number:

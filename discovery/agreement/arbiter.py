@@ -6,6 +6,7 @@ Terms:
 
 * T stands for ``takeover_after``. A row is *live* while members keep rewriting it with their *beats*, and *stale* once
   it has been unchanged for T. A *foreign* row was written with another secret, or cannot be read.
+* A joining node *knocks*: it adds an entry to the row's *guests*, to prove that it uses the members' store.
 * *The store decides* if all members have ``split_brain="store"``; `row.decides` records that. Most such views are
   *guarded*: their voters announce the next view in the row before they decide it (`guard.py`). `has_store` says that
   a member has this setting, and reads the row itself.
@@ -196,7 +197,11 @@ class Arbiter:
         )
 
     def _is_urgent(self, request: RowRequest, standing: GenerationState | Joiner, now: float) -> bool:
-        """Return whether a request is a swap that cannot wait: more than a plain beat, or one to save the anchor."""
+        """Return whether a request should be sent ahead of the regular schedule of one every T/5.
+
+        That is any write but a routine beat, because a join, a takeover or a ballot waits for it. A beat is urgent only
+        if this member would otherwise soon have to stop serving. A read never is.
+        """
         row = self.watch.row
         if request.new_row is None:
             return False
@@ -240,6 +245,7 @@ class Arbiter:
     def failed(self, why: str) -> None:
         """Record that the pending request has no answer. A swap may have happened, or may still happen."""
         self._schedule.finish()
+        # An applicant must not be refused for a missing entry while this node cannot read the row.
         self.guests.restart_waits()
         self.watch.failed(why)
 
@@ -248,6 +254,7 @@ class Arbiter:
         row = self.watch.row
         if row is None:
             return []
+        # If founders keep losing the row, they are probably just overloaded, so this node waits longer to take it.
         self._backoff.saw(row, now)
         if isinstance(standing, Joiner):
             return self._follow_as_joiner(standing, row, now)
@@ -370,8 +377,8 @@ class Arbiter:
     def needs_row_to_found(self, me: Member, now: float) -> bool:
         """Return whether this node may found a generation only by acquiring the row, as is usual.
 
-        The exception is for unrelated services that share a store and a cluster name. While one has the row, the other
-        does without it, unless that one has ``split_brain="store"``.
+        The exception is for unrelated services that share a store and a cluster name. While the other service has the
+        row, this node founds without it, unless this node has ``split_brain="store"``.
         """
         row = self.watch.row
         is_used_by_other_service = row is not None and not self._is_same_service(row) and self.watch.is_live(now)

@@ -47,8 +47,10 @@ class JoinRounds:
         self._pace = pace
         self._unanswered_rounds = 0
         self._early_rounds = 0
+        """How often the target has changed since `_early_rounds_since`. Each change asks for a round at once."""
         self._early_rounds_since = now
         self._next_non_voter = 0
+        """The position in the rotation by which the non-voters of a crowd take turns as recipients."""
 
     @property
     def is_in_crowd(self) -> bool:

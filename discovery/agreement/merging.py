@@ -51,6 +51,7 @@ class MergeRules:
         self._profile = profile
         self._copy_warning = copy_warning
         self._generation_without_row = ""
+        """The last other generation that `inspect` has found to use no row, and to which this node may thus move."""
 
     def verdict(self, other: Meet, state: GenerationState, now: float) -> MergeVerdict:
         """Return whether this node moves to another generation: only if that one wins, and the row permits it."""
@@ -67,7 +68,7 @@ class MergeRules:
             return False
         view = state.view
         has_stopped_serving = state.seconds_without_lease(now) >= _IDLE_LEASES * self._profile.lease
-        can_never_serve = is_storeless(view)
+        can_never_serve = is_storeless(view)  # it needs the row, which none of its members can read
         if has_stopped_serving or can_never_serve:
             return True
         if other.size != weight_of(view):

@@ -6,7 +6,7 @@ to mark it as leaving. Four rules limit applications:
 
 * A removed incarnation is never readmitted, and neither is an incarnation older than another incarnation of its node.
   Applications can arrive very late.
-* A newcomer is not admitted if a member has spoken from its address since it last applied, because it has ended.
+* A newcomer is not admitted if a member has used its address since it last applied: the newcomer must have ended.
 * All members that have a store have the same one. If two nodes with different stores apply at once, only one is
   admitted.
 * A view fits into one frame. A newcomer without room is not admitted, and a member without room keeps its old record.
@@ -216,6 +216,7 @@ class NextViewPlanner:
         remaining = [member for member in members.values() if member.identity not in removed]
         remaining.sort(key=lambda member: member.seniority)
         if all(member.leaving for member in remaining):
+            # Leaving members do not vote, and a view without voters could renew no lease. So one must stay for now.
             return self._with_one_voter(remaining)
         return tuple(remaining)
 

@@ -31,7 +31,10 @@ class PathReports:
         self._warned_of: Identity | None = None
 
     def on_unreached(self, report: Unreached, sender: MemberClaim, now: float) -> None:
-        """Record a member's broken paths. If this voter still hears the host, only the path is at fault."""
+        """Record a member's broken paths. If this voter still hears the host, only the path is at fault.
+
+        Reports count only if all members' releases check paths, and only about hosts that all must be able to reach.
+        """
         planner = self._planner
         if not self._permit.has_lease(now):
             planner.broken_paths.clear()  # this voter may be cut off itself, and is then no judge of others' paths

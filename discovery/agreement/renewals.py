@@ -37,7 +37,7 @@ class RenewalRequester:
         self._permit = permit
 
     def request(self, now: float) -> list[Effect]:
-        """Ask every voter to renew the lease. A restarted or released node may have none, and only resets the timer."""
+        """Ask every voter to renew the lease. A restarted or released node must not, and only resets the timer."""
         view = self._own.view
         requests = self._permit.lease.ask(view, now)
         if not self._own.is_member or self._own.is_released:
@@ -81,6 +81,7 @@ class RenewalGranter:
         self._early_requests: dict[str, tuple[Renew, MemberClaim]] = {}
         """By member id: the last request under a view that this node has not received yet."""
         self._may_fetch_at = float("-inf")
+        """The earliest time to ask for that view again, so that many early requests cause only one fetch."""
 
     def on_renew(self, request: Renew, member: MemberClaim, now: float) -> list[Effect]:
         """Answer a request if both nodes have the same view. Otherwise exchange views first."""

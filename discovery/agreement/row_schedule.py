@@ -4,7 +4,8 @@ T stands for ``takeover_after``. A node has one request under way at a time, and
 urgent. A request is a read, or a compare-and-swap against the row last seen. A swap that fails returns the row, so it
 is a read too.
 
-The row's *nonce* is a random text that changes with each write, by which readers see that its members are alive.
+The row's *nonce* is a random text that changes with each write by a member, so readers see that the members are alive.
+A *knock* is the write by which a joining node adds itself to the row. It keeps the nonce.
 """
 
 from __future__ import annotations

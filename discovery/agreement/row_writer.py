@@ -128,7 +128,7 @@ class ClusterRowWriter:
         return row is not None and row.decides and has_store(me)
 
     def postpone_founding(self, now: float) -> None:
-        """Found nothing for a discovery window, because this node has heard of a serving generation to join instead."""
+        """Do not found a generation for one discovery window, since this node has heard of a serving one to join."""
         self._founding_postponed_until = now + self._profile.discovery_window
 
     def _may_found(self, joiner: Joiner, now: float) -> bool:
@@ -272,7 +272,11 @@ class ClusterRowWriter:
         return RowRequest(RowPurpose.EMPTY, replace(row, addresses=()))
 
     def _row_for(self, view: View) -> ClusterRowContents:
-        """Return a row that describes a view. It keeps the guests and classes of its generation's last row."""
+        """Return the row to write for a view. It keeps the guests and classes of its generation's last row.
+
+        Each writer adds the digests of its own durable classes. By these, a node with another secret recognises its own
+        service, and does not serve beside it.
+        """
         before = self._watch.row_naming(view)
         classes = self._founding.classes if before is None else self._founding.classes | before.classes
         promise = promise_seconds(self._profile.with_lease(view.lease_ms / 1000))
@@ -286,8 +290,8 @@ class ClusterRowWriter:
             nonce="",  # drawn when the request is sent
             highest=max(self._watch.highest, view.number),
             guests=() if before is None else kept_guests(before, view),
-            checks_guests=checks_guests(view),
-            alternatives=alternatives_of(view),
+            checks_guests=checks_guests(view),  # whether all voters insist on a knock, which earlier releases do not
+            alternatives=alternatives_of(view),  # the most senior member's addresses on other networks
             classes=frozenset(sorted(classes)[:_CLASSES_MAX]),
         )
 

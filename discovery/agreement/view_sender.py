@@ -49,7 +49,7 @@ class ViewSender:
                 take_amendment.add(address)
             else:
                 need_whole.add(address)
-        whole = Decided(view.lineage, self._own.log.welcome())
+        whole = Decided(view.lineage, self._own.log.welcome())  # as many recent views as fit into a message
         amended = Amended(view.lineage, (amendment_of(before, view),))
         sends = [Send(address, whole) for address in sorted(need_whole)]
         return sends + [Send(address, amended) for address in sorted(take_amendment - need_whole)]

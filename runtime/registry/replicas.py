@@ -10,6 +10,7 @@ module in `replication` that has its rule:
 * If no member has a replica, the leader first *rebuilds* it from the actors that still run (`rebuild`).
 * The leader then syncs its followers: each one has the same digest or fetches the rows (`writes`, `following`).
 * A write is *committed* once every holder in the view has it. Callers get their reply only then (`writes`).
+* A member whose certificate bars it from replication is *excluded* for the view, and is not waited for (`exclude`).
 * A former holder retains its replica until the leader reports that all current holders are in sync (`writes`).
 
 A committed write survives as long as one of its holders does. An uncommitted write may be lost, but no caller was told
@@ -138,6 +139,7 @@ class Replicas:
         self._early_messages: dict[str, deque[Message]] = {}
         """By sender, the messages of views that this member has not installed yet."""
         self._last_answer_at: dict[str, float] = {}
+        """When each peer last answered. `tick` repeats messages only to those that have gone silent."""
         self._repeat_at = math.inf
 
     # ---- queries ---------------------------------------------------------------------------------
@@ -227,7 +229,7 @@ class Replicas:
     def receive(self, message: Message, sender: str, now: float) -> list[ReplicaEffect]:
         """Handle a peer's message of the current view. Buffer one of a later view, and ignore one of an earlier one."""
         if self.view is None or message.view > self.view.number:
-            # The buffer may overflow, because the sender repeats what is not answered.
+            # A full buffer drops its oldest message. That is safe, because the sender repeats what is not answered.
             self._early_messages.setdefault(sender, deque(maxlen=EARLY_MAX)).append(message)
             return []
         if isinstance(message, OfferAck | Rows | InSync | PutAck):

@@ -20,7 +20,10 @@ class SpawnOutcome(NamedTuple):
 
 
 class Whereabouts(NamedTuple):
-    """The host on which an actor runs. If it has ended, `host` is None, and `end_reason` says why if that is known."""
+    """The host on which an actor runs. If it has ended, `host` is None, and `end_reason` says why if that is known.
+
+    In the reply to a hand-over, `host` is also None if the actor lives, but no host fits it yet.
+    """
 
     host: Identity | None
     end_reason: str | None

@@ -39,6 +39,7 @@ class EmittedItems:
             return
         cell = self._cell
         try:  # It is encoded now, so that `emit` raises for an item that cannot be stored, as it does with an actor.
+            # Both the attempt and the whole run have a limit on bytes. In a first attempt, their counts are equal.
             encoded = encode_item(cell.store, item, self._kept_bytes, self._kept_bytes)
         except CodecError as refusal:
             raise CodecError(f"{cell.name}.{HANDLER}: its step {HANDLER!r} emits {refusal}") from None

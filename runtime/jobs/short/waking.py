@@ -50,7 +50,10 @@ class ActorWaker:
             self._timer = None
 
     async def wake_and_wait(self) -> None:
-        """Wake the actor for code that cannot continue without it. Return when `release_waiters` is called."""
+        """Wake the actor for code that needs it, and wait until it has loaded the job or the activation ends.
+
+        The job calls `release_waiters` in both cases, so the cell may still have no actor on return.
+        """
         if self._wait_is_over is None:
             self._wait_is_over = asyncio.Event()
         self.wake()

@@ -103,7 +103,10 @@ class RowLifecycle:
         return self.write_placement(self.next_version(row, host=host))
 
     def _wait_for_host(self, row: RegistryRow, why: str, now: float) -> list[Effect]:
-        """Let a row wait until some host fits. That may take long, so neither a leaving node nor a spawn waits too."""
+        """Schedule another placement of a row that no host fits, and let a waiting hand-over or spawn return.
+
+        A suitable node may not join for a long time, which must not hold up a leaving node or the spawner.
+        """
         self._retry_later(row.id, why, now)
         effects = self._waiting.answer(row.id, Gone(None), RowRequestKind.HANDOVER)
         if self._waiting.has_spawn(row.id):

@@ -80,7 +80,10 @@ class RowRequestRules:
         return []
 
     def _redeclare(self, row: RegistryRow, spec: bytes) -> list[Effect]:
-        """Store the new arguments and placement that a supervisor declares for a child which has no host to do so."""
+        """Store the new arguments and placement that a supervisor declares for a child that waits for a host.
+
+        Usually the child's host reports such a change, through `store_notes`.
+        """
         self._pending[row.id].failure = None  # the former ones may be why it has no host
         updated = self._lifecycle.next_version(row, host=row.host)
         return self._lifecycle.replicate(replace(updated, spec=spec))
@@ -119,7 +122,10 @@ class RowRequestRules:
         return [] if is_already_ending else self._lifecycle.end(row, reason)
 
     def hand_over(self, token: int, row_id: RowId, host: Identity) -> list[Effect]:
-        """Find a new host for an actor that a leaving `host` has stopped. Reply once the actor runs there."""
+        """Find a new host for an actor that a leaving `host` has stopped. Reply once the actor runs there.
+
+        If no host fits for now, the reply is `Gone`, so that the node can leave. The row stays, and waits for one.
+        """
         row = self._replicas.row(row_id)
         if row is None or row.ended is not None:
             return [ReplyEffect(token, Gone(None))]

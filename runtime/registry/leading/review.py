@@ -27,7 +27,7 @@ from .start_orders import StartOrders
 from .sweeps import Sweep, snapshot
 
 ROWS_SCANNED_PER_UNIT = 25
-"""The number of rows that a review only inspects in one unit of work, in which it could change one."""
+"""How many inspected rows count as one unit of a sweep's work. Changing a single row is a unit too."""
 
 
 class ReviewPhase(enum.Enum):

@@ -9,4 +9,7 @@
 * `writes` is the leader's side of syncing and writing, and `following` is the other members' side.
 * `copying` sends all rows of a partition from one member to another.
 * `effects` defines what all these return.
+
+A *peer* is another member that takes part in replication. It is *excluded* for the rest of a view if its certificate
+has expired, or if either side's has only limited rights. Its answers would never be accepted, so nothing waits for it.
 """

@@ -81,7 +81,11 @@ class ReplicatedWrites:
         return [SendToMember(node, Safe(state.view_number, tuple(droppable[node]))) for node in sorted(droppable)]
 
     def on_excluded(self, node: str, peer: ReplicationPeer) -> list[ReplicaEffect]:
-        """Complete the syncs and writes that waited only for a peer whose messages are no longer accepted."""
+        """Complete the syncs and writes that waited only for a peer that was just excluded because of a certificate.
+
+        It can acknowledge nothing, so it no longer counts as a follower. Writes commit with one copy fewer instead of
+        waiting for the rest of the view. The caller has already removed `peer` from the state.
+        """
         partitions = self._out_of_sync_on(node)
         for partition in partitions:
             self._state.led[partition].out_of_sync.remove(node)
