@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 
 from benchmarks.overload.goodput import ROWS, Desk, Trial, meets_goals
 from ringcast import Node, using
+from ringcast.runtime.activation.overload.turn_queue import TurnQueue
 from ringcast.testing import cluster, run, simulated
 from tests.unit.runtime.reports.office import overview
 
@@ -35,7 +36,7 @@ def test_each_kind_of_call_meets_its_goals(row: str, load: float, other_work: fl
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", [*range(20), 1002, 592042951, 605185680])
 def test_no_drawn_workload_collapses(seed: int) -> None:
     rng = random.Random(seed)
     workload = replace(
@@ -45,10 +46,20 @@ def test_no_drawn_workload_collapses(seed: int) -> None:
         turn=rng.uniform(0.005, 0.03),
         is_remote=rng.random() < 0.5,
     )
-    trial = Trial(workload, rng.uniform(1.2, 6), rng.choice([0, rng.uniform(0.002, 0.012)]), seed=seed)
+    # The first 100 turns start before one has been measured. The counted calls arrive after the stall that they cause.
+    burst = 6 + 100 * workload.turn
+    trial = Trial(workload, rng.uniform(1.2, 6), rng.choice([0, rng.uniform(0.002, 0.012)]), burst=burst, seed=seed)
     goodput = run(trial.measure)
     assert goodput.burst >= 0.45, (trial, goodput)
     assert goodput.after >= 0.99, (trial, goodput)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1002, 592042951])
+def test_a_planted_collapse_is_found(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(TurnQueue, "_begin_overload", lambda *_: None)
+    with pytest.raises(AssertionError, match=r">= 0\.45"):
+        test_no_drawn_workload_collapses(seed)
 
 
 async def overload(node: Node, keys: int = 400) -> None:

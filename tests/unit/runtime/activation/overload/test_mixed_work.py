@@ -198,7 +198,7 @@ def draw_bulk(rng: random.Random) -> list[Flow]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", [*range(SEEDS), 4606888, 843432926])
 @simulated
 async def test_nothing_starves_in_a_generated_mixture(seed: int) -> None:
     rng = random.Random(seed)

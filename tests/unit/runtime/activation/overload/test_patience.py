@@ -26,4 +26,12 @@ def test_a_call_that_is_about_to_expire_does_not_make_every_iteration_too_long()
     patience = LoopPatience()
     patience.note_call(deadline=0.001, now=0)
     assert patience.seconds_for(30, now=0) == 0.5
-    assert patience.seconds_for(3, now=0) == 3
+    assert patience.seconds_for(3, now=0) == 0.5
+
+
+def test_a_patient_call_is_judged_by_a_more_urgent_one_only_while_that_is_recent() -> None:
+    patience = LoopPatience()
+    patience.note_call(deadline=1, now=0)
+    assert patience.seconds_for(5, now=0) == 1
+    assert patience.seconds_for(11, now=6) == 5
+    assert not patience.is_bulk(5, now=0)
