@@ -13,6 +13,7 @@ from contextvars import copy_context
 from types import MethodType
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
+from ringcast._timing.yielding import gather_in_batches
 from ringcast.errors import ConfigError
 
 from .actor import Actor, ActorType
@@ -26,6 +27,9 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _NO_OPTIONS = CallOptions()
+
+_UNPACED_TARGETS = 32
+"""A `broadcast` to so few actors is sent at once, even with ``NodeConfig(pace_tells=True)``."""
 
 
 def message_parts(method: object, function_name: str) -> tuple[ActorRef, Message]:
@@ -175,7 +179,12 @@ async def broadcast(
     async def ask(target: ActorRef) -> R:
         return cast(R, await getattr(target, names[target._actor_type])(*args, **kwargs))
 
-    return cast("list[R | Exception]", await asyncio.gather(*map(ask, targets), return_exceptions=True))
+    # Of all callers, only the router of a node has this setting.
+    if len(targets) > _UNPACED_TARGETS and getattr(targets[0]._caller, "pace_tells", False):
+        replies = await gather_in_batches(ask, targets)
+    else:
+        replies = await asyncio.gather(*map(ask, targets), return_exceptions=True)
+    return cast("list[R | Exception]", replies)
 
 
 def _broadcast_name(actor: ActorType | None, method: object) -> str:

@@ -50,7 +50,13 @@ from ..transport.peer_limits import client_bounds
 
 def new_router(config: NodeConfig) -> Router:
     """Return the router that all instances of a node share."""
-    return Router(config.ask_timeout, config.copy_local, config.in_flight_bytes, config.link_in_flight_bytes)
+    return Router(
+        config.ask_timeout,
+        config.copy_local,
+        config.in_flight_bytes,
+        config.link_in_flight_bytes,
+        pace_tells=config.pace_tells,
+    )
 
 
 class Core:

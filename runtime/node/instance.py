@@ -336,6 +336,7 @@ class NodeInstance:
             await wait_out_lease_gap(self.parts, max_wait / 3)
 
         self._host.is_leaving = True
+        self._host.bursts.hurry_all()  # Told messages must not be left over when their actors are retired.
         self.forget_definitions()
         self.forget_definitions = _nothing
 

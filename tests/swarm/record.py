@@ -505,6 +505,8 @@ class Record:
         self.silent_keys: list[str] = []
         """What did not answer through a ready node while a fault lasted."""
         self.burst_goodput: float | None = None
+        self.told_in_burst: dict[object, list[int]] = {}
+        """The numbers of the messages that each actor of `surges.tell_many` has handled."""
         self.calls_after_surge: list[bool] = []
         """Whether each call after a burst or a backlog was answered in time."""
         self.backlog: list[str] = []

@@ -143,6 +143,7 @@ def _config(**options: Any) -> NodeConfig:
     options |= {"job_workers": 1} if "fleet" in record.on else {}
     options["tracing"] = "tracing" in record.on
     options["even_loads"] = "even_loads" in record.on
+    options["pace_tells"] = "pace_tells" in record.on
     return NodeConfig(ask_timeout=TIMEOUT, dead_letters=LETTERS, root=actors.TIRELESS, **options)
 
 
@@ -170,6 +171,8 @@ async def _load(c: Cluster, seconds: float) -> None:
         if "trees" in record.on:
             await client.run(supervision.ask_for_tree)
         await client.run(start_load)
+    if OVERLOAD in record.on:
+        await c.node(0).run(surges.tell_many)
     await Faults(c, seconds, _config()).run()
     await lasting_faults(c)
     if OVERLOAD in record.on:

@@ -142,7 +142,7 @@ class EnqueuedBacklog:
         found: list[OutboxMessage] = []
         after = prefix
         for _ in range(1 + limit // SAMPLE):  # large messages make short pages, and must not make the survey slow
-            messages = self._row.messages_in(await self._row.page(prefix, after, min(PAGE, limit - len(found))))
+            messages = await self._row.messages_in(await self._row.page(prefix, after, min(PAGE, limit - len(found))))
             found += (message._replace(packed=b"") for _, message in messages)
             if not messages or len(found) >= limit:
                 break
@@ -156,7 +156,7 @@ class EnqueuedBacklog:
             page = await self._row.page(WAITING, after, 1)
             if not page.keys:
                 return
-            [(key, first)] = self._row.messages_in(page)
+            [(key, first)] = await self._row.messages_in(page)
             after = after_class(key)
             prefix = after.removesuffix(AFTER_ALL)
             if self._row.is_hosted(first):
@@ -215,7 +215,7 @@ class EnqueuedBacklog:
         while True:
             items: list[tuple[str, OutboxMessage | None]]
             if with_values:
-                items = [*self._row.messages_in(await self._row.page(prefix, after, PAGE, PAGE_BYTES))]
+                items = [*await self._row.messages_in(await self._row.page(prefix, after, PAGE, PAGE_BYTES))]
             else:
                 items = [(key, None) for key in (await self._row.page(prefix, after, KEYS_PAGE, 0)).keys]
             if not items:

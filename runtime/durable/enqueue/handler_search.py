@@ -11,9 +11,11 @@ from itertools import groupby
 from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
+from ringcast._timing.yielding import pause
 from ringcast.errors import NOT_SENT, StoreError
 
 from ...stores.enqueued_items import AFTER_ALL, WAITING, after_target
+from .row import MESSAGES_PER_SLICE
 
 if TYPE_CHECKING:
     from ..outbox.message import OutboxMessage
@@ -74,7 +76,7 @@ class HandlerSearch:
             del self._bookmarks[class_end]
         if is_job:
             return class_end
-        messages = row.messages_in(page)
+        messages = await row.messages_in(page)
         is_last_page = len(messages) == len(page.keys) < PAGE
         by_target = [(end, list(items)) for end, items in groupby(messages, key=lambda item: after_target(item[0]))]
         if not is_last_page and len(by_target) > 1:
@@ -82,7 +84,9 @@ class HandlerSearch:
 
         window = outbox.window_with_handlers()
         taken: dict[str, OutboxMessage] = {}
-        for _, items in by_target:
+        for index, (_, items) in enumerate(by_target, 1):
+            if index % MESSAGES_PER_SLICE == 0:
+                await pause()  # Only the holder of `changing` adds to the outbox, so the window still has room.
             taken.update(self._going_ahead(items, window))
         if taken:
             why = await outbox.write(tuple((key, None) for key in taken), list(taken.values()))

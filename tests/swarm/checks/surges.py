@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from ..record import record
+from ..switches import HARSH
 from .promises import Violation
 
 GOODPUT = 0.5
@@ -30,4 +31,12 @@ def finishes_the_backlog() -> Iterator[Violation]:
             yield Violation(f"backlog:{key.partition(' ')[0]}", f"{key} has written {written} rows")
 
 
-CHECKS = (keeps_working, recovers, finishes_the_backlog)
+def handles_a_burst_of_tells() -> Iterator[Violation]:
+    may_lose_tells = not record.on.isdisjoint((*HARSH, "reset"))
+    for key, numbers in record.told_in_burst.items():
+        has_repetition = len(set(numbers)) < len(numbers)
+        if has_repetition or (len(numbers) < 2 and not may_lose_tells):
+            yield Violation("backlog:tell", f"{key} was told 0 and 1, and has handled {numbers}")
+
+
+CHECKS = (keeps_working, recovers, finishes_the_backlog, handles_a_burst_of_tells)

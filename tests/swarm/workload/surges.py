@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
 from collections.abc import Awaitable, Callable
 
-from ringcast import Actor, After, CallError, DurableActor, Node, RunHandle, handler, start, using
+from ringcast import Actor, After, CallError, DurableActor, Node, RunHandle, handler, start, tell, using
 from ringcast.testing import Cluster
 
 from ..record import Fault, record
@@ -14,7 +15,8 @@ from .actors import TIRELESS
 
 TURN = 0.01
 TIMEOUT = 1.5
-BURST = 5.0
+BURST = 8.0
+"""Only the calls of its second half count, by which time the node must have got over the burst's sudden start."""
 CALM = 4.0
 KEYS = 300
 SOURCES = ("application", "send", "reminder", "workflow")
@@ -27,6 +29,10 @@ def _compute(seconds: float) -> None:
 class Counter(Actor, name="swarm.SurgeCounter"):
     async def machine(self) -> str:
         return record.cluster.here().name
+
+    async def note(self, number: int) -> None:
+        _compute(TURN / 50)
+        record.told_in_burst[self.context.key].append(number)
 
     async def serve(self, wait: float) -> None:
         if wait:
@@ -89,6 +95,14 @@ async def burst(c: Cluster) -> None:
     await caller.run(make_calls)
     is_over = True
     await working
+
+
+async def tell_many(node: Node) -> None:
+    """Tell so many actors twice that most of them wait for their turns while the faults begin."""
+    for number, key in itertools.product(range(2), range(2 * KEYS)):
+        _compute(TURN / 500)
+        record.told_in_burst.setdefault(f"told {key}", [])
+        await tell(node.ref(Counter, f"told {key}").note, number)
 
 
 class Chore(DurableActor[int], name="swarm.SurgeChore", idle_after=0.5, supervision=TIRELESS):
