@@ -70,6 +70,7 @@ TABLES = {
     "checkpoints": Table("checkpoints:table", software=()),
     "isolation": Table("processes:isolated_objects", software=()),
     "arrays": Table("processes:large_arrays", (PEERS["xoscar"],), ("numpy",)),
+    "latency": Table("latency:table", (JOB_PEERS["pgqueuer"],), ("PostgreSQL", "asyncpg", "FastAPI", "uvicorn")),
     "backlogs": Table("stored_work:backlogs"),
     "overload": Table("overload:plot", software=()),
 }

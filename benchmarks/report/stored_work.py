@@ -35,6 +35,6 @@ def backlogs(is_quick: bool) -> str:
         for title, (source, size) in {"None": ("idle", 0), **BACKLOGS}.items():
             count = min(size, 300) if is_quick else size
             result = backlog.measure(server.address, source, count, 1 if is_quick else BACKLOG_SECONDS)
-            cells = [f"{result.per_second:,.0f} /s", f"{result.peak_mb:,.0f} MB", f"{result.p99 * 1e3:,.0f} ms"]
+            cells = [f"{result.per_second:,.0f} /s", f"{result.peak_mb:,.0f} MB"]
             lines.append([f"{count:,} {title}" if count else title, *cells, str(result.failed)])
-    return markdown(["Backlog", "Workflows completed", "Peak memory", "Live calls, p99", "Failed live calls"], lines)
+    return markdown(["Backlog", "Workflows completed", "Peak memory", "Failed live calls"], lines)

@@ -193,6 +193,12 @@ def test_a_small_cluster_gets_through_all_steps() -> None:
     assert "| A pod is replaced" in done.stdout
 
 
+@pytest.mark.parametrize("load", ["jobs", "durable_tells"])
+def test_a_services_requests_are_timed_beside_background_work(load: str) -> None:
+    program = f"from benchmarks.overload.host import measure; print(measure({load!r}, 200, 5).per_second)"
+    assert float(subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, timeout=120)) > 0
+
+
 def test_the_protocols_traffic_is_counted() -> None:
     done = command("protocol", "30")
     assert done.returncode == 0, done.stderr
