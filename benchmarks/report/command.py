@@ -31,10 +31,11 @@ from tests import namespaces
 
 from . import headlines
 from .headlines import CHART, PAGE, README
+from .repetitions import merged
 
 OVERLOAD_PLOT = Path("docs/pictures/goodput.svg")
 TABLE_SECONDS = 720
-"""A table that takes longer has failed."""
+"""A run of a table that takes longer has failed."""
 
 
 class Table(NamedTuple):
@@ -44,29 +45,31 @@ class Table(NamedTuple):
         function: Takes `is_quick`, and returns the text. It is imported only in the table's own process, because a
             node hosts all imported actor classes.
         software: What else affects the results, and has its version printed.
+        runs: How often it is measured, each time in new processes. It must be odd.
     """
 
     function: str
     peers: tuple[Peer, ...] = ()
     software: tuple[str, ...] = ("PostgreSQL", "asyncpg")
+    runs: int = 1
 
 
 TABLES = {
-    "actors": Table("staged:actors", (*PEERS.values(), *PAGE_PEERS.values()), ("Erlang/OTP", "pydantic")),
-    "messages": Table("staged:messages", software=("Erlang/OTP",)),
+    "actors": Table("staged:actors", (*PEERS.values(), *PAGE_PEERS.values()), ("Erlang/OTP", "pydantic"), runs=5),
+    "messages": Table("staged:messages", software=("Erlang/OTP",), runs=3),
     "failover": Table("failover:table"),
     "cluster": Table("real_clusters:table", software=()),
     "protocol": Table("simulated_clusters:table", software=()),
-    "sql": Table("staged:sql"),
-    "dbos": Table("staged:dbos", (DURABLE_PEERS["dbos"],)),
+    "sql": Table("staged:sql", runs=3),
+    "dbos": Table("staged:dbos", (DURABLE_PEERS["dbos"],), runs=3),
     "restate": Table("staged:restate", (DURABLE_PEERS["restate"],)),
-    "jobs": Table("stored_work:jobs", tuple(dict.fromkeys(JOB_PEERS.values()))),
+    "jobs": Table("stored_work:jobs", tuple(dict.fromkeys(JOB_PEERS.values())), runs=5),
     "fleet": Table("fleet:table", (JOB_PEERS["celery"],)),
     "streams": Table("streams:table", (QUIX,), ("PostgreSQL", "asyncpg", "confluent-kafka")),
     "tasks": Table("tasks:table", software=("dask",)),
-    "nested": Table("nested:table", (PEERS["casty"],), ("PostgreSQL", "asyncpg", "pydantic")),
+    "nested": Table("nested:table", (PEERS["casty"],), ("PostgreSQL", "asyncpg", "pydantic"), runs=3),
     "web": Table("staged:web", software=("PostgreSQL", "asyncpg", "FastAPI", "uvicorn", "httptools")),
-    "queries": Table("queries:table"),
+    "queries": Table("queries:table", runs=3),
     "checkpoints": Table("checkpoints:table", software=()),
     "isolation": Table("processes:isolated_objects", software=()),
     "arrays": Table("processes:large_arrays", (PEERS["xoscar"],), ("numpy",)),
@@ -104,7 +107,8 @@ def _caption(name: str, is_quick: bool) -> str:
     software += [f"{peer.name.removesuffix('-queue')} {peer.version}" for peer in table.peers]
     software += [f"{one} {_version(one)}" for one in table.software]
     command = f"page {name}{' --quick' if is_quick else ''}"
-    return page.paragraph(f"*`{command}`: {', '.join(software)}.*")
+    runs = f" Ratios are the median of {table.runs} runs, and their range." if table.runs > 1 and not is_quick else ""
+    return page.paragraph(f"*`{command}`: {', '.join(software)}.{runs}*")
 
 
 def _describe_machine() -> str:
@@ -137,7 +141,7 @@ def _write(name: str, root: Path, is_quick: bool, machine_text: str) -> None:
     for peer in table.peers:
         _install(peer)
     caption = _caption(name, is_quick)
-    text = _measure(table, is_quick)
+    text = merged([_measure(table, is_quick) for _ in range(1 if is_quick else table.runs)])
     if name == "overload":
         (root / OVERLOAD_PLOT).write_text(text, encoding="utf-8")
         return

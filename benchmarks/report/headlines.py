@@ -77,8 +77,9 @@ def _ratios(row: dict[str, str]) -> dict[str, str]:
     """A row either names its one alternative, or has a column for each, with the ratio in parentheses."""
     if "Compared with" in row:
         name = row["Compared with"].partition(":")[0]
-        return {"plain SQL" if name == "one `UPDATE`" else name: row["Relative speed"]}
-    return {name: found[1] for name, cell in row.items() if (found := re.search(r"\((\S+×)\)", cell))}
+        median, _, _ = row["Relative speed"].partition(";")  # A range may follow.
+        return {"plain SQL" if name == "one `UPDATE`" else name: median}
+    return {name: found[1] for name, cell in row.items() if (found := re.search(r"\((\S+×)[;)]", cell))}
 
 
 def readme_table(headlines: list[Headline]) -> str:

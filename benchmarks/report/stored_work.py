@@ -13,11 +13,14 @@ BACKLOGS = {
 }
 BACKLOG_SECONDS = 10
 
+JOB_ORDER = ("queue", "pgqueuer", "pgqueuer-shared", "async", "celery", "plain", "procrastinate", "workflow", "dbos")
+"""A machine's speed drifts, so in each run of the table, a case of ringcast is measured next to its closest peers."""
+
 
 def jobs(is_quick: bool) -> str:
     titles = job_queues.BURSTS
     peers = job_queues.PEERS
-    results = {case: job_queues.measure(case, is_quick) for case in titles}
+    results = {case: job_queues.measure(case, is_quick) for case in JOB_ORDER}
     our_cases = [case for case in titles if case not in peers]
     lines: list[list[str]] = []
     for what, figure, show in (("insert", "insert", duration), ("end-to-end", "burst", rate)):
