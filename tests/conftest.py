@@ -22,7 +22,7 @@ from ringcast.logger import load
 from ringcast.runtime.jobs.definition import defined_jobs
 from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
-from tests import cpu_times, resuming, seeds
+from tests import cpu_times, resuming, seeds, thirds
 from tests.halves import is_in_half, runs_on_every_python
 from tests.servers import turn
 
@@ -58,6 +58,7 @@ class _OnUvloop:
 def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     """Add the options with which the scripts in .ci/ select tests."""
     pluginmanager.register(seeds)
+    pluginmanager.register(thirds)
     pluginmanager.register(resuming)
     pluginmanager.register(cpu_times)
     parser.addoption("--every-python", action="store_true", help="run only the tests that every Python version gets")

@@ -100,10 +100,12 @@ def all_generators() -> list[Generator]:
     for file in _test_files(r"^from hypothesis"):
         arguments = f"{PYTEST} {file} -m hypothesis --hypothesis-seed {{seed}}"
         generators.append(Generator(f"hypothesis {file}", arguments))
-    # The slow stages of .ci/full leave these two out. They run only once, so they continue after a failure.
+    # The slow stages of .ci/full leave these out. They run only once, so they continue after a failure.
     run_all = f"{PYTEST} --maxfail=0"
     generators.append(Generator("planted", f"{run_all} -m slow -k planted", weight=0))
     generators.append(Generator("benchmarks", f"{run_all} tests/integration/test_benchmarks.py", weight=0))
+    generators.append(Generator("rotated", f"{run_all} -m slow --few-seeds --third others", weight=0))
+    generators.append(Generator("rotated-releases", "tests.released.behaviour --third others --jobs 1", weight=0))
     return generators
 
 
