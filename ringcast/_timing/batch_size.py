@@ -12,8 +12,11 @@ from typing import Final
 SLICE_SECONDS: Final = 0.003
 """The usual time for one batch."""
 
-OTHER_WORK_FRACTION: Final = 0.25
-"""A slice grows to this fraction of the loop's other work, so that a busy loop does not starve the background."""
+OTHER_WORK_FRACTION: Final = 0.5
+"""A slice grows to this fraction of the loop's other work, so that a busy loop does not starve the background.
+
+It is below 1 because different kinds of background work count as each other's other work, and would grow for ever.
+"""
 
 LASTING_PAUSES: Final = 4
 """Other work counts only if so many pauses in a row have it. A stall or a passing request lengthens no slice."""

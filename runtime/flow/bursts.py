@@ -97,6 +97,14 @@ class Bursts:
             start = line.waiting.pop(piece)
             start(piece)
 
+    def length(self, kind: Kind) -> int:
+        """Return how many pieces of a kind are waiting."""
+        return len(self._lines[kind].waiting) if kind in self._lines else 0
+
+    def hurry_oldest(self, kind: Kind) -> None:
+        """Start the first piece of a kind that has some waiting."""
+        self.hurry(kind, next(iter(self._lines[kind].waiting)))
+
     def hurry_all(self) -> None:
         """Start all waiting pieces now."""
         for kind, line in list(self._lines.items()):

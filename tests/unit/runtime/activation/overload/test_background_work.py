@@ -130,6 +130,33 @@ async def test_a_paced_loop_of_tells_lets_other_tasks_run(way: str, is_in_turn: 
         assert not warnings_of(c)
 
 
+@pytest.mark.parametrize("way", ["plain", "keywords"])
+@simulated
+async def test_a_loop_of_remote_tells_is_paced_too(way: str) -> None:
+    async def send(node: Node) -> list[float]:
+        await node.ref(Inbox, 0).seen()  # opens the connection
+        return await delays_beside(notify(partial(node.ref, Inbox), way, 500), 500)
+
+    async with cluster(1, config=PACED) as c:
+        sender = await c.add(hosts=[])
+        await c.settled()
+        assert max(await sender.run(send)) < 0.04
+
+
+@pytest.mark.parametrize("is_paced", [False, True])
+@simulated
+async def test_a_loop_of_few_slow_tells_is_paced_or_logged(is_paced: bool) -> None:
+    async def notify_slowly(node: Node) -> None:
+        for key in range(30):
+            compute(0.01)
+            await tell(node.ref(Inbox, key).note)
+
+    async with cluster(1, config=NodeConfig(pace_tells=is_paced)) as c:
+        delays = await c.node(0).run(lambda node: delays_beside(notify_slowly(node), 30))
+        assert (max(delays) < 0.15) == is_paced
+        assert bool(warnings_of(c)) != is_paced
+
+
 @simulated
 async def test_without_the_option_a_loop_never_yields_and_is_logged_once() -> None:
     async def send(node: Node) -> None:
@@ -201,6 +228,36 @@ async def test_the_turns_after_a_burst_are_sliced_without_the_option(cls: Any, i
 
     async with cluster(1) as c:
         assert max(await c.node(0).run(send)) < 0.025
+
+
+@simulated
+async def test_slices_do_not_fall_behind_one_burst_after_another() -> None:
+    async def send(node: Node) -> None:
+        for key in range(3000):
+            await tell(node.ref(Inbox, key).note, 0, 0.00002)
+            if key % 300 == 299:
+                await asyncio.sleep(0)
+        assert count_handled() >= 2700
+
+    async with cluster(1) as c:
+        await c.node(0).run(send)
+
+
+class Gauge(Inbox, name="background.Gauge", mailbox=1):
+    pass
+
+
+@pytest.mark.parametrize("cls", [Inbox, Gauge])
+@simulated
+async def test_an_ask_moves_its_actor_ahead_of_a_burst(cls: type[Inbox]) -> None:
+    async def send(node: Node) -> None:
+        for key in range(600):
+            await tell(node.ref(cls, key).note, 7, 0.005)
+        await asyncio.sleep(0.2)
+        assert await using(node.ref(cls, 599), timeout=1).seen() == [7]
+
+    async with cluster(1) as c:
+        await c.node(0).run(send)
 
 
 @simulated
