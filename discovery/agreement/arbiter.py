@@ -165,9 +165,11 @@ class Arbiter:
         if self._is_urgent(request, standing, now):
             schedule.hurry()
         elif _needs_sparing(standing, now):
+            # The voters are not renewing the lease. Reads of the row replace renewals, so they must be as frequent.
             schedule.hurry(self._profile.renewal)
         if now < schedule.due_at:
             return []
+        # A member whose anchor has expired also asks whether the others serve, to learn if it alone lacks the store.
         return [schedule.send(request, now), *self.step_aside.ask_others(standing, now)]
 
     def next_deadline(self) -> float:
@@ -175,12 +177,15 @@ class Arbiter:
         return self._schedule.due_at if self._schedule.pending is None else float("inf")
 
     def _note_standing(self, standing: GenerationState | Joiner, now: float) -> None:
-        """Record that the node is in a generation, which ends its start, or that it lacks CPU time while it joins."""
+        """Update the state that limits two waits of a joining node: for members, and for a refusal to become final."""
         if isinstance(standing, GenerationState):
+            # The start has finished, so "Stand by" no longer applies. A later wait for members counts from now.
             self._is_starting = False
             self._outside_since = now
         elif self._pace.factor > 1:
-            self.own_entry.was_slow()  # it may then be refused merely for being late with its entry in the row
+            # Members refuse an applicant whose entry is missing from the row. A node that is short of CPU time may
+            # just be late in writing it, so it keeps applying for longer before it accepts such a refusal.
+            self.own_entry.was_slow()
 
     def _is_routine(self, standing: GenerationState | Joiner, now: float) -> bool:
         """Return whether all is well, so that no request can be urgent. That saves building a row at each event."""
@@ -300,6 +305,8 @@ class Arbiter:
         # An empty row can be taken at once. So can one from before this node joined, if its only member ends.
         if not row.addresses or row.number < state.member_since:
             return []
+        # `written_after` is a lower bound on the time of the last write. The writer may have another T than this node,
+        # and the shorter one is safe.
         return state.permit.anchor(self.watch.written_after + min(self._timeout, row.timeout))
 
     # The row of another generation
@@ -327,6 +334,7 @@ class Arbiter:
     def _dial(self, row: ClusterRowContents, me: Member, now: float, *, with_guests: bool = False) -> list[Effect]:
         """Connect to some of the row's members, and its applicants if asked. Nodes find each other this way."""
         if row.is_foreign:
+            # Its writers have another secret, or the row is unreadable, so it names nobody that this node could join.
             return []
         addresses: list[str] = []
         # A row that never changes may be in a copy of the store. Members of an earlier release do not check for that,
@@ -353,9 +361,11 @@ class Arbiter:
         has_other_target = joiner.generation not in (None, row.generation)
         if has_other_target and row.decides and self.watch.is_live(now):
             joiner.search_again(now)  # the generation that it applies to has been taken over
+        # Nodes that must elect a founder find each other through their entries in the row.
         dials = self._dial(row, joiner.me, now, with_guests=joiner.needs_votes)
         if joiner.generation == row.generation and joiner.hears_target(now):
-            # It has already found the members, and each dial costs both ends a list of all nodes.
+            # It has already found the members, and each dial costs both ends a list of all nodes. So dial just one,
+            # or none if there are so many peers that together they could overload a member.
             dials = [] if joiner.rounds.is_in_crowd else dials[:1]
         return [*dials, *self._stand_by(joiner, now), *self._warn_if_foreign(row, now)]
 
@@ -368,6 +378,7 @@ class Arbiter:
         has_found_nobody = has_searched and joiner.generation is None
         if not (self._is_starting and has_found_nobody and self.needs_row_to_found(joiner.me, now)):
             return []
+        # A row that has not been seen to change may belong to dead members. If it can be taken soon, the start waits.
         is_slow_to_go_stale = self.watch.takeover_delay > _START_WAIT_MAX and not self.writer.is_free(joiner, now)
         if not self.watch.is_live(now) and not is_slow_to_go_stale:
             return []

@@ -87,7 +87,10 @@ class NextViewPlanner:
         return record_in(self.view, who) is not None
 
     def address_of_incarnation(self, who: Identity) -> str:
-        """Return the current address of the incarnation's node, or "" if the node is not in the view."""
+        """Return the address at which to probe an incarnation that is reported dead; "" if its node is not in the view.
+
+        Only the node id is used, because a view lists each node once. The probe itself names the incarnation.
+        """
         node_id, _ = who
         listed = self.view.member(node_id)
         return self.tracker.address_of(listed) if listed is not None else ""
@@ -125,7 +128,7 @@ class NextViewPlanner:
             return False
         listed = record_in(self.view, applicant.identity)
         if listed is not None:
-            return listed.key == applicant.key  # with another key, it is another process under the member's name
+            return listed.key == applicant.key  # with another TLS key, it is another process under the member's name
         return not self._log.was_member(applicant.identity)
 
     def has_applied(self, applicant: Member, now: float) -> bool:
@@ -203,6 +206,7 @@ class NextViewPlanner:
         members = {member.id: member for member in self.view.members}
         for applicant in self._within_size_limit(self.applicants(now)):
             listed = members.get(applicant.id)
+            # The usual case: the applicant has the same store as the members that remain, or one side has none.
             if _fits_remaining(applicant, members.values(), removed):
                 members[applicant.id] = _next_record(applicant, listed, removed)
             elif listed is not None and listed.identity == applicant.identity:

@@ -91,6 +91,7 @@ class _RolesInView:
             case FetchRows():
                 return self.copying.on_fetch_rows(message, sender)
             case Rows():
+                # A leader fetches rows to acquire a partition, and a follower to catch up with its leader.
                 receiver = self.acquisition if message.partition in self.state.led else self.follower
                 return receiver.on_rows(message, sender)
             # Syncing the followers.
@@ -198,7 +199,10 @@ class Replicas:
     # ---- views and messages ----------------------------------------------------------------------
 
     def note_losses(self, view: View, now: float) -> frozenset[int]:
-        """Return the partitions that may have lost all their holders in a new view. Call this before `install`."""
+        """Return the partitions that may have lost all their holders in a new view. Call this before `install`.
+
+        It also remembers who was removed, because members that fail together may be removed in separate views.
+        """
         if self.view is None or self.view.lineage != view.lineage:
             return frozenset()  # this member has no earlier view of that cluster to compare with
         return self._losses.note(self._current.state.ring, view, now)
@@ -206,6 +210,7 @@ class Replicas:
     def install(self, view: View, now: float) -> list[ReplicaEffect]:
         """Start the protocol again in a new view, which must include this member: send offers, and begin to acquire."""
         if self._roles is not None:
+            # The remaining parts of a half-received replica belong to the old view, and would be ignored.
             self._roles.copying.discard_unfinished()
         state = ReplicationState(self._node_id, view)
         self.view = view
@@ -245,6 +250,7 @@ class Replicas:
             return []
         peer = roles.state.peers.pop(node)
         roles.rebuilds.on_excluded(node)
+        # Writes and acquisitions that were waiting only for this member can now finish.
         return [*roles.writes.on_excluded(node, peer), *roles.acquisition.advance_all()]
 
     # ---- leading ---------------------------------------------------------------------------------
