@@ -132,7 +132,7 @@ class Replicas:
         self.clear()
 
     def clear(self) -> None:
-        """Drop all state, because this node has been removed from its cluster, or has joined another."""
+        """Drop all state, because this node was removed from its cluster, has joined another, or may not replicate."""
         self._local.discard_all()
         self.view: View | None = None
         self._roles: _RolesInView | None = None
@@ -161,7 +161,11 @@ class Replicas:
         return self._local.row(row_id)
 
     def children(self, parent: RegistryRow) -> dict[RowId, RegistryRow]:
-        """Return the rows of an actor's children, in creation order. A whole tree is in one partition."""
+        """Return the rows of an actor's children, in creation order. A whole tree is in one partition.
+
+        The leader needs them to stop or restart the children of a lost parent, and to tell a restarted supervisor which
+        children it must take over.
+        """
         return self._local.partitions[parent.partition].children.get(parent.id, {})
 
     def holders(self, partition: int) -> tuple[str, ...]:
@@ -178,17 +182,19 @@ class Replicas:
         return led is not None and led.is_acquired
 
     def awaited(self, row_id: RowId) -> tuple[str, ...]:
-        """Return the sorted ids of the members that a row led here is waiting for. Used in error messages."""
+        """Return the sorted ids of the members that a row led here is waiting for. A spawn's timeout names them."""
         led = None if self._roles is None else self._roles.state.led.get(partition_of_row(row_id))
         if led is None:
             return ()
         peers = self._current.state.peers
+        # Until its partition is acquired, the row waits for offers, for a copy of the rows, or for a rebuild.
         if led.phase is AcquisitionPhase.AWAITING_OFFERS:
             return tuple(node for node, peer in peers.items() if not peer.has_offered)
         if led.fetching_from is not None:
             return (led.fetching_from,)
         if led.phase is AcquisitionPhase.REBUILDING:
-            return tuple(sorted(led.actor_hosts))
+            return tuple(sorted(led.actor_hosts))  # they have yet to report their running actors
+        # After that, it waits only for the followers that have not acknowledged its latest write.
         return tuple(node for node, peer in peers.items() if row_id in peer.unacknowledged)
 
     @property
@@ -201,7 +207,8 @@ class Replicas:
     def note_losses(self, view: View, now: float) -> frozenset[int]:
         """Return the partitions that may have lost all their holders in a new view. Call this before `install`.
 
-        It also remembers who was removed, because members that fail together may be removed in separate views.
+        Supervision then checks that this node's actors in those partitions still have their rows.
+        The removed members are remembered, because members that fail together may be removed in separate views.
         """
         if self.view is None or self.view.lineage != view.lineage:
             return frozenset()  # this member has no earlier view of that cluster to compare with
@@ -244,7 +251,7 @@ class Replicas:
         return self._current.dispatch(message, sender)
 
     def exclude(self, node: str) -> list[ReplicaEffect]:
-        """Stop waiting, in this view, for a member whose credential does not allow it to take part."""
+        """Stop waiting, in this view, for a member if its certificate or this node's rules out replication."""
         roles = self._roles
         if roles is None or node not in roles.state.peers:
             return []
@@ -264,11 +271,17 @@ class Replicas:
         return self._current.acquisition.advance([partition])
 
     def write(self, row: RegistryRow) -> list[Committed]:
-        """Write a row as its leader. `flush` sends the row, and `Committed` follows once all replicas have it."""
+        """Write a row as its leader. `flush` sends the row, and `Committed` follows once all replicas have it.
+
+        Without followers, `Committed` is returned at once. Otherwise a later `receive` or `exclude` returns it.
+        """
         return self._current.writes.write(row)
 
     def forget(self, row: RegistryRow) -> None:
-        """Delete an ended row from all replicas. Its end must be committed, or a next leader could revive the actor."""
+        """Delete an ended row from all replicas. Its end must be committed, or a next leader could revive the actor.
+
+        The leader calls this as soon as that commit arrives, which frees the actor's name.
+        """
         self._current.writes.forget(row)
 
     # ---- time ------------------------------------------------------------------------------------
