@@ -21,6 +21,9 @@ from ringcast._timing.batch_size import SLICE_SECONDS, BatchSize
 from ringcast._timing.clock import monotonic
 from ringcast._timing.yielding import call_after_pause
 
+STORE_SLICE_SECONDS: Final = 0.01
+"""The slice for pieces that go on to use the store. They share statements, so shorter slices cost them their rate."""
+
 BLOCKED_SECONDS: Final = 0.002
 """The time between two checks while all lines are blocked."""
 
@@ -85,7 +88,7 @@ class Bursts:
         if self._first_passed_at is None:
             self._first_passed_at = now
             self._call_soon(self._end_iteration)
-        if kind in self._lines or now > self._first_passed_at + SLICE_SECONDS:
+        if kind in self._lines or now > self._first_passed_at + kind.slice_seconds:
             may_continue: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self.add(kind, piece, partial(_wake, may_continue))
             await may_continue

@@ -21,7 +21,7 @@ from ringcast._timing.clock import monotonic
 
 from ...activation.messages.call_errors import not_loaded
 from ...activation.messages.delivery import DeliveryAttempt
-from ...flow.bursts import Kind
+from ...flow.bursts import STORE_SLICE_SECONDS, Kind
 from ...flow.overload import Line
 
 if TYPE_CHECKING:
@@ -33,9 +33,6 @@ AT_ONCE: Final = 256
 
 BACKGROUND_SHARE: Final = 1 / 4
 """The fraction of that number which background claims keep, so that a flood of callers cannot starve them."""
-
-SLICE_SECONDS: Final = 0.01
-"""The time for a batch of loaded actors. They share statements, and with 3 ms a backlog lost much of its rate."""
 
 _CLAIM: Final = "claim"
 
@@ -175,7 +172,7 @@ class ClaimLine:
 
 
 def _kind_of(cell: Cell) -> Kind:
-    return Kind((_CLAIM, cell.actor_class), SLICE_SECONDS)
+    return Kind((_CLAIM, cell.actor_class), STORE_SLICE_SECONDS)
 
 
 def _is_awaited(cell: Cell) -> bool:
