@@ -20,7 +20,7 @@ _SUBJECTS = ("actor", "method", "handler", "task", "node", "error", "why", "reas
 logging.getLogger("ringcast").addHandler(logging.NullHandler())  # or `logging` would print each error once more
 
 
-def relay(name: str, method: str, event: str, fields: Mapping[str, Any], *, skips_handlers: bool = False) -> bool:
+def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool:
     """Log an event of level error or critical; return whether a handler has printed it to stderr.
 
     Args:
@@ -28,17 +28,12 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any], *, skip
         method: ``error``, ``exception`` or ``critical``.
         event: The fixed text of the event.
         fields: Its values, perhaps with ``exc_info``.
-        skips_handlers: Tell only Sentry, because the handlers get the event from structlog.
     """
     logger = logging.getLogger(name)
     level = logging.CRITICAL if method == "critical" else logging.ERROR
     if not logger.isEnabledFor(level):
         return False
     record = _record(logger, level, event, {"exc_info": method == "exception", **fields})
-    if skips_handlers:
-        if active_sdk() is not None and logger.filter(record):
-            _report_to_sentry(record)
-        return False
     raised = record.exc_info
     handlers = [one for one in handlers_of(logger) if one.level <= level and not isinstance(one, logging.NullHandler)]
     if handlers and raised is not None:  # formatters use this text, in which a caller's input cannot forge a line
@@ -47,8 +42,22 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any], *, skip
     with_guarded_handlers(logger).handle(record)
     if not logger.filter(record):
         return False
-    _report_to_sentry(record)
+    if _sentry_ignores_records():
+        _make_sentry_event(record)
     return any(getattr(one, "stream", None) is sys.stderr and one.filter(record) for one in handlers)
+
+
+def relay_past_handlers(name: str, method: str, event: str, fields: Mapping[str, Any]) -> None:
+    """Tell only Sentry of an error that structlog has given to the handlers. The arguments are those of `relay`."""
+    # Version 2 ignores records only if the application has asked for that. An event from here would overrule it, and
+    # contain what its structlog processors have removed.
+    if not _sentry_ignores_records() or active_sdk().VERSION.startswith("2."):
+        return
+    logger = logging.getLogger(name)
+    level = logging.CRITICAL if method == "critical" else logging.ERROR
+    record = _record(logger, level, event, {"exc_info": method == "exception", **fields})
+    if logger.isEnabledFor(level) and logger.filter(record):
+        _make_sentry_event(record)
 
 
 def would_relay(name: str, event: str, fields: Mapping[str, Any]) -> bool:
@@ -82,18 +91,17 @@ def _exc_info(given: object) -> Any:
     return (type(given), given, given.__traceback__) if isinstance(given, BaseException) else None
 
 
-def _report_to_sentry(record: logging.LogRecord) -> None:
-    """Make a Sentry event of a record, if the application uses Sentry and that has not done so itself.
+def _sentry_ignores_records() -> bool:
+    """Return whether the application uses Sentry, and that makes no event of a log record by itself.
 
     From version 3, its SDK turns records into events only on request. But the runtime has caught these exceptions in
     the application's place, so they would otherwise never show as crashes.
     """
     sentry = active_sdk()
     if sentry is None:
-        return
+        return False
     integration = sentry.get_client().get_integration("logging")
-    if integration is None or getattr(integration, "_event_handler", True) is None:
-        _make_sentry_event(record)
+    return integration is None or getattr(integration, "_event_handler", True) is None
 
 
 def _make_sentry_event(record: logging.LogRecord) -> None:

@@ -161,3 +161,27 @@ def test_a_failing_handler_is_reported_and_stops_no_other_reporter(
     assert len(caplog.records) == 1
     [line] = [line for line in capsys.readouterr().err.splitlines() if "an error reporter has failed" in line]
     assert "NotImplementedError" in line
+
+
+@pytest.mark.parametrize(("version", "is_rate_limited"), [("2.0.0", False), ("3.0.0", True)])
+def test_sentry_overrules_neither_the_processors_nor_the_filters_behind_structlog(
+    version: str,
+    is_rate_limited: bool,
+    events: list[Any],
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    monkeypatch.setattr(sentry_sdk, "VERSION", version)
+    if is_rate_limited:
+        allowance = iter([True])
+        monkeypatch.setattr(logging.getLogger("ringcast"), "filters", [lambda _: next(allowance, False)])
+    before = structlog.get_config()
+    structlog.reset_defaults()
+    set_up_logs()
+    structlog.configure(processors=[lambda *_: "redacted"], logger_factory=structlog.stdlib.LoggerFactory())
+    try:
+        get_logger("ringcast").error("the login has failed", error="a password")
+    finally:
+        structlog.configure(**before)
+    assert caplog.messages == ["redacted"]
+    assert events == []
