@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast.errors import RingcastError
 
+from ....actors.run_operations import split_operation
 from ....actors.signatures import signature
 from ...durable.workflows.lifecycle.crash_suspects import SUSPECT_AT
 from ..short.job import ShortJob
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from ....discovery.partitions.pins import Key
     from ...activation.cell import Cell
     from ...activation.host import Host
+    from ...activation.messages.envelope import Envelope
     from ...activation.placement.hosted_classes import HostedClass
     from ...durable.access.node_store import NodeStore
     from ...durable.durable_cell import DurableCell
@@ -53,7 +55,7 @@ class YieldedJob(NamedTuple):
         is_short: Whether the job still had no actor; see `jobs.short`.
         has_crashes: Whether a crash counts against it. The end of its activation takes one back, and its next start
             must count that again.
-        is_awaited: Whether a handle waits for it, and so is about to ask the next activation.
+        is_awaited: Whether a handle waits for its result, and so is about to ask the next activation.
     """
 
     entry: list[Any] | None
@@ -87,10 +89,16 @@ def can_move(cell: Cell) -> bool:
     return cell.life.is_serving
 
 
+def waits_for_result(request: Envelope) -> bool:
+    """Return whether a message is a handle's ``result``. Its other streams, such as ``follow``, handle no failure."""
+    _, operation = split_operation(request.message.name)
+    return operation == "result"
+
+
 def describe_job(cell: Cell) -> YieldedJob:
     """Return what the next activation must know of the waiting job in a cell."""
     has_crashes = any(run.header.crashes for run in _runs_in(cell))
-    is_awaited = any(turn.envelope.message.streams for turn in cell.side_turns)
+    is_awaited = any(waits_for_result(turn.envelope) for turn in cell.side_turns)
     short_job = cast("ShortJob | None", cell.short_job)
     if short_job is None or short_job.attempt is None:
         return YieldedJob(entry=None, is_short=False, has_crashes=has_crashes, is_awaited=is_awaited)

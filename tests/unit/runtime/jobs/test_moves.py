@@ -284,6 +284,25 @@ async def test_a_failure_that_a_handle_awaits_is_not_logged_as_an_error() -> Non
         assert not [entry for entry in c.sim.log if "put aside" in str(entry)]
 
 
+@simulated
+async def test_a_follower_that_arrives_first_does_not_make_an_awaited_failure_an_error() -> None:
+    async with two_workers(busy_for=0) as workers:
+        c = workers.c
+        await c.enqueue(needs_device.using(idempotency_key=workers.next_key(needs_device)))
+        run = await c.enqueue(needs_device.using(idempotency_key=workers.next_key(needs_device)))
+
+        async def follow_at_taker(node: Node) -> None:
+            while not node._host.lingering.pinned:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+            assert [event async for event in node.job_handle(needs_device, run.id).follow()] == []
+
+        following = asyncio.create_task(workers.free.run(follow_at_taker))
+        with pytest.raises(OSError, match="no such device"):
+            await run.result()
+        await following
+        assert not [entry for entry in c.sim.log if "put aside" in str(entry)]
+
+
 @pytest.mark.slow
 @simulated
 async def test_a_new_member_that_blocks_interrupts_no_moved_job() -> None:
