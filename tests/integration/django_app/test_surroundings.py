@@ -47,6 +47,7 @@ def test_a_failed_job_is_mailed_to_the_admins(project: Project) -> None:
 
 
 LOCALE_JOBS = """
+from django.test import override_settings
 from django.utils import timezone, translation
 
 def choose_french():
@@ -55,6 +56,8 @@ def choose_french():
 @job(tries=2)
 def switch():
     before = [translation.get_language(), timezone.get_current_timezone_name()]
+    with override_settings(TIME_ZONE="Europe/Rome"):
+        assert timezone.get_current_timezone_name() == "Europe/Rome"
     translation.activate("de")
     timezone.activate("Asia/Tokyo")
     assert current_job().attempt == 2
