@@ -12,6 +12,8 @@ Other terms:
 
 * The *cluster's row* is one record in the store that says which generation may serve. A *swap* is a compare-and-swap
   of it. The rules that are cited by name, such as "Anchor" and "Carry on", are listed in `arbiter` and `row_writer`.
+* With ``split_brain="store"``, a member also stops serving at its *takeover deadline*: the earliest time at which
+  another node could take that row. Each rewrite of the row by a member extends the deadline.
 * A *host* is a member that runs actors, and a *caller* one that only calls them.
 * `Meet` is the message that describes its sender's generation. `View.lineage` is a generation's name.
 * A *discovery window* is the time for which a starting node searches for others before it founds a generation.

@@ -6,20 +6,20 @@ Terms:
 
 * T stands for ``takeover_after``. A row is *live* while members keep rewriting it with their *beats*, and *stale* once
   it has been unchanged for T. A *foreign* row was written with another secret, or cannot be read.
-* A joining node *knocks*: it adds an entry to the row's *guests*, to prove that it uses the members' store.
+* A joining node adds an entry to the row's *guests*, to prove that it uses the members' store.
 * *The store decides* if all members have ``split_brain="store"``; `row.decides` records that. Most such views are
   *guarded*: their voters announce the next view in the row before they decide it (`guard.py`). `has_store` says that
   a member has this setting, and reads the row itself.
-* A node's *standing* is its `GenerationState`, or its `Joiner` while it has no generation.
+* A node's `state` is its `GenerationState`, or its `Joiner` while it has no generation.
 
 The rules for what a node reads:
 
 * *Stand by.* A new node that sees a live row, but reaches none of its members, waits instead of founding a generation.
 * *Yield.* A member that sees the row of another generation ends its incarnation, and joins that one or stands by.
 * *Anchor.* Where the store decides, a member serves only while the row cannot have gone stale: for T from a time before
-  its last write. `step_aside.py` handles a member that alone loses this anchor.
+  its last write. That is its *takeover deadline*. `step_aside.py` handles a member that alone misses it.
 * *Spare.* Under a guarded view, a row that announces no next view lets a member serve for one lease without the voters.
-* *Fall behind.* Under a guarded view, a row with a later view neither anchors nor spares.
+* *Fall behind.* Under a guarded view, a row with a later view extends neither of these two limits.
 
 Invariant: while the row says that the store decides, no other generation in which the store decides is serving.
 
@@ -52,7 +52,7 @@ from .row_writer import ClusterRowWriter
 from .step_aside import StepAside
 from .takeover_backoff import TakeoverBackoff
 
-__all__ = ["Arbiter", "CarriedOn", "Founded", "RowSeen"]
+__all__ = ["Arbiter", "Founded", "RowSeen", "ViewDecided"]
 
 _DIALS_MAX = 8
 """Addresses that a node dials after each read."""
@@ -70,11 +70,11 @@ class Founded:
 
     generation: str
     number: int
-    anchored_until: float
+    takeover_deadline: float
 
 
 @dataclass(frozen=True, slots=True)
-class CarriedOn:
+class ViewDecided:
     """This node's swap has decided the next view of its generation, in place of the voters."""
 
     view: View
@@ -138,7 +138,7 @@ class Arbiter:
         self.takeovers = 0
         self._is_starting = True
         """Whether the node's start still waits, because the node has neither entered a generation nor stood by."""
-        self._outside_since = now
+        self._joining_since = now
         """When this node was last in a generation, or else when it started."""
         self._has_warned_of_foreign_row = False
         self._yielded_generation = ""
@@ -148,60 +148,58 @@ class Arbiter:
 
     # Sending requests
 
-    def step(
-        self, standing: GenerationState | Joiner, new_generation: Callable[[float], str], now: float
-    ) -> list[Effect]:
+    def step(self, state: GenerationState | Joiner, new_generation: Callable[[float], str], now: float) -> list[Effect]:
         """Send the next request if it is due. Call this after every event, because any may make a request urgent.
 
         `new_generation` returns the name for a generation that is founded at a given time.
         """
-        self._note_standing(standing, now)
+        self._update_join_waits(state, now)
         schedule = self._schedule
         if schedule.pending is not None:
             return []
-        if now < schedule.due_at and self._is_routine(standing, now):
+        if now < schedule.due_at and self._is_routine(state, now):
             return []
-        request = self.writer.next_request(standing, new_generation, now)
-        if self._is_urgent(request, standing, now):
+        request = self.writer.next_request(state, new_generation, now)
+        if self._is_urgent(request, state, now):
             schedule.hurry()
-        elif _needs_sparing(standing, now):
+        elif _needs_frequent_reads(state, now):
             # The voters are not renewing the lease. Reads of the row replace renewals, so they must be as frequent.
             schedule.hurry(self._profile.renewal)
         if now < schedule.due_at:
             return []
-        # A member whose anchor has expired also asks whether the others serve, to learn if it alone lacks the store.
-        return [schedule.send(request, now), *self.step_aside.ask_others(standing, now)]
+        # A member past its takeover deadline also asks whether others serve, to learn if it alone lacks the store.
+        return [schedule.send(request, now), *self.step_aside.ask_others(state, now)]
 
     def next_deadline(self) -> float:
         """Return when `step` must be called again at the latest."""
         return self._schedule.due_at if self._schedule.pending is None else float("inf")
 
-    def _note_standing(self, standing: GenerationState | Joiner, now: float) -> None:
-        """Update the state that limits two waits of a joining node: for members, and for a refusal to become final."""
-        if isinstance(standing, GenerationState):
+    def _update_join_waits(self, state: GenerationState | Joiner, now: float) -> None:
+        """Keep track, after every event, of how long this node has been joining and whether it was slow meanwhile."""
+        if isinstance(state, GenerationState):
             # The start has finished, so "Stand by" no longer applies. A later wait for members counts from now.
             self._is_starting = False
-            self._outside_since = now
+            self._joining_since = now
         elif self._pace.factor > 1:
             # Members refuse an applicant whose entry is missing from the row. A node that is short of CPU time may
             # just be late in writing it, so it keeps applying for longer before it accepts such a refusal.
             self.own_entry.was_slow()
 
-    def _is_routine(self, standing: GenerationState | Joiner, now: float) -> bool:
+    def _is_routine(self, state: GenerationState | Joiner, now: float) -> bool:
         """Return whether all is well, so that no request can be urgent. That saves building a row at each event."""
         row = self.watch.row
-        if isinstance(standing, Joiner) or row is None or row.is_foreign:
+        if isinstance(state, Joiner) or row is None or row.is_foreign:
             return False
-        view = standing.view
+        view = state.view
         up_to_date = _RowStatement(view.lineage, view.number, is_decided_by_store(view), is_announced=False)
         return (
             _RowStatement.of(row) == up_to_date
             and self.writer.proposal_after(view) is None
-            and not standing.permit.is_lease_overdue(now)
-            and not self._is_anchor_short(standing, now)
+            and not state.permit.is_lease_overdue(now)
+            and not self._is_takeover_near(state, now)
         )
 
-    def _is_urgent(self, request: RowRequest, standing: GenerationState | Joiner, now: float) -> bool:
+    def _is_urgent(self, request: RowRequest, state: GenerationState | Joiner, now: float) -> bool:
         """Return whether a request should be sent ahead of the regular schedule of one every T/5.
 
         That is any write but a routine beat, because a join, a takeover or a ballot waits for it. A beat is urgent only
@@ -210,20 +208,24 @@ class Arbiter:
         row = self.watch.row
         if request.new_row is None:
             return False
-        if isinstance(standing, Joiner) or row is None:
+        if isinstance(state, Joiner) or row is None:
             return True
-        return _RowStatement.of(request.new_row) != _RowStatement.of(row) or self._is_anchor_short(standing, now)
+        return _RowStatement.of(request.new_row) != _RowStatement.of(row) or self._is_takeover_near(state, now)
 
-    def _is_anchor_short(self, state: GenerationState, now: float) -> bool:
+    def _is_takeover_near(self, state: GenerationState, now: float) -> bool:
         """Return whether this member must stop serving within T/2, unless it sees another write of the row."""
-        return is_decided_by_store(state.view) and state.permit.anchored_until < now + self._timeout / 2
+        return is_decided_by_store(state.view) and state.permit.takeover_deadline < now + self._timeout / 2
 
     # Recording answers
 
     def answered(
         self, row: ClusterRowContents | None, now: float, *, is_swapped: bool
-    ) -> Founded | CarriedOn | RowSeen:
-        """Record that the pending swap has succeeded, or else the row as it is, and return what that has decided."""
+    ) -> Founded | ViewDecided | RowSeen:
+        """Record that the pending swap has succeeded, or else the row as it is, and return what that has decided.
+
+        `is_swapped` is false for a read, and for a swap that lost to another writer. The caller founds the generation
+        or installs the view that is returned. Unless it founds or is shutting down, it then calls `act_on_row`.
+        """
         request = self._schedule.finish()
         assert request is not None, "each answer has a request"
         sent_at = self._schedule.sent_at
@@ -232,19 +234,20 @@ class Arbiter:
             return RowSeen()
         new_row = request.new_row
         assert new_row is not None, "a read swaps nothing"
-        if request.purpose is RowPurpose.KNOCK:
+        if request.purpose is RowPurpose.ADD_GUEST:
             self.watch.saw(new_row, sent_at, now)  # an applicant's entry is no sign that the members are alive
             return RowSeen()
         had_members = not self.watch.is_empty()
         self.watch.wrote(new_row, sent_at, now)
         if request.purpose is RowPurpose.FOUND:
-            if had_members:
+            if had_members:  # acquiring an empty row is an ordinary start
                 self.takeovers += 1
-            return Founded(new_row.generation, new_row.number, anchored_until=sent_at + self._timeout)
-        if request.purpose is RowPurpose.CARRY_ON:
+            # The write may have happened as soon as the request was sent, so T counts from then.
+            return Founded(new_row.generation, new_row.number, takeover_deadline=sent_at + self._timeout)
+        if request.purpose is RowPurpose.DECIDE_VIEW:
             assert request.next_view is not None, "such a swap is made for a view"
             self.takeovers += 1
-            return CarriedOn(request.next_view)
+            return ViewDecided(request.next_view)
         return RowSeen()
 
     def failed(self, why: str) -> None:
@@ -254,18 +257,18 @@ class Arbiter:
         self.guests.restart_waits()
         self.watch.failed(why)
 
-    def follow(self, standing: GenerationState | Joiner, now: float) -> list[Effect]:
+    def act_on_row(self, state: GenerationState | Joiner, now: float) -> list[Effect]:
         """Apply the rules to the row that the last answer has shown. Which apply depends on whose row it is."""
         row = self.watch.row
         if row is None:
             return []
         # If founders keep losing the row, they are probably just overloaded, so this node waits longer to take it.
         self._backoff.saw(row, now)
-        if isinstance(standing, Joiner):
-            return self._follow_as_joiner(standing, row, now)
-        if self.watch.row_naming(standing.view) is not None:
-            return self._follow_own_row(standing, row, now)
-        return self._follow_other_row(standing, row, now)
+        if isinstance(state, Joiner):
+            return self._act_as_joiner(state, row, now)
+        if self.watch.row_naming(state.view) is not None:
+            return self._act_on_own_row(state, row, now)
+        return self._act_on_other_row(state, row, now)
 
     # The row of this node's generation
 
@@ -273,45 +276,49 @@ class Arbiter:
         """Return whether the row named this node's generation when it was last seen, which counts in a merge."""
         return self.watch.row_naming(state.view) is not None
 
-    def _follow_own_row(self, state: GenerationState, row: ClusterRowContents, now: float) -> list[Effect]:
+    def _act_on_own_row(self, state: GenerationState, row: ClusterRowContents, now: float) -> list[Effect]:
         """Let this node serve for as long as its generation's row allows, and note the applicants in that row."""
         self.guests.saw(row)
         if is_ahead(row, state.view):
-            self._fall_behind(state, row, now)
+            self._fence_if_left_behind(state, row, now)
             return []
-        return [*self._spare(state, row, now), *self._anchor(state, row)]
+        return [*self._extend_unless_announced(state, row, now), *self._extend_takeover_deadline(state, row)]
 
-    def _fall_behind(self, state: GenerationState, row: ClusterRowContents, now: float) -> None:
+    def _fence_if_left_behind(self, state: GenerationState, row: ClusterRowContents, now: float) -> None:
         """End this incarnation if the row has a later view that this member will not receive (rule "Fall behind")."""
         is_left_out = state.me.address not in row.addresses
         # The later view's writers have stopped, while voters that never learnt of it still renew this node's lease.
-        # It would stay stuck: it cannot serve without an anchor, and does not take over while it has a lease.
+        # It would stay stuck: this row does not let it serve, and it does not take over while it has a lease.
         is_stuck = state.permit.has_lease(now) and self.watch.is_stale(now)
         if state.own.is_member and (is_left_out or is_stuck):
             state.own.fence("the store names a later view, which this node has not received", may_rejoin=True)
 
-    def _spare(self, state: GenerationState, row: ClusterRowContents, now: float) -> list[Effect]:
-        """Let a member serve without the voters, unless the row announces a view that may remove it (rule "Spare")."""
+    def _extend_unless_announced(self, state: GenerationState, row: ClusterRowContents, now: float) -> list[Effect]:
+        """Let a member serve for one more lease without the voters (rule "Spare"), or else record an announcement.
+
+        Under a guarded view, the voters can remove nobody until one lease after the row has announced the next view.
+        Once it has, a member needs their renewals again, and a voter may accept that view.
+        """
         if not is_guarded(state.view):
             return []
         if announces_next(row, state.view):
             state.on_next_view_announced(now)
             return []
         # The answer may have been delayed, so it proves only that there was no announcement when the request was sent.
-        return state.permit.spare(self._schedule.sent_at)
+        return state.permit.extend_without_voters(self._schedule.sent_at)
 
-    def _anchor(self, state: GenerationState, row: ClusterRowContents) -> list[Effect]:
+    def _extend_takeover_deadline(self, state: GenerationState, row: ClusterRowContents) -> list[Effect]:
         """Let a member serve until this row could go stale, and so be taken by another node (rule "Anchor")."""
         # An empty row can be taken at once. So can one from before this node joined, if its only member ends.
         if not row.addresses or row.number < state.member_since:
             return []
         # `written_after` is a lower bound on the time of the last write. The writer may have another T than this node,
         # and the shorter one is safe.
-        return state.permit.anchor(self.watch.written_after + min(self._timeout, row.timeout))
+        return state.permit.extend_takeover_deadline(self.watch.written_after + min(self._timeout, row.timeout))
 
     # The row of another generation
 
-    def _follow_other_row(self, state: GenerationState, row: ClusterRowContents, now: float) -> list[Effect]:
+    def _act_on_other_row(self, state: GenerationState, row: ClusterRowContents, now: float) -> list[Effect]:
         """Contact the generation that has the row, and leave this node's own if it must give way (rule "Yield")."""
         if self._must_yield(state, row, now):
             self._yielded_generation = state.view.lineage
@@ -322,6 +329,7 @@ class Arbiter:
         """Return whether the row shows that another generation has replaced this node's, or serves beside it."""
         if is_decided_by_store(state.view):
             # Yield even if the other has ended since: it may have served, so this one's actors have outdated state.
+            # The names are equal only if the row is foreign, and then it names no other generation to yield to.
             return row.generation != state.view.lineage
         # An older write proves nothing: this node may have come from that generation, in a merge.
         is_written_since_entry = self.watch.written_after >= state.entered_at
@@ -355,7 +363,7 @@ class Arbiter:
 
     # A node without a generation
 
-    def _follow_as_joiner(self, joiner: Joiner, row: ClusterRowContents, now: float) -> list[Effect]:
+    def _act_as_joiner(self, joiner: Joiner, row: ClusterRowContents, now: float) -> list[Effect]:
         """Lead a joining node to the generation that has the row, or let it stand by if it cannot reach that."""
         self.own_entry.saw(row, joiner.me, now)
         has_other_target = joiner.generation not in (None, row.generation)
@@ -367,14 +375,14 @@ class Arbiter:
             # It has already found the members, and each dial costs both ends a list of all nodes. So dial just one,
             # or none if there are so many peers that together they could overload a member.
             dials = [] if joiner.rounds.is_in_crowd else dials[:1]
-        return [*dials, *self._stand_by(joiner, now), *self._warn_if_foreign(row, now)]
+        return [*dials, *self._stand_by_if_blocked(joiner, now), *self._warn_if_foreign(row, now)]
 
-    def _stand_by(self, joiner: Joiner, now: float) -> list[Effect]:
+    def _stand_by_if_blocked(self, joiner: Joiner, now: float) -> list[Effect]:
         """Let the node's start finish without a view, if the row will keep it waiting for long (rule "Stand by").
 
         A hosting platform ends a process that takes too long to start.
         """
-        has_searched = now >= self._outside_since + _STAND_BY_WINDOWS * self._profile.discovery_window
+        has_searched = now >= self._joining_since + _STAND_BY_WINDOWS * self._profile.discovery_window
         has_found_nobody = has_searched and joiner.generation is None
         if not (self._is_starting and has_found_nobody and self.needs_row_to_found(joiner.me, now)):
             return []
@@ -398,7 +406,7 @@ class Arbiter:
     def may_apply_to(self, meet: Meet, me: Member, now: float) -> bool:
         """Return whether the row lets a joining node apply to the generation that `meet` describes."""
         if has_store(me) and self.watch.is_cut_off(now):
-            return False  # it would be given actors, but could not serve without an anchor
+            return False  # it would be given actors, but could not serve without reading the row
         row = self.watch.row
         if row is None or row.is_foreign or row.generation == meet.generation:
             return True  # the row names no rival
@@ -414,7 +422,7 @@ class Arbiter:
     def close(self, view: View | None, now: float) -> list[Effect]:
         """Let the process exit. The only member of `view` first empties the row, so that the next node need not wait.
 
-        The node must have stopped serving.
+        The node must have stopped serving. `view` is its current view, or None if it is not a member of one.
         """
         if view is not None and len(view.members) == 1:
             self._generation_to_empty = view.lineage
@@ -423,7 +431,10 @@ class Arbiter:
         return self.continue_closing(now)
 
     def continue_closing(self, now: float) -> list[Effect]:
-        """Try to empty the row if that is still to do, or else depart. A failing store must not hold up the exit."""
+        """Try to empty the row if that is still to do, or else depart. A failing store must not hold up the exit.
+
+        After `close`, this runs on each answer or failure of the store, until the row is empty or another generation's.
+        """
         request = self.writer.empty(self._generation_to_empty)
         if request is None or self.watch.trouble:
             self._generation_to_empty = ""
@@ -432,17 +443,17 @@ class Arbiter:
 
     # For operators
 
-    def waiting_reason(self, standing: GenerationState | Joiner, now: float) -> str:
+    def waiting_reason(self, state: GenerationState | Joiner, now: float) -> str:
         """Return what a node that does not serve waits for, if that concerns the row; otherwise an empty string."""
-        if isinstance(standing, GenerationState):
-            return reason_of_member(standing, self.watch, self._timeout, now)
-        if standing.generation is not None:
+        if isinstance(state, GenerationState):
+            return reason_of_member(state, self.watch, self._timeout, now)
+        if state.generation is not None:
             return reason_of_applicant(self.watch)
-        if self.needs_row_to_found(standing.me, now):
-            return reason_of_founder(standing.me, self.watch, self._outside_since, now)
+        if self.needs_row_to_found(state.me, now):
+            return reason_of_founder(state.me, self.watch, self._joining_since, now)
         return ""
 
 
-def _needs_sparing(standing: GenerationState | Joiner, now: float) -> bool:
+def _needs_frequent_reads(state: GenerationState | Joiner, now: float) -> bool:
     """Return whether reads of the row must stand in for a member's missing renewals, and so be as frequent."""
-    return isinstance(standing, GenerationState) and standing.permit.is_lease_overdue(now) and is_guarded(standing.view)
+    return isinstance(state, GenerationState) and state.permit.is_lease_overdue(now) and is_guarded(state.view)

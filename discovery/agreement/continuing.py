@@ -35,17 +35,20 @@ class MajorityWait:
     """Measures how long one node has been awake without a majority."""
 
     def __init__(self, lease: float, now: float) -> None:
-        """Start at `now`. A gap of more than `lease` seconds between two checks means that the process was paused."""
+        """Start at `now`. A gap of more than `lease` seconds between two ticks means that the process was paused."""
         self._lease = lease
         self._awake_since = now
-        self._checked_at = now
+        self._ticked_at = now
 
-    def is_over(self, me: Member, view: View, seconds_without_lease: float, now: float) -> bool:
-        """Return whether this node must go on without its majority now. Call this at every tick."""
-        if now - self._checked_at > self._lease:
+    def tick(self, now: float) -> None:
+        """Record that the process is running, and restart the wait if it has been suspended since the last tick."""
+        if now - self._ticked_at > self._lease:
             # A laptop that wakes up has not tried to reach the others yet, and they are probably still there.
             self._awake_since = now
-        self._checked_at = now
+        self._ticked_at = now
+
+    def is_over(self, me: Member, view: View, seconds_without_lease: float, now: float) -> bool:
+        """Return whether this node must go on without its majority now. Call `tick` first."""
         if me.leaving or not continues(me) or not all_continue(view):
             return False
         waited = min(seconds_without_lease, now - self._awake_since)

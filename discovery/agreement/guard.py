@@ -5,13 +5,13 @@ A view is guarded if the store decides, and every quorum has a voter that keeps 
 * *Announce.* A voter accepts the next view only after it has seen that number announced in the row. From then on it
   promises every member one more lease.
 * *Spare.* So a member that reads the row without an announcement may act for one lease from its request, whatever the
-  voters do. It needs its anchor as always.
-* *Carry on.* So no next view has been decided while the row has no announcement. If such a row goes stale, all anchors
-  have expired too. A voter then decides the next view by swapping the row, and keeps the members that it still hears.
-  They go on in the same generation, with their activations.
-* *Fall behind.* A row with a later view anchors nobody, and nobody beats it or votes beside it. A member that is not in
-  that view ends its incarnation. One that installs a view without an anchor gives up its lease, which the voters that
-  were left out may have renewed in ignorance.
+  voters do. Its takeover deadline still applies.
+* *Carry on.* So no next view has been decided while the row has no announcement. If such a row goes stale, all takeover
+  deadlines have passed too. A voter then decides the next view by swapping the row, and keeps the members that it still
+  hears. They go on in the same generation, with their activations.
+* *Fall behind.* A row with a later view extends no deadline, and nobody beats it or votes beside it. A member that is
+  not in that view ends its incarnation. One that installs a view after its takeover deadline gives up its lease, which
+  the voters that were left out may have renewed in ignorance.
 
 References:
     Lamport, Malkhi, Zhou. "Vertical Paxos and Primary-Backup Replication". 2009 (a master that orders configurations).

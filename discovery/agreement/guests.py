@@ -203,9 +203,12 @@ class OwnEntry:
         """Record that this node's timers have run late."""
         self._was_slow = True
 
-    def believes_refusal(self, now: float) -> bool:
-        """Record a refusal; return whether the members have had T to read the entry, or it cannot be written."""
+    def on_refusal(self, now: float) -> None:
+        """Record a refusal for a missing entry. The first one starts the time limit for writing that entry."""
         self._refused_at = min(self._refused_at, now)
+
+    def is_refusal_final(self, now: float) -> bool:
+        """Return whether the members have had T to read the entry, or it cannot be written."""
         max_wait = self._timeout * (_DISBELIEF_MAX if self._was_slow else 1)
         return now >= min(self._written_by + self._timeout, self._refused_at + max_wait)
 

@@ -132,7 +132,7 @@ class NextViewPlanner:
         return not self._log.was_member(applicant.identity)
 
     def has_applied(self, applicant: Member, now: float) -> bool:
-        """Return whether this very incarnation has an unexpired application."""
+        """Return whether this very incarnation has an unexpired application. A voter dials a newcomer at its first."""
         pending = self._pending_record(applicant.id, now)
         return pending is not None and pending.identity == applicant.identity
 
@@ -142,7 +142,10 @@ class NextViewPlanner:
         return application.member if application is not None and now < application.expires_at else None
 
     def applicants(self, now: float) -> list[Member]:
-        """Return the live nodes with an unexpired application, sorted by id."""
+        """Return the live nodes with an unexpired application, sorted by id.
+
+        These are the candidates for the next view. They also show a proposer which voters are back after a restart.
+        """
         return [
             application.member
             for _, application in sorted(self._applications.items())
@@ -163,7 +166,11 @@ class NextViewPlanner:
     # The size of a view
 
     def lack_of_room(self, applicant: Member, now: float) -> str:
-        """Return why a record does not fit beside those of the members that stay, or "" if it fits."""
+        """Return why a record does not fit beside those of the members that stay, or "" if it fits.
+
+        A voter refuses the application with this text. Leaving and suspect members do not count, because an applicant
+        that needs only their room should wait for it instead of being refused.
+        """
         listed = self.view.member(applicant.id)
         if _has_room(applicant, listed, view_bytes(self.view)):
             return ""  # the usual case, which needs no look at each member

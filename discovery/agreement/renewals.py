@@ -3,9 +3,9 @@
 `lease.py` counts the grants, and `voter.py` keeps the promises behind them. This module checks that both sides are
 under the same view, since a grant counts only for that view.
 
-With ``split_brain="store"``, a member also needs an *anchor*: a time before which nobody can take the cluster's row
+With ``split_brain="store"``, a member also has a *takeover deadline*, before which nobody can take the cluster's row
 (`serving.py`). A member without a store cannot read the row, so the voters that have a store *vouch* for it. They renew
-its lease only if their own anchor outlasts that lease, and it takes their renewal as its anchor.
+its lease only if their own deadline outlasts that lease, and it takes the end of the lease as its deadline.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class RenewalRequester:
             return []  # a late grant must not revive a lease that the others no longer wait for
         lease = self._permit.lease
         is_vouched_for = not has_store(self._own.me) and _is_member_with_store(view, voter)
-        effects = self._permit.anchor(lease.end_of(grant.round)) if is_vouched_for else []
+        effects = self._permit.extend_takeover_deadline(lease.end_of(grant.round)) if is_vouched_for else []
         is_extended = lease.grant(grant.number, grant.round, voter.id)
         return [LeaseUntil(self._permit.until)] if is_extended else effects
 
@@ -108,10 +108,12 @@ class RenewalGranter:
         return [Send(member.address, Renewed(view.lineage, request.number, request.round))]
 
     def _can_vouch_for(self, member: MemberClaim, now: float) -> bool:
-        """Return whether a renewal is safe: the member will not use it as its anchor, or this voter's outlasts it."""
+        """Return whether a renewal is safe: it gives the member no later takeover deadline than this voter has."""
         view = self._own.view
-        is_anchor = has_store(self._own.me) and not _is_member_with_store(view, member) and is_decided_by_store(view)
-        return not is_anchor or now + promise_seconds(self._profile) <= self._permit.anchored_until
+        relies_on_renewal = (
+            has_store(self._own.me) and not _is_member_with_store(view, member) and is_decided_by_store(view)
+        )
+        return not relies_on_renewal or now + promise_seconds(self._profile) <= self._permit.takeover_deadline
 
     def _keep_until_view_arrives(self, request: Renew, member: MemberClaim, now: float) -> list[Effect]:
         """Keep a request that has overtaken its view, and fetch that view.
@@ -139,6 +141,6 @@ class RenewalGranter:
 
 
 def _is_member_with_store(view: View, node: MemberClaim) -> bool:
-    """Return whether the view lists this very incarnation as one that reads the row, and so has its own anchor."""
+    """Return whether the view lists this very incarnation as one that reads the row, and so needs no vouching."""
     listed = record_in(view, node.identity)
     return listed is not None and has_store(listed)

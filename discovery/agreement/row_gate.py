@@ -52,18 +52,18 @@ class RowGate:
         self._keep(message, sender, now)
         return []
 
-    def retry(self, standing: GenerationState | Joiner, now: float) -> list[Effect]:
+    def retry(self, state: GenerationState | Joiner, now: float) -> list[Effect]:
         """Pass on the messages that the store's latest answer allows. Drop expired ones, and a former generation's."""
         waiting = self._waiting
         self._waiting = {}
-        if isinstance(standing, Joiner) or standing.own.fencing is not None:
+        if isinstance(state, Joiner) or state.own.fencing is not None:
             return []
         effects: list[Effect] = []
         for key, gated in waiting.items():
-            if gated.message.generation != standing.view.lineage or now > gated.expires_at:
+            if gated.message.generation != state.view.lineage or now > gated.expires_at:
                 continue
-            if self._request_passage(gated.message, standing, now):
-                effects += standing.receive(gated.message, gated.sender, now)
+            if self._request_passage(gated.message, state, now):
+                effects += state.receive(gated.message, gated.sender, now)
             else:
                 self._waiting[key] = gated
         return effects

@@ -5,7 +5,7 @@ urgent. A request is a read, or a compare-and-swap against the row last seen. A 
 is a read too.
 
 The row's *nonce* is a random text that changes with each write by a member, so readers see that the members are alive.
-A *knock* is the write by which a joining node adds itself to the row. It keeps the nonce.
+The write by which a joining node adds itself to the row's *guests* keeps the nonce.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ class RowPurpose(enum.Enum):
     READ = enum.auto()
     BEAT = enum.auto()
     ANNOUNCE = enum.auto()
-    KNOCK = enum.auto()
+    ADD_GUEST = enum.auto()
     FOUND = enum.auto()
-    CARRY_ON = enum.auto()
+    DECIDE_VIEW = enum.auto()
     EMPTY = enum.auto()
 
 
@@ -48,7 +48,7 @@ class RowRequest:
     Attributes:
         purpose: The rule that calls for it.
         new_row: The row to swap in; None for `READ`.
-        next_view: For `CARRY_ON`, the view that the swap decides if it succeeds.
+        next_view: For `DECIDE_VIEW`, the view that the swap decides if it succeeds.
     """
 
     purpose: RowPurpose
@@ -81,8 +81,8 @@ class RowSchedule:
 
     def send(self, request: RowRequest, now: float) -> AskStore:
         """Give a request's row a new nonce, schedule the next request, and return the effect that sends this one."""
-        # A knock comes from a node outside the generation. A new nonce would make dead members look alive.
-        if request.new_row is not None and request.purpose is not RowPurpose.KNOCK:
+        # A guest is a node outside the generation. A new nonce would make dead members look alive.
+        if request.new_row is not None and request.purpose is not RowPurpose.ADD_GUEST:
             nonce = f"{self._nonce_prefix}{self._rng.getrandbits(64):016x}"
             # `process` may still name the last writer. The code that does the I/O fills in this one.
             request = replace(request, new_row=replace(request.new_row, nonce=nonce, process=""))

@@ -78,29 +78,26 @@ class ClusterRowWriter:
         """The last view that this voter could not accept, because the row was not ready for it."""
 
     def next_request(
-        self, standing: GenerationState | Joiner, new_generation: Callable[[float], str], now: float
+        self, state: GenerationState | Joiner, new_generation: Callable[[float], str], now: float
     ) -> RowRequest:
         """Return the request of the first rule that applies. `new_generation` names a generation that starts now."""
-        if isinstance(standing, Joiner):
-            if self._may_found(standing, now):
-                return self._found(standing.me, new_generation(now))
-            return self._knock(standing, now) or READ
+        if isinstance(state, Joiner):
+            if self._may_found(state, now):
+                return self._found(state.me, new_generation(now))
+            return self._add_as_guest(state, now) or READ
         return (
-            self._take_over(standing, new_generation, now)
-            or self._announce(standing.view)
-            or self._beat(standing, now)
-            or READ
+            self._take_over(state, new_generation, now) or self._announce(state.view) or self._beat(state, now) or READ
         )
 
     # Acquiring the row
 
-    def is_free(self, standing: GenerationState | Joiner, now: float) -> bool:
+    def is_free(self, state: GenerationState | Joiner, now: float) -> bool:
         """Return whether no member can be relying on the row: it is empty or stale, or its only member has ended."""
         if not self._watch.is_current(now):
             return False  # the row may have changed since it was last seen
         if self._watch.is_empty() or self._watch.is_stale(now):
             return True
-        return isinstance(standing, Joiner) and self._has_only_member_ended()
+        return isinstance(state, Joiner) and self._has_only_member_ended()
 
     def _has_only_member_ended(self) -> bool:
         """Return whether the row's only member was this joining node's former incarnation, or a process that has ended.
@@ -114,9 +111,9 @@ class ClusterRowWriter:
         # A machine that was cloned can fake the end of a process, so that does not count where the store decides.
         return self._schedule.has_written(row) or (row.is_orphan and not row.decides)
 
-    def _may_acquire(self, standing: GenerationState | Joiner, now: float) -> bool:
+    def _may_acquire(self, state: GenerationState | Joiner, now: float) -> bool:
         """Return whether this node is allowed to found, the row is free, and a slow writer has had its extra time."""
-        if not self._founding.is_allowed or not self.is_free(standing, now):
+        if not self._founding.is_allowed or not self.is_free(state, now):
             return False
         stale_at = self._watch.stale_at
         is_backing_off = stale_at <= now < stale_at + self._backoff.seconds(now)
@@ -155,14 +152,14 @@ class ClusterRowWriter:
         """Return the swap by which a node without a lease goes on without the voters, if it may (rule "Take over")."""
         if not (self._may_acquire(state, now) and self._allows_takeover(state.me) and state.wants_takeover(now)):
             return None
-        if self._may_carry_on(state):
+        if self._may_decide_view(state):
             if state.voting.is_voter:
-                return self._carry_on(state, now)
+                return self._decide_view(state, now)
             if now < self._watch.stale_at + self._profile.lease:
                 return None  # a surviving voter goes first, because a new generation would restart all actors
         return self._found(state.me, new_generation(now))
 
-    def _may_carry_on(self, state: GenerationState) -> bool:
+    def _may_decide_view(self, state: GenerationState) -> bool:
         """Return whether the row proves that no view after this member's was decided, so that a swap may decide it.
 
         Under a guarded view, the voters would have announced the next number in the row first.
@@ -171,14 +168,14 @@ class ClusterRowWriter:
         is_latest_view = row is not None and row.number == state.view.number and bool(row.addresses)
         return is_latest_view and state.own.is_member and is_guarded(state.view)
 
-    def _carry_on(self, state: GenerationState, now: float) -> RowRequest:
+    def _decide_view(self, state: GenerationState, now: float) -> RowRequest:
         """Return the swap that continues the generation with the members that this voter hears (rule "Carry on")."""
         next_view = state.view_of_survivors(now)
-        return RowRequest(RowPurpose.CARRY_ON, self._row_for(next_view), next_view)
+        return RowRequest(RowPurpose.DECIDE_VIEW, self._row_for(next_view), next_view)
 
     # Joining
 
-    def _knock(self, joiner: Joiner, now: float) -> RowRequest | None:
+    def _add_as_guest(self, joiner: Joiner, now: float) -> RowRequest | None:
         """Return the swap that adds this node to the row's guests, if that is of use and possible (rule "Knock").
 
         Members read the entry before they admit the node. Nodes that need votes to found find each other by it.
@@ -197,7 +194,7 @@ class ClusterRowWriter:
                 generation="", number=0, addresses=(), decides=False, timeout=0.0, nonce="", highest=self._watch.highest
             )
         new_row = with_guest(row, joiner.me, is_free=is_free)
-        return RowRequest(RowPurpose.KNOCK, new_row) if new_row is not None else None
+        return RowRequest(RowPurpose.ADD_GUEST, new_row) if new_row is not None else None
 
     # Preparing the row for the next view
 
@@ -290,7 +287,7 @@ class ClusterRowWriter:
             nonce="",  # drawn when the request is sent
             highest=max(self._watch.highest, view.number),
             guests=() if before is None else kept_guests(before, view),
-            checks_guests=checks_guests(view),  # whether all voters insist on a knock, which earlier releases do not
+            checks_guests=checks_guests(view),  # whether all voters require a guest entry; earlier releases do not
             alternatives=alternatives_of(view),  # the most senior member's addresses on other networks
             classes=frozenset(sorted(classes)[:_CLASSES_MAX]),
         )

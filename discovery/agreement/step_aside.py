@@ -42,20 +42,20 @@ class StepAside:
         self._timeout = timeout
         self._streaks: dict[str, _ServingStreak] = {}
 
-    def ask_others(self, standing: GenerationState | Joiner, now: float) -> list[Effect]:
+    def ask_others(self, state: GenerationState | Joiner, now: float) -> list[Effect]:
         """Ask other members whether they serve, if only the store keeps this one from serving."""
-        if isinstance(standing, Joiner) or not standing.permit.lacks_only_anchor(now):
+        if isinstance(state, Joiner) or not state.permit.is_stopped_only_by_row(now):
             self._streaks.clear()  # the answers from one outage must not count in the next
             return []
-        others = [member for member in standing.view.members if member.id != standing.me.id and has_store(member)]
+        others = [member for member in state.view.members if member.id != state.me.id and has_store(member)]
         # A member answers `Seeking` with `Meet`, which says whether it serves.
-        question = Seeking(standing.me, vote="", is_candidate=False)
+        question = Seeking(state.me, vote="", is_candidate=False)
         return [Send(member.address, question) for member in others[:_ASKED_MAX]]
 
     def on_answer(self, meet: Meet, member_id: str, state: GenerationState, now: float) -> None:
         """Record another member's answer, and end this incarnation once that member has served for long enough."""
         streak = self._streaks.pop(member_id, None)
-        if not meet.is_serving or not state.permit.lacks_only_anchor(now):
+        if not meet.is_serving or not state.permit.is_stopped_only_by_row(now):
             return
         # After a long gap between its answers, the member may have been without the store too.
         first_at = streak.first_at if streak is not None and now < streak.last_at + self._timeout / 2 else now

@@ -166,10 +166,10 @@ def orphan_not_finished(patch: Patch) -> None:
 def found_a_generation(patch: Patch) -> None:
     """Make each takeover found a generation, as one beside an earlier release does. This is no bug."""
 
-    def may_carry_on(self: ClusterRowWriter, state: object) -> bool:
+    def may_decide_view(self: ClusterRowWriter, state: object) -> bool:
         return False
 
-    patch.setattr(ClusterRowWriter, "_may_carry_on", may_carry_on)
+    patch.setattr(ClusterRowWriter, "_may_decide_view", may_decide_view)
 
 
 PLANTED: dict[str, Callable[[Patch], None]] = {

@@ -161,20 +161,20 @@ def always(value: object) -> Callable[..., object]:
 
 def found_without_the_row(patch: Patch) -> None:
     patch.setattr(Arbiter, "needs_row_to_found", always(False))
-    found: Any = GenerationState.begin
+    found: Any = GenerationState.begin_view
 
-    def begin(self: GenerationState, now: float) -> object:
-        self.permit.anchored_until = now + T
+    def begin_view(self: GenerationState, now: float) -> object:
+        self.permit.takeover_deadline = now + T
         return found(self, now)
 
-    patch.setattr(GenerationState, "begin", begin)
+    patch.setattr(GenerationState, "begin_view", begin_view)
 
 
 def found_on_a_live_row(patch: Patch) -> None:
     is_free: Any = ClusterRowWriter.is_free
 
-    def is_free_for_joiners(self: ClusterRowWriter, standing: GenerationState | Joiner, now: float) -> bool:
-        return (isinstance(standing, Joiner) and self._watch.is_current(now)) or is_free(self, standing, now)
+    def is_free_for_joiners(self: ClusterRowWriter, state: GenerationState | Joiner, now: float) -> bool:
+        return (isinstance(state, Joiner) and self._watch.is_current(now)) or is_free(self, state, now)
 
     patch.setattr(ClusterRowWriter, "is_free", is_free_for_joiners)
 

@@ -144,20 +144,20 @@ def announce_without_a_promise(patch: Patch) -> None:
 
 
 def spare_after_the_announcement(patch: Patch) -> None:
-    follow_own: Any = Arbiter._follow_own_row
+    act_on_own_row: Any = Arbiter._act_on_own_row
 
-    def follow_and_spare(self: Arbiter, state: GenerationState, row: ClusterRowContents, now: float) -> object:
-        return follow_own(self, state, row, now) + state.permit.spare(self._schedule.sent_at)
+    def act_and_extend(self: Arbiter, state: GenerationState, row: ClusterRowContents, now: float) -> object:
+        return act_on_own_row(self, state, row, now) + state.permit.extend_without_voters(self._schedule.sent_at)
 
-    patch.setattr(Arbiter, "_follow_own_row", follow_and_spare)
+    patch.setattr(Arbiter, "_act_on_own_row", act_and_extend)
 
 
 def keep_a_lease_without_an_anchor(patch: Patch) -> None:
-    patch.setattr(ServingPermit, "drop_unanchored_lease", always(None))
+    patch.setattr(ServingPermit, "drop_lease_if_takeover_possible", always(None))
 
 
 def carry_on_after_the_announcement(patch: Patch) -> None:
-    patch.setattr(ClusterRowWriter, "_may_carry_on", always(True))
+    patch.setattr(ClusterRowWriter, "_may_decide_view", always(True))
 
 
 def follow_a_later_row(patch: Patch) -> None:

@@ -32,7 +32,12 @@ class Reader:
         self.now += 1
         self.arbiter.step(self._state, lambda _: "new", self.now)
         self.arbiter.answered(replace(EMPTY, guests=tuple(map(guest_of, guests))), self.now, is_swapped=False)
-        self.arbiter.follow(self._state, self.now)
+        self.arbiter.act_on_row(self._state, self.now)
+
+
+def believes_refusal(entry: OwnEntry, now: float) -> bool:
+    entry.on_refusal(now)
+    return entry.is_refusal_final(now)
 
 
 def test_an_applicant_is_refused_only_after_no_new_guest_has_appeared_for_a_timeout() -> None:
@@ -52,18 +57,18 @@ def test_an_applicant_believes_a_refusal_once_its_entry_has_been_readable_for_a_
     entry.was_slow()
     entry.saw(replace(EMPTY, generation="earlier", guests=(guest_of(LAST),)), LAST, 0.0)
     entry.saw(EMPTY, LAST, 1.0)
-    assert not entry.believes_refusal(10.0)
+    assert not believes_refusal(entry, 10.0)
     entry.saw(replace(EMPTY, guests=(guest_of(LAST),)), LAST, 20.0)
     entry.saw(EMPTY, LAST, 21.0)
-    assert not entry.believes_refusal(24.0)
-    assert entry.believes_refusal(25.0)
+    assert not believes_refusal(entry, 24.0)
+    assert believes_refusal(entry, 25.0)
 
 
 def test_an_applicant_that_can_write_no_entry_believes_a_refusal_in_the_end() -> None:
     on_time, slow = OwnEntry(T), OwnEntry(T)
     slow.was_slow()
-    assert [on_time.believes_refusal(now) for now in (0.0, T)] == [False, True]
-    assert [slow.believes_refusal(now) for now in (0.0, 11 * T, 12 * T)] == [False, False, True]
+    assert [believes_refusal(on_time, now) for now in (0.0, T)] == [False, True]
+    assert [believes_refusal(slow, now) for now in (0.0, 11 * T, 12 * T)] == [False, False, True]
 
 
 def test_a_proof_outlasts_its_entry() -> None:
