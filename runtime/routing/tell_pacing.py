@@ -25,7 +25,7 @@ from ...actors.turn import running_turn
 if TYPE_CHECKING:
     from ...actors.messages import Message
     from ..activation.host import Host
-    from .routes import Route
+    from ..links.route import Route
 
 TELLS_PER_CHECK_MAX: Final = 64
 """A check costs about as much as one tell, so quick tells share one."""
