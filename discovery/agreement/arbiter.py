@@ -345,8 +345,8 @@ class Arbiter:
             # Its writers have another secret, or the row is unreadable, so it names nobody that this node could join.
             return []
         addresses: list[str] = []
-        # A row that never changes may be in a copy of the store. Members of an earlier release do not check for that,
-        # and would admit this node.
+        # A row that never changes may be in a copy of the store. With `checks_guests`, the members admit only nodes
+        # that they see in their own row. Those of an earlier release do not, so their row must be seen to change.
         if row.checks_guests or self.watch.is_live(now):
             addresses += row.addresses
         if with_guests:
