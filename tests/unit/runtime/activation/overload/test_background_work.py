@@ -243,6 +243,44 @@ async def test_slices_do_not_fall_behind_one_burst_after_another() -> None:
         await c.node(0).run(send)
 
 
+class Relay(Inbox, name="background.Relay"):
+    async def step(self, number: int, action: str) -> None:
+        await self.note(number)
+        if action == "await":
+            await asyncio.sleep(0.001)
+        elif action == "tell itself":
+            await tell(self.context.me.note, -1)
+        elif action == "raise":
+            raise ValueError(number)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@simulated
+async def test_bursts_that_overtake_inline_turns_keep_each_actors_order(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(told, "INLINE_TURNS_MAX", 10)
+    monkeypatch.setattr(told, "TASKS_MAX", 10)
+    rng = random.Random(seed)
+
+    async def send(node: Node) -> None:
+        relays = [node.ref(Relay, key) for key in range(150)]
+        await broadcast(relays, Relay.seen)
+        count = 0
+        for number in range(5):
+            for relay in relays:
+                (action,) = rng.choices(["return", "await", "tell itself", "raise"], [40, 4, 4, 1])
+                count += 2 if action == "tell itself" else 1
+                await tell(relay.step, number, action)
+            for _ in range(rng.randint(0, 2) if number else 1):
+                await asyncio.sleep(0)
+        await wait_until_handled(count)
+
+    async with cluster(1) as c:
+        await c.node(0).run(send)
+    assert all([number for number in numbers if number >= 0] == [0, 1, 2, 3, 4] for numbers in handled.values())
+
+
 class Gauge(Inbox, name="background.Gauge", mailbox=1):
     pass
 
