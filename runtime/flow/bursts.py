@@ -2,7 +2,7 @@
 
 One answer of the store, or one loop of tells, can make thousands of tasks ready. They would all run before the loop
 reads a socket again. Here they wait in a line for each *kind* of work, and the lines take turns to start one timed
-batch. Requests to the store stay as large as they were, so a distant database costs no extra round trips.
+batch. This does not limit the requests that are with the store, so a distant database stays as busy.
 
 Unlike a job of `slices`, a piece runs users' code, whose cost cannot be estimated. It is measured instead: the tasks
 that a batch has woken run in the next iteration, between two callbacks that read the clock.
