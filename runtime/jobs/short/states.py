@@ -78,7 +78,7 @@ class ShortJobEvent(enum.StrEnum):
 
 
 class ShortJobAction(enum.Enum):
-    """What the code that has reported an event must do next."""
+    """An action that a short job's state machine returns for an event, and that its caller must carry out."""
 
     NOTHING = enum.auto()
     SCHEDULE_UNLOADING = enum.auto()
