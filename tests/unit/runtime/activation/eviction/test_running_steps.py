@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Backoff, DurableActor, NodeConfig, Unreachable, handler, start
+from ringcast import Backoff, DurableActor, Node, NodeConfig, Unreachable, handler, start, tell
 from ringcast.testing import Cluster, cluster, simulated
 
 DRAIN_TIMEOUT = 8
@@ -152,6 +152,30 @@ async def test_no_further_step_starts_once_the_old_node_leaves() -> None:
         await asyncio.sleep(20)
         assert len(starts) == 8
         assert starts[2:] == [c.node(1).id] * 6
+
+
+@simulated
+async def test_waiting_messages_survive_the_kill_of_a_leaving_node() -> None:
+    starts.clear()
+    async with cluster(3, hosts=[__name__], config=NodeConfig(drain_timeout=DRAIN_TIMEOUT)) as c:
+        key = next(key for key in range(99) if c.owner(c.ref(Task, key)) is c.node(2))
+
+        async def tell_and_ask(node: Node) -> str:
+            await tell(node.ref(Task, key).call, 0)
+            return await node.ref(Task, key).where()
+
+        run = await start(c.ref(Task, key).plain, [3])
+        await c.until(lambda: bool(starts), 1, "the step's start")
+        leaving = asyncio.create_task(c.leave(2))
+        await asyncio.sleep(0.5)
+        calling = asyncio.create_task(c.node(0).run(tell_and_ask))
+        await asyncio.sleep(1)
+        await c.kill(2)
+        await asyncio.gather(leaving, return_exceptions=True)
+
+        new_owner = await calling
+        await run.result()
+        assert starts[1:] == [new_owner, new_owner], "the tell and the repeated step"
 
 
 @simulated
