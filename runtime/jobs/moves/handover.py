@@ -84,8 +84,12 @@ def can_move(cell: Cell) -> bool:
     for run in _runs_in(cell):
         if run.header.crashes > SUSPECT_AT:
             return False  # It has waited for its turn to run apart from other suspects, and would wait again.
-        if cast("DurableCell", cell).open_runs().callers.would_lose_run(run):
+        runs = cast("DurableCell", cell).open_runs()
+        if runs.callers.would_lose_run(run):
             return False  # A plain call without an idempotency key waits for its result, and would fail.
+        staged_header = runs.table.header(run)
+        if staged_header is None or staged_header.is_cancelled:
+            return False  # It is about to end. `ringcast runs drop` waits for that on this node, to delete it.
     return cell.life.is_serving
 
 

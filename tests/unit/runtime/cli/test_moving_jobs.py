@@ -1,0 +1,158 @@
+"""A command reaches a job at each stage of its move to a free worker."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringcast import Node, NodeConfig, RunHandle, Seeds, StoreError, job
+from ringcast.runtime.durable.workflows.bulk_change import BulkChange
+from ringcast.runtime.node.actor_requests import ActorRequests
+from tests.unit.runtime.cli.beside_nodes import Result, invoke
+from tests.unit.runtime.places import Gates, eventually, new_cluster
+
+pytestmark = pytest.mark.slow
+
+REQUESTS = ("jobs_wait", "yield_job", "start_moved_job")
+"""The requests at which a move can be held, in their order."""
+
+HOLD_SECONDS = 0.3
+
+began: list[str] = []
+may_end = threading.Event()
+
+
+@job(name="moving.work")
+def work(name: str) -> None:
+    began.append(name)
+    may_end.wait()
+
+
+class HeldMove:
+    """A job that waits for the only process of `giver`, and moves only as far as the test allows."""
+
+    handle: RunHandle[None]
+
+    def __init__(self, giver: Node, taker: Node) -> None:
+        self.giver = giver
+        self._gates = Gates()
+        self._keys = map(str, itertools.count())
+        for node, request in itertools.product((giver, taker), REQUESTS):
+            handlers = node._parts.node_calls.rpc_handlers
+            handlers[request] = partial(self._serve, request, handlers[request])
+
+    async def _serve(self, request: str, handler: Callable[..., Awaitable[Any]], *args: Any) -> Any:
+        await self._gates.passing(request)
+        return await handler(*args)
+
+    async def enqueue_at_giver(self, name: str) -> RunHandle[None]:
+        while True:
+            keyed = work.using(idempotency_key=next(self._keys))
+            owner = await self.giver.locate(self.giver.ref(work.actor_class, keyed._new_id()))
+            if owner.id == self.giver.id:
+                return await self.giver.enqueue(keyed, name)
+
+    async def advance_to(self, stage: str) -> None:
+        """Let the move reach one of `REQUESTS`, where it stays briefly, or else its end."""
+        if stage in REQUESTS:
+            self._gates.let_go(*REQUESTS[: REQUESTS.index(stage)])
+            await self._gates.entered(stage)
+            asyncio.get_running_loop().call_later(HOLD_SECONDS, self._gates.let_go, *REQUESTS)
+        else:
+            self._gates.let_go(*REQUESTS)
+            await eventually(lambda: "moving" in began)
+
+    def delayed_until(self, stage: str, method: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+        """Wrap a method, so that the move advances just before it is called."""
+
+        async def delayed(*args: Any) -> Any:
+            await self.advance_to(stage)
+            return await method(*args)
+
+        return delayed
+
+    async def command(self, line: str) -> Result:
+        cluster = f"--node={self.giver.address}", f"--cluster={self.giver.cluster}"
+        return await invoke(*line.split(), self.handle.id, "--timeout=30", *cluster)
+
+
+@pytest.fixture
+async def move(tmp_path: Path) -> AsyncIterator[HeldMove]:
+    began.clear()
+    may_end.clear()
+    config = NodeConfig(task_slots=0, drain_timeout=0.01, job_workers=1, inline_jobs=True)
+    store = f"sqlite:///{tmp_path / 'jobs.db'}"
+    new_node = partial(Node, cluster=new_cluster(), hosts=[__name__], store=store, config=config)
+    async with new_node(discovery=[]) as giver, new_node(discovery=[Seeds([giver.address])]) as taker:
+        try:
+            await giver.wait_for_members(2, 30)
+            held = HeldMove(giver, taker)
+            await held.enqueue_at_giver("first")
+            await eventually(lambda: "first" in began)
+            held.handle = await held.enqueue_at_giver("moving")
+            while await held.handle.status() != "running":  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            yield held
+        finally:
+            may_end.set()
+
+
+@pytest.mark.parametrize(
+    ("stage", "is_after_lookup"),
+    [("yield_job", False), ("yield_job", True), ("start_moved_job", False), ("end", True)],
+)
+@pytest.mark.parametrize(
+    ("line", "status"),
+    [
+        ("state show moving.work", "running"),
+        ("state delete --yes moving.work", None),
+        ("state erase --yes moving.work", None),
+        ("runs cancel", "cancelled"),
+        ("runs drop --yes --status=running", None),
+    ],
+)
+async def test_a_command_follows_the_job(
+    move: HeldMove, line: str, status: str | None, stage: str, is_after_lookup: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if is_after_lookup:
+        monkeypatch.setattr(ActorRequests, "answer", move.delayed_until(stage, ActorRequests.answer))
+        monkeypatch.setattr(BulkChange, "apply", move.delayed_until(stage, BulkChange.apply))
+    else:
+        await move.advance_to(stage)
+    result = await move.command(line)
+    assert result.exit_code == 0, result
+    async with asyncio.timeout(30):
+        while await move.handle.status() != status:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+
+
+async def test_a_job_stays_while_it_is_being_dropped(move: HeldMove, monkeypatch: pytest.MonkeyPatch) -> None:
+    stage_drop = BulkChange._stage_drop
+
+    async def stage_and_delay_commit(*args: Any) -> bool:
+        is_staged = await stage_drop(*args)
+        await asyncio.sleep(2 * HOLD_SECONDS)  # The taker's request for the job is served meanwhile.
+        return is_staged
+
+    monkeypatch.setattr(BulkChange, "_stage_drop", move.delayed_until("yield_job", stage_and_delay_commit))
+    result = await move.command("runs drop --yes --status=running")
+    assert result.exit_code == 0, result
+    assert await move.handle.status() is None
+
+
+async def test_a_lasting_refusal_is_still_reported(move: HeldMove, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(*_: Any) -> None:
+        raise StoreError("the disk is full")
+
+    monkeypatch.setattr(ActorRequests, "answer", refuse)
+    await move.advance_to("end")
+    result = await move.command("state erase --yes moving.work")
+    assert result.exit_code == 1
+    assert "the disk is full" in result.error
