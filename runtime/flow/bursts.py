@@ -74,6 +74,11 @@ class Bursts:
         """When the first task of this iteration called `wait`."""
         self._context = Context()
 
+    @property
+    def is_under_way(self) -> bool:
+        """Whether any piece is waiting, or belongs to a batch whose tasks have yet to run."""
+        return bool(self._lines)
+
     def add(self, kind: Kind, piece: Hashable, start: Callable[[Any], None]) -> None:
         """Have ``start(piece)`` called in a later iteration. It should wake a task. A waiting piece keeps its place."""
         if not self._lines:

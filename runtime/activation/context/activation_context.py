@@ -172,6 +172,7 @@ class ActivationContext:
         cell = self._cell
         host = cell.host
         if ref == cell.me:
+            await host.told.catch_up(cell)
             cell.retire("ended")
         elif self._is_ancestor(ref):
             host.background(host.supervision.stop(ref))  # awaiting would deadlock: an ancestor waits for this turn

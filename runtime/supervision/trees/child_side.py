@@ -262,6 +262,7 @@ class ChildSide:
         """
         supervision = self._supervision
         self._order_count += 1
+        await self._host.told.catch_up(supervision.local_cell(type_name, key))
         cell = supervision.local_cell(type_name, key)
         if cell is None:
             if not is_spawned(key):

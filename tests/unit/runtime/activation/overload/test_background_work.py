@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, After, DurableActor, Node, NodeConfig, broadcast, handler, tell, using
+from ringcast import Actor, After, DurableActor, Node, NodeConfig, broadcast, handler, props, tell, using
 from ringcast.runtime.activation import told
 from ringcast.runtime.durable.access import claim_line
 from ringcast.testing import Cluster, cluster, simulated
@@ -329,6 +329,113 @@ async def test_the_only_host_handles_a_burst_before_it_leaves(is_active: bool) -
         await c.settled()
         await c.node(0).run(send_and_leave)
         assert count_handled() == 1200
+
+
+# ---- work that bypasses the mailbox ----------------------------------------------------------------
+
+
+class Diary(Account, name="background.Diary"):
+    async def count(self) -> int:
+        return self.state
+
+    @handler(background=True)
+    async def count_after(self, seconds: float) -> int:
+        await asyncio.sleep(seconds)
+        async with self.context.turn():
+            return self.state
+
+
+async def tell_diaries(node: Node) -> None:
+    """Tell 100 actors, and return while the last of them, with the key 99, waits in the burst."""
+    for key in range(100):
+        await tell(node.ref(Diary, key).note, 0, 0.002)
+    await asyncio.sleep(0.01)
+    assert not handled[99]
+
+
+@pytest.mark.parametrize("is_active", [False, True])
+@simulated
+async def test_a_deletion_does_not_overtake_a_tell_in_a_burst(is_active: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(told, "TASKS_MAX", 2)
+
+    async def delete(node: Node) -> None:
+        if is_active:
+            await broadcast([node.ref(Diary, key) for key in range(100)], Diary.count)
+        await tell_diaries(node)
+        await node._parts.durable.stored_actor(node._host.classes.named("background.Diary"), 99).delete()
+        assert await node.ref(Diary, 99).count() == 0
+
+    async with cluster(1) as c:
+        await c.node(0).run(delete)
+
+
+@simulated
+async def test_a_turn_block_does_not_overtake_a_tell_in_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(told, "TASKS_MAX", 2)
+
+    async def count(node: Node) -> int:
+        await broadcast([node.ref(Diary, key) for key in range(100)], Diary.count)
+        counting = asyncio.ensure_future(node.ref(Diary, 99).count_after(1.08))
+        await asyncio.sleep(1)
+        await tell_diaries(node)
+        return await counting
+
+    async with cluster(1) as c:
+        assert await c.node(0).run(count) == 1
+
+
+class Buffer(Inbox, name="background.Buffer"):
+    async def on_stop(self, reason: str) -> None:
+        await self.note(-1)
+
+    @handler(background=True)
+    async def stop_after(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        await self.context.stop(self.context.me)
+
+
+@pytest.mark.parametrize("seconds", [0, 0.002], ids=["inline", "in tasks"])
+@pytest.mark.parametrize("is_spawned", [False, True])
+@simulated
+async def test_a_stop_does_not_overtake_a_tell_in_a_burst(
+    is_spawned: bool, seconds: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(told, "TASKS_MAX", 2)
+    monkeypatch.setattr(told, "INLINE_TURNS_MAX", 2)
+    monkeypatch.setattr(told, "FOLLOWERS", 0)
+
+    async def stop(node: Node) -> None:
+        last = await node.spawn(props(Buffer)) if is_spawned else node.ref(Buffer, "last")
+        last_key = await last.note(1)
+        others = [node.ref(Inbox, key) for key in range(100)]
+        await broadcast(others, Inbox.seen)
+        for ref in [*others, last]:
+            await tell(ref.note, 2, seconds)
+        for _ in range(3):
+            await asyncio.sleep(0)
+        await node.stop(last)
+        assert handled[last_key] == [1, 2, -1]
+
+    async with cluster(1) as c:
+        await c.node(0).run(stop)
+
+
+@simulated
+async def test_an_actors_own_stop_does_not_overtake_a_tell_in_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(told, "TASKS_MAX", 2)
+
+    async def send(node: Node) -> None:
+        buffers = [node.ref(Buffer, key) for key in range(100)]
+        await broadcast(buffers, Buffer.seen)
+        await tell(buffers[99].stop_after, 1.08)
+        await asyncio.sleep(1)
+        for buffer in buffers:
+            await tell(buffer.note, 1, 0.002)
+        await wait_until_handled(101)
+        assert handled[99] == [1, -1]
+
+    async with cluster(1) as c:
+        await c.node(0).run(send)
 
 
 # ---- loads -----------------------------------------------------------------------------------------
