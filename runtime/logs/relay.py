@@ -74,7 +74,10 @@ def relay_to_sentry(name: str, event: str, fields: Mapping[str, Any]) -> None:
 def _record(logger: logging.Logger, level: int, event: str, fields: Mapping[str, Any]) -> logging.LogRecord:
     values = dict(fields)
     raised = _exc_info(values.pop("exc_info", None))
-    subjects = ", ".join(f"{one}={on_one_line(str(values[one]))}" for one in _SUBJECTS if values.get(one))
+    names = [name for name in _SUBJECTS if values.get(name)]
+    if "task" in names and "method" not in names:
+        names.remove("task")  # This is an actor's asyncio task, not a job's. Filters may match 0.8's text without it.
+    subjects = ", ".join(f"{name}={on_one_line(str(values[name]))}" for name in names)
     # Error trackers group records by the message without its arguments.
     text, args = (
         (on_one_line(event).replace("%", "%%") + " (%s)", (subjects,)) if subjects else (on_one_line(event), ())

@@ -38,6 +38,17 @@ def test_errors_become_records_and_warnings_do_not(caplog: pytest.LogCaptureFixt
     assert vars(caplog.records[0])["ringcast"] == {"node": "n1", "actor": "Cart['a']"}
 
 
+def test_only_a_job_has_its_task_in_the_message(caplog: pytest.LogCaptureFixture) -> None:
+    log = get_logger("ringcast").bind(node="n1")
+    log.error("actor failed", actor="Camera[1]", task="Camera.watch")
+    log.error("job failed", actor="tasks.default['7']", method="run", task="shop.mail")
+    assert caplog.messages == [
+        "actor failed (actor=Camera[1], node=n1)",
+        "job failed (actor=tasks.default['7'], method=run, task=shop.mail, node=n1)",
+    ]
+    assert vars(caplog.records[0])["ringcast"]["task"] == "Camera.watch"
+
+
 @pytest.mark.parametrize(("form", "times"), [("", 1), ("json", 2)])
 def test_a_handler_on_stderr_replaces_the_default_line(
     form: str, times: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
