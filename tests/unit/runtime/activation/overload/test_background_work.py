@@ -16,7 +16,7 @@ import pytest
 from ringcast import Actor, After, DurableActor, Node, NodeConfig, broadcast, handler, props, tell, using
 from ringcast.runtime.activation import told
 from ringcast.runtime.durable.access import claim_line
-from ringcast.testing import Cluster, cluster, simulated
+from ringcast.testing import Cluster, cluster, simulated, wait_for_sent_work
 
 PACED = NodeConfig(pace_tells=True)
 SENDING = 0.0002
@@ -329,6 +329,20 @@ async def test_the_only_host_handles_a_burst_before_it_leaves(is_active: bool) -
         await c.settled()
         await c.node(0).run(send_and_leave)
         assert count_handled() == 1200
+
+
+@simulated
+async def test_waiting_for_sent_work_leaves_no_tell_in_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(told, "TASKS_MAX", 2)
+
+    async def send(node: Node) -> None:
+        for key in range(300):
+            await tell(node.ref(Inbox, key).note, 0, 0.0003)
+        await wait_for_sent_work(node)
+        assert count_handled() == 300
+
+    async with cluster(1) as c:
+        await c.node(0).run(send)
 
 
 # ---- work that bypasses the mailbox ----------------------------------------------------------------
