@@ -4,6 +4,8 @@ Nodes of the project then use Django's PostgreSQL database as their store, and t
 ``manage.py ringcast up`` runs such a node, and `send` enqueues a job. `TaskBackend` runs Django's own tasks there.
 """
 
+import re
+from importlib import metadata
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
@@ -11,8 +13,18 @@ from ._sending import send
 
 __all__ = ["send"]
 
-# Without either library, `import *` must not fail.
-if find_spec("django.tasks") or find_spec("django_tasks"):
+
+def _has_supported_backport() -> bool:
+    """Return whether django-tasks is installed in a version that the backend can use, without importing it."""
+    try:
+        version = metadata.version("django-tasks")
+    except metadata.PackageNotFoundError:
+        return False
+    return [int(number) for number in re.findall(r"\d+", version)] >= [0, 12]
+
+
+# `import *` must not fail in a project that cannot use the backend.
+if find_spec("django.tasks") or (find_spec("django_tasks") and _has_supported_backport()):
     __all__ += ["TaskBackend"]
 
 if TYPE_CHECKING:

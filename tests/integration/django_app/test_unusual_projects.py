@@ -103,3 +103,10 @@ def test_an_app_with_tasks_may_have_the_name_of_a_standard_module(project: Proje
     project.append("profile/tasks.py", "from django_tasks import task\n@task\ndef answer():\n    return 42\n")
     project.migrate()
     project.script(TASK_OF_PROFILE)
+
+
+def test_import_star_works_beside_a_backport_that_is_too_old_for_the_backend(project: Project) -> None:
+    project.append("django_tasks.py", "")
+    (project.folder / "django_tasks-0.8.1.dist-info").mkdir()
+    project.append("django_tasks-0.8.1.dist-info/METADATA", "Name: django-tasks\nVersion: 0.8.1\n")
+    project.script("from ringcast.django import *")
