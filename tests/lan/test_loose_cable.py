@@ -186,6 +186,30 @@ async def test_two_machines_serve_after_one_got_a_new_address_while_the_other_wa
         assert await keys_served(c, 0) == KEYS
 
 
+@slow
+@pytest.mark.parametrize("remedy", ["start_third", "dissolve_moved", "dissolve_other"])
+@simulated
+async def test_a_new_address_and_a_lost_machine_together_cost_three_machines_their_majority(remedy: str) -> None:
+    async with storeless_cluster(3, data_dir="/data") as c:
+        other, moved, third = c.nodes
+        await c.power_off(third)
+        give_new_address(c, moved)
+        await c.partition([other], [moved])
+        await asyncio.sleep(15)
+        await c.heal()
+        await asyncio.sleep(15)
+        assert [await keys_served(c, number) for number in range(2)] == [0, 0]
+
+        async with asyncio.timeout(20):
+            if remedy == "start_third":
+                await c.start(third)
+            else:
+                dissolved = moved if remedy == "dissolve_moved" else other
+                dissolved.node._membership.dissolve("an operator says so")
+            await c.settled()
+        assert [await keys_served(c, number) for number in range(2)] == [KEYS, KEYS]
+
+
 @pytest.mark.parametrize("size", [3, pytest.param(2, marks=slow)])
 @simulated
 async def test_dropouts_of_two_seconds_cost_neither_the_lease_nor_the_proof_of_death(size: int) -> None:
