@@ -1,8 +1,8 @@
 """Searches for bugs with fresh seeds: ``.ci/search MINUTES [NAME ...]``.
 
-Each generator first plays one small batch of seeds, in random order. Then the test tools are checked once. The rest of
-the time is shared among the generators by their weights. Each result is printed as it comes, and a failure with the
-command that repeats it. The exit code is 1 if anything failed.
+Each generator first plays one small batch of seeds, in random order. Then the checks that `.ci/full` leaves out run
+once, one at a time. The rest of the time is shared among the generators by their weights. Each result is printed as it
+comes, and a failure with the command that repeats it. The exit code is 1 if anything failed.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class Batch:
     def __init__(self, generator: Generator, logs: Path) -> None:
         generator.batches += 1
         seed = random.randrange(1_000, 1_000_000_000)
-        self._generator = generator
+        self.generator = generator
         self._arguments = generator.arguments.format(seed=seed)
         self._log = logs / f"{Path(generator.name).stem}-{seed}.log"
         self._began = time.monotonic()
@@ -137,7 +137,7 @@ class Batch:
             return Outcome.FAILED if time.monotonic() > self._hangs_at else None
         if code == pytest.ExitCode.NO_TESTS_COLLECTED and self._arguments.startswith(PYTEST):
             # The files with seeds are only guessed from their text, but a check of the tools must have tests.
-            return Outcome.EMPTY if self._generator.weight else Outcome.FAILED
+            return Outcome.EMPTY if self.generator.weight else Outcome.FAILED
         return Outcome.FAILED if code else Outcome.PASSED
 
     def finish(self, outcome: Outcome) -> None:
@@ -146,8 +146,8 @@ class Batch:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
         seconds = time.monotonic() - self._began
-        self._generator.seconds += seconds
-        self._generator.outcomes[outcome] += 1
+        self.generator.seconds += seconds
+        self.generator.outcomes[outcome] += 1
         print(f"{outcome} after {seconds:.0f} s: python -m {self._arguments}", flush=True)
         if outcome in (Outcome.PASSED, Outcome.EMPTY):
             self._log.unlink()
@@ -169,7 +169,7 @@ def search(generators: Sequence[Generator], seconds: float, jobs: int, logs: Pat
                 if outcome := batch.outcome():
                     running.remove(batch)
                     batch.finish(outcome)
-            candidates = [generator for generator in shuffled if not generator.is_exhausted]
+            candidates = _may_start(shuffled, running)
             if candidates and len(running) < jobs and time.monotonic() < deadline:
                 running.append(Batch(min(candidates, key=Generator.rank), logs))
             elif running:
@@ -181,6 +181,15 @@ def search(generators: Sequence[Generator], seconds: float, jobs: int, logs: Pat
             batch.finish(batch.outcome() or Outcome.UNFINISHED)
         _print_summary(generators)
     return int(any(Outcome.FAILED in generator.outcomes for generator in generators))
+
+
+def _may_start(generators: Sequence[Generator], running: Sequence[Batch]) -> list[Generator]:
+    remaining = [generator for generator in generators if not generator.is_exhausted]
+    with_seeds = [generator for generator in remaining if generator.weight]
+    # The checks without seeds are long. Side by side, they would leave fresh seeds little of an hour.
+    if with_seeds and any(batch.generator.weight == 0 for batch in running):
+        return with_seeds
+    return remaining
 
 
 def _print_summary(generators: Sequence[Generator]) -> None:

@@ -17,7 +17,7 @@ from ringcast.runtime.durable.rows.row_names import row_id
 
 
 class Application:
-    """What the background work of the service's process shares."""
+    """The resources that the service's process shares among its background work."""
 
     database: str
     pool: Any

@@ -233,6 +233,15 @@ def test_a_search_ends_when_its_time_is_up(tmp_path: Path, capsys: pytest.Captur
 
 
 @pytest.mark.slow
+def test_long_checks_leave_a_process_to_fresh_seeds(tmp_path: Path) -> None:
+    seeded = Generator("seeded", "timeit -n 1 {seed}")
+    checks = [Generator(name, "timeit 'import time; time.sleep(9999)'", weight=0) for name in ("one", "other")]
+    assert search([seeded, *checks], 5, 2, tmp_path, grace=0) == 0
+    assert seeded.batches > 1
+    assert sum(check.batches for check in checks) == 1
+
+
+@pytest.mark.slow
 def test_a_check_of_the_tools_fails_if_it_selects_no_test(tmp_path: Path) -> None:
     assert search([Generator("tools", f"{PYTEST} {tmp_path.as_posix()}", weight=0)], 600, 1, tmp_path) == 1
 
