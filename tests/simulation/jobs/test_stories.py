@@ -19,6 +19,7 @@ def test_functions_keep_their_promises(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(10))
+# In seed 1017, a worker's search finds a retrying job that the worker has pinned, but never gets.
+@pytest.mark.parametrize("seed", [*range(10), 1017])
 def test_moved_jobs_end_as_on_their_own_nodes(seed: int) -> None:
     fleet_story.play(seed)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import ConfigError, StoreError
@@ -172,9 +173,12 @@ class RetryingJobs:
         """Forget the jobs of other nodes, in slices that do not block the event loop."""
         self._may_have_lost = False
         for actor in list(self._by_actor):
-            if not self._owns(actor):
-                self._by_actor.pop(actor, None)
+            self._forget_unless_owned(actor)
             yield UPDATE
+
+    def _forget_unless_owned(self, actor: _JobActorId) -> None:
+        if not self._owns(actor):
+            self._by_actor.pop(actor, None)
 
     async def _search_class(self, class_name: str) -> None:
         await self._store.index_store_for(self._classes[class_name].actor)
@@ -236,3 +240,16 @@ class RetryingJobs:
             return  # It is damaged, and so will be counted as blocked.
         if is_waiting and attempt is not None:
             self._remember(candidate.actor, run_id, attempt)
+            self._recheck_owner(candidate.actor)
+
+    def _recheck_owner(self, actor: _JobActorId) -> None:
+        """Forget a found job that is this node's only through a pin, as soon as that is released.
+
+        A free worker pins a job before it asks for it. If the job does not come, no activation reports its end here.
+        """
+        lingering = self._host.lingering
+        pin = (self._classes[actor.class_name].name, actor.key)
+        if pin in lingering.pinned:
+            lingering.after_release(pin, partial(self._forget_unless_owned, actor))
+        else:
+            self._forget_unless_owned(actor)  # A pin may have been released during the read.
