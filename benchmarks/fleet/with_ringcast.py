@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from functools import partial
 
 from ringcast import Node, NodeConfig, Seeds, run
 
@@ -29,8 +28,11 @@ async def main(load: str) -> None:
     def worker_arguments(_number: int, processes: int) -> list[str]:
         return ["-m", "benchmarks.fleet.with_ringcast", "serve", str(processes), node.address]
 
+    async def enqueue(number: int, seconds: float, urgency: int) -> None:
+        await node.enqueue(work, number, seconds, urgency)
+
     async with new_node(0, []) as node:
-        await drive(load, worker_arguments, partial(node.enqueue, work))
+        await drive(load, worker_arguments, enqueue)
         os._exit(0)  # The other members have been killed, so a leave would only wait for them.
 
 

@@ -18,8 +18,8 @@ def class_keywords() -> Generator[None]:
     with contextlib.ExitStack() as stack:
         if "rebalance" in record.on:
             stack.enter_context(_frequent_moves())
-            for cls in (actors.Child, actors.Watched, pools.Predictor):
-                stack.enter_context(class_keyword(cls, "rebalance", True))
+            for spawned in (actors.Child, actors.Watched, pools.Predictor):
+                stack.enter_context(class_keyword(spawned, "rebalance", True))
         if "max_active" in record.on:
             rng = record.random("max_active")
             for cls in actor_classes_in(workload.__name__):

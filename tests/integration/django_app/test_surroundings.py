@@ -1,5 +1,6 @@
 """What jobs and commands take over from a Django project: its settings, its locale, its error mails, its database."""
 
+import sys
 from importlib.metadata import version
 
 import pytest
@@ -107,6 +108,7 @@ class Live(Configuration):
 """
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 15), reason="django-configurations 2.5 needs the removed `load_module`")
 def test_jobs_get_the_settings_of_django_configurations(project: Project) -> None:
     project.migrate()
     project.script("send(jobs.write, 'done')")

@@ -364,7 +364,8 @@ async def test_the_root_retries_for_ever_and_shows_it() -> None:
         assert shown["supervisor"] == "root"
         assert shown["restarts"] > 3
         broken.clear()
-        await eventually(lambda: cell.actor is not None)
+        failed_starts = gates.seen.count("start p")  # The cell may still hold the actor of the last one.
+        await eventually(lambda: gates.seen.count("start p") > failed_starts)
         assert await part.get() == 0
         assert describe_cell(cell, cast(Any, cell.host.supervision))["state"] == "failing"
         await eventually(lambda: describe_cell(cell, cast(Any, cell.host.supervision))["state"] == "active")
