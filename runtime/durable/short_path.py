@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from .access.node_store import NodeStore
 
 LISTING_TIMEOUT = 1.5
-"""The most seconds for which a listing waits for the hosts of its jobs."""
+"""The most seconds for which a listing waits for one round of answers from the hosts of its jobs."""
 
 
 class ActorHandoverPort(Protocol):
@@ -125,9 +125,20 @@ class ShortJobHosts:
                 for node in filter(self.includes, host.classes.hosts(host.classes.of(actor))):
                     names_by_node.setdefault(node, []).append(stored_name(actor))
 
+        has_given_job = await self._ask_to_save(names_by_node)
+        if any(has_given_job.values()):
+            # The job's new host may have answered before it arrived. A silent node is not waited for twice.
+            await self._ask_to_save({node: names_by_node[node] for node in has_given_job})
+
+    async def _ask_to_save(self, names_by_node: dict[str, list[str]]) -> dict[str, bool | None]:
+        """Send `rpc.SAVE_JOB_STATUSES` to some nodes, and return the answers that come in time."""
+        answers: dict[str, bool | None] = {}
+
         async def ask(node: str, names: list[str]) -> None:
             with contextlib.suppress(RingcastError):  # A node that does not answer may no longer be running them.
-                await self._store.call(node, rpc.SAVE_JOB_STATUSES(names))
+                answers[node] = await self._store.call(node, rpc.SAVE_JOB_STATUSES(names))
 
-        if names_by_node:
-            await asyncio.wait([host.background(ask(*item)) for item in names_by_node.items()], timeout=LISTING_TIMEOUT)
+        requests = [self._host.background(ask(node, names)) for node, names in names_by_node.items()]
+        if requests:
+            await asyncio.wait(requests, timeout=LISTING_TIMEOUT)
+        return answers

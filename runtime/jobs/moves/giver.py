@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import heapq
+import math
 from collections.abc import Collection, Iterator
 from contextvars import Context
 from itertools import islice
@@ -14,6 +15,7 @@ from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
 from ringcast.errors import CallError
 
+from ...durable.short_path import LISTING_TIMEOUT
 from ...transport import rpc
 from .handover import JobOffer, YieldedJob, can_move, describe_job, parameters_of
 from .timing import REPEAT_AFTER, START_TIMEOUT, STEP_TIMEOUT, wait_before_move
@@ -51,11 +53,15 @@ class JobGiver:
         """The nodes that were told that jobs wait here. They remember that until they are answered that none does."""
         self._check_timer: asyncio.TimerHandle | None = None
         self._check_due = 0.0
+        self._awaited_answers: set[asyncio.Event] = set()
+        """One for each job that has left the line, and whose taker has not answered yet."""
+        self._last_answer_at = -math.inf
         line.on_waiting = self._on_waiting
         calls.serve(rpc.OFFER_JOBS, self._offer)
         calls.serve(rpc.DECLINE_JOB, self._on_declined)
         calls.serve(rpc.YIELD_JOB, self._yield)
         calls.serve(rpc.RETURN_JOB, self._on_returned)
+        calls.serve(rpc.SAVE_JOB_STATUSES, self._save_statuses)
 
     # ---- which jobs may move ----
 
@@ -181,7 +187,12 @@ class JobGiver:
         cell.retire("moved")
         is_answered = asyncio.Event()
         host.background(self._hand_over(cell, yielded, latest_holder, move_id, is_answered))
-        await is_answered.wait()
+        self._awaited_answers.add(is_answered)
+        try:
+            await is_answered.wait()
+        finally:
+            self._awaited_answers.remove(is_answered)
+            self._last_answer_at = monotonic()
 
     async def _hand_over(
         self, cell: Cell, yielded: YieldedJob, taker: Identity, move_id: int, is_answered: asyncio.Event
@@ -219,3 +230,18 @@ class JobGiver:
     async def _on_returned(self, class_name: str, class_blob: bytes | None, key: Any) -> None:
         """Serve `rpc.RETURN_JOB`: load a job that is this node's again, after its activation on a taker has ended."""
         self._handovers.adopt(self._host.classes.learn(class_name, class_blob), key)
+
+    # ---- listings ----
+
+    async def _save_statuses(self, class_names: list[str]) -> bool:
+        """Serve `rpc.SAVE_JOB_STATUSES`. Return whether a job may have reached its taker after that node has answered.
+
+        A moving job is on no host, so none could store it as running. The answer therefore waits until it has arrived.
+        """
+        await self._handovers.save_statuses(class_names)
+        awaited = list(self._awaited_answers)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STEP_TIMEOUT):
+                for is_answered in awaited:
+                    await is_answered.wait()
+        return bool(awaited) or monotonic() < self._last_answer_at + LISTING_TIMEOUT

@@ -172,6 +172,10 @@ class JobHandovers:
             return False
         return True
 
+    async def save_statuses(self, class_names: list[str]) -> None:
+        """Have this node's running jobs of some functions stored as running."""
+        await self._short_jobs.save_statuses(class_names)
+
     async def wait_for_erasure(self, actor_class: HostedClass, key: Any) -> None:
         """Return when this node is not erasing a job."""
         row = self._store.row_of(actor_class.actor, key)

@@ -14,6 +14,7 @@ import pytest
 
 from ringcast import Node, NodeConfig, RunHandle, Seeds, StoreError, job
 from ringcast.runtime.durable.workflows.bulk_change import BulkChange
+from ringcast.runtime.jobs.short import job as short_job
 from ringcast.runtime.node.actor_requests import ActorRequests
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
 from tests.unit.runtime.places import Gates, eventually, new_cluster
@@ -84,7 +85,9 @@ class HeldMove:
 
 
 @pytest.fixture
-async def move(tmp_path: Path) -> AsyncIterator[HeldMove]:
+async def short_move(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[HeldMove]:
+    """The move of a job that has no actor yet, and so is still stored as queued."""
+    monkeypatch.setattr(short_job, "WAKE_AFTER", 600)
     began.clear()
     may_end.clear()
     config = NodeConfig(task_slots=0, drain_timeout=0.01, job_workers=1, inline_jobs=True)
@@ -97,11 +100,33 @@ async def move(tmp_path: Path) -> AsyncIterator[HeldMove]:
             await held.enqueue_at_giver("first")
             await eventually(lambda: "first" in began)
             held.handle = await held.enqueue_at_giver("moving")
-            while await held.handle.status() != "running":  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
             yield held
         finally:
             may_end.set()
+
+
+@pytest.fixture
+async def move(short_move: HeldMove) -> HeldMove:
+    """The move of a job that has got its actor, because it was asked for its status."""
+    while await short_move.handle.status() != "running":  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    return short_move
+
+
+async def listed_as_running(node: Node) -> list[str]:
+    return [run.id async for run in node.runs(work, status="running")]
+
+
+@pytest.mark.parametrize("stage", [*REQUESTS, "end"])
+async def test_a_moving_job_is_listed_as_running(short_move: HeldMove, stage: str) -> None:
+    await short_move.advance_to(stage)
+    assert short_move.handle.id in await listed_as_running(short_move.giver)
+
+
+async def test_a_job_is_listed_that_moves_between_the_answers_of_its_hosts(short_move: HeldMove) -> None:
+    handlers = short_move.giver._parts.node_calls.rpc_handlers
+    handlers["save_job_statuses"] = short_move.delayed_until("end", handlers["save_job_statuses"])
+    assert short_move.handle.id in await listed_as_running(short_move.giver)
 
 
 @pytest.mark.parametrize(
