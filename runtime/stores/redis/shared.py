@@ -71,6 +71,18 @@ class _Thread:
         self.thread.join()
 
 
+async def _result_in_turn(result: Future[T]) -> T:
+    """Return the result of a command, after the callers of earlier commands on this loop have got theirs."""
+    reply = asyncio.wrap_future(result)
+    if reply.done():
+        # Python 3.14 passes a finished result on at once. An earlier one needs two iterations of the loop: the first
+        # completes its future, and the second wakes its caller.
+        reply.exception()  # so that asyncio does not log it if the caller is cancelled meanwhile
+        await asyncio.sleep(0)
+        await asyncio.sleep(0)
+    return await reply
+
+
 class SharedConnection:
     """Runs the commands of a store and of its registers, which may call from different threads."""
 
@@ -97,7 +109,7 @@ class SharedConnection:
             line = self._running.line
             loop = self._running.loop
             result = asyncio.run_coroutine_threadsafe(heeding(line.ahead if is_urgent else line), loop)
-        return await asyncio.wrap_future(result)
+        return await _result_in_turn(result)
 
     async def close(self, user: object) -> None:
         """Close the connection and end its thread, unless another user is left."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import threading
-from collections.abc import AsyncGenerator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import AsyncGenerator, Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -48,6 +49,33 @@ def test_callers_take_turns_on_each_loop_that_opens_the_store(redis: Server, mos
         with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
             runner.run(crowd())
     assert served == [0, 1, 2] * 20
+
+
+async def test_a_caller_keeps_its_turn_if_its_command_ends_before_it_waits(
+    redis: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = store_at(f"{redis.address}?max_connections=1")
+    served: list[int] = []
+    submit = asyncio.run_coroutine_threadsafe
+    # On a busy machine, the connection's thread can finish a command before the caller's thread runs again.
+    is_late = itertools.cycle([False, False, False, True])
+
+    def submit_and_fall_behind(command: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop) -> Future[Any]:
+        result = submit(command, loop)
+        if next(is_late):
+            result.exception(timeout=10)
+        return result
+
+    async def call(caller: int) -> None:
+        for _ in range(10):
+            await store.claim(CLAIM)
+            served.append(caller)
+
+    await empty(redis.address)
+    async with opened(store):
+        monkeypatch.setattr(asyncio, "run_coroutine_threadsafe", submit_and_fall_behind)
+        await asyncio.gather(*map(call, range(3)))
+    assert served == [0, 1, 2] * 10
 
 
 @pytest.mark.parametrize("most", [1, 2])
