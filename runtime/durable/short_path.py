@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Protocol
 
+from ringcast._timing.clock import monotonic
 from ringcast.errors import RingcastError
 
 from ...actors.job_target import is_job_class
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
     from .access.node_store import NodeStore
 
 LISTING_TIMEOUT = 1.5
-"""The most seconds for which a listing waits for one round of answers from the hosts of its jobs."""
+"""The most seconds for which a listing waits for the hosts of its jobs. It is less than a command's default timeout."""
 
 
 class ActorHandoverPort(Protocol):
@@ -125,13 +126,15 @@ class ShortJobHosts:
                 for node in filter(self.includes, host.classes.hosts(host.classes.of(actor))):
                     names_by_node.setdefault(node, []).append(stored_name(actor))
 
-        has_given_job = await self._ask_to_save(names_by_node)
-        if any(has_given_job.values()):
-            # The job's new host may have answered before it arrived. A silent node is not waited for twice.
-            await self._ask_to_save({node: names_by_node[node] for node in has_given_job})
+        deadline = monotonic() + LISTING_TIMEOUT
+        has_given_job = await self._ask_to_save(names_by_node, LISTING_TIMEOUT)
+        seconds_left = deadline - monotonic()
+        if any(has_given_job.values()) and seconds_left > 0:
+            # The job's new host may have answered before it arrived. A node that has failed is not asked twice.
+            await self._ask_to_save({node: names_by_node[node] for node in has_given_job}, seconds_left)
 
-    async def _ask_to_save(self, names_by_node: dict[str, list[str]]) -> dict[str, bool | None]:
-        """Send `rpc.SAVE_JOB_STATUSES` to some nodes, and return the answers that come in time."""
+    async def _ask_to_save(self, names_by_node: dict[str, list[str]], seconds: float) -> dict[str, bool | None]:
+        """Send `rpc.SAVE_JOB_STATUSES` to some nodes, and return the answers that come within `seconds`."""
         answers: dict[str, bool | None] = {}
 
         async def ask(node: str, names: list[str]) -> None:
@@ -140,5 +143,5 @@ class ShortJobHosts:
 
         requests = [self._host.background(ask(node, names)) for node, names in names_by_node.items()]
         if requests:
-            await asyncio.wait(requests, timeout=LISTING_TIMEOUT)
+            await asyncio.wait(requests, timeout=seconds)
         return answers

@@ -15,6 +15,7 @@ from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
 from ringcast.errors import CallError
 
+from ...activation.placement.class_names import stored_name
 from ...durable.short_path import LISTING_TIMEOUT
 from ...transport import rpc
 from .handover import JobOffer, YieldedJob, can_move, describe_job, parameters_of
@@ -53,9 +54,10 @@ class JobGiver:
         """The nodes that were told that jobs wait here. They remember that until they are answered that none does."""
         self._check_timer: asyncio.TimerHandle | None = None
         self._check_due = 0.0
-        self._awaited_answers: set[asyncio.Event] = set()
-        """One for each job that has left the line, and whose taker has not answered yet."""
-        self._last_answer_at = -math.inf
+        self._awaited_answers: dict[asyncio.Event, str] = {}
+        """For each job that has left the line and whose taker has not answered yet, the stored name of its class."""
+        self._last_answer_at: dict[str, float] = {}
+        """The monotonic time of a taker's latest answer, by stored class name."""
         line.on_waiting = self._on_waiting
         calls.serve(rpc.OFFER_JOBS, self._offer)
         calls.serve(rpc.DECLINE_JOB, self._on_declined)
@@ -187,12 +189,13 @@ class JobGiver:
         cell.retire("moved")
         is_answered = asyncio.Event()
         host.background(self._hand_over(cell, yielded, latest_holder, move_id, is_answered))
-        self._awaited_answers.add(is_answered)
+        name = stored_name(cell.actor_class.actor)
+        self._awaited_answers[is_answered] = name
         try:
             await is_answered.wait()
         finally:
-            self._awaited_answers.remove(is_answered)
-            self._last_answer_at = monotonic()
+            del self._awaited_answers[is_answered]
+            self._last_answer_at[name] = monotonic()
 
     async def _hand_over(
         self, cell: Cell, yielded: YieldedJob, taker: Identity, move_id: int, is_answered: asyncio.Event
@@ -238,10 +241,12 @@ class JobGiver:
 
         A moving job is on no host, so none could store it as running. The answer therefore waits until it has arrived.
         """
+        deadline = monotonic() + STEP_TIMEOUT  # It includes the saves, so that the listing still gets this answer.
         await self._handovers.save_statuses(class_names)
-        awaited = list(self._awaited_answers)
+        awaited = [is_answered for is_answered, name in self._awaited_answers.items() if name in class_names]
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(STEP_TIMEOUT):
+            async with asyncio.timeout(deadline - monotonic()):
                 for is_answered in awaited:
                     await is_answered.wait()
-        return bool(awaited) or monotonic() < self._last_answer_at + LISTING_TIMEOUT
+        last_answer_at = max((self._last_answer_at.get(name, -math.inf) for name in class_names), default=-math.inf)
+        return bool(awaited) or monotonic() < last_answer_at + LISTING_TIMEOUT

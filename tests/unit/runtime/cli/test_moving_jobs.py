@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -36,6 +37,11 @@ def work(name: str) -> None:
     may_end.wait()
 
 
+@job(name="moving.other")
+async def other() -> None:
+    pass
+
+
 class HeldMove:
     """A job that waits for the only process of `giver`, and moves only as far as the test allows."""
 
@@ -43,6 +49,7 @@ class HeldMove:
 
     def __init__(self, giver: Node, taker: Node) -> None:
         self.giver = giver
+        self.taker = taker
         self._gates = Gates()
         self._keys = map(str, itertools.count())
         for node, request in itertools.product((giver, taker), REQUESTS):
@@ -60,11 +67,15 @@ class HeldMove:
             if owner.id == self.giver.id:
                 return await self.giver.enqueue(keyed, name)
 
+    async def hold_at(self, request: str) -> None:
+        """Let the move reach one of `REQUESTS`, and keep it there."""
+        self._gates.let_go(*REQUESTS[: REQUESTS.index(request)])
+        await self._gates.entered(request)
+
     async def advance_to(self, stage: str) -> None:
         """Let the move reach one of `REQUESTS`, where it stays briefly, or else its end."""
         if stage in REQUESTS:
-            self._gates.let_go(*REQUESTS[: REQUESTS.index(stage)])
-            await self._gates.entered(stage)
+            await self.hold_at(stage)
             asyncio.get_running_loop().call_later(HOLD_SECONDS, self._gates.let_go, *REQUESTS)
         else:
             self._gates.let_go(*REQUESTS)
@@ -78,6 +89,19 @@ class HeldMove:
             return await method(*args)
 
         return delayed
+
+    def record_listing_answers(self) -> list[bool]:
+        """Return a list that gets the giver's answer to each later request for its jobs' statuses."""
+        answers: list[bool] = []
+        handlers = self.giver._parts.node_calls.rpc_handlers
+        save_statuses = handlers["save_job_statuses"]
+
+        async def record(*args: Any) -> bool:
+            answers.append(await save_statuses(*args))
+            return answers[-1]
+
+        handlers["save_job_statuses"] = record
+        return answers
 
     async def command(self, line: str) -> Result:
         cluster = f"--node={self.giver.address}", f"--cluster={self.giver.cluster}"
@@ -127,6 +151,25 @@ async def test_a_job_is_listed_that_moves_between_the_answers_of_its_hosts(short
     handlers = short_move.giver._parts.node_calls.rpc_handlers
     handlers["save_job_statuses"] = short_move.delayed_until("end", handlers["save_job_statuses"])
     assert short_move.handle.id in await listed_as_running(short_move.giver)
+
+
+async def test_a_listing_that_has_used_up_its_time_asks_no_host_again(short_move: HeldMove) -> None:
+    """Otherwise it could outlast the default timeout of `ringcast runs list`."""
+    await short_move.advance_to("end")
+    gates = Gates()
+    short_move.taker._parts.node_calls.rpc_handlers["save_job_statuses"] = lambda names: gates.passing("listing")
+    short_move.giver._parts.node_calls.rpc_handlers["save_job_statuses"] = has_given_job = AsyncMock(return_value=True)
+    await listed_as_running(short_move.giver)
+    gates.let_go("listing")
+    assert has_given_job.await_count == 1
+
+
+async def test_a_listing_does_not_wait_for_the_move_of_another_function(short_move: HeldMove) -> None:
+    await short_move.hold_at("start_moved_job")
+    answers = short_move.record_listing_answers()
+    assert [run async for run in short_move.giver.runs(other, status="running")] == []
+    assert answers == [False]
+    await short_move.advance_to("end")
 
 
 @pytest.mark.parametrize(
