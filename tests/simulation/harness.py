@@ -294,7 +294,7 @@ class Harness:
 
     async def _serving(self, within: float) -> None:
         begun = self.sim.now
-        while trouble := self._missing() or self.sim.serves() or self._unreached():
+        while trouble := self._missing() or self.sim.serves() or self._unreached() or self._pending_removal():
             assert self.sim.now - begun < within, f"not within {within} s: {trouble}"
             await asyncio.sleep(0.1)
 
@@ -302,6 +302,14 @@ class Harness:
         """Report the members that joined before all had connected to them. One more view gives them their keys."""
         names = [name for name, node in self.sim.nodes.items() if node.id in unreached_ids(node.view)]
         return f"{names} have not been reached by all members" if names else ""
+
+    def _pending_removal(self) -> str:
+        """Report a member that is to leave for a broken path. Reports count for a lease after the path has healed."""
+        for name, node in self.sim.nodes.items():
+            state = self.sim.lineage_state_of(name)
+            if state is not None and state._planner.broken_paths.choice(node.process.app.boot_time()):
+                return f"{name} is about to remove one end of a broken path"
+        return ""
 
     def _missing(self) -> str:
         """Report the nodes that have not joined yet; raise if a start has failed."""

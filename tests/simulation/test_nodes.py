@@ -64,6 +64,8 @@ FOUND = [
     ("crowded", 35248248),
     # The harness took the cluster for settled while a member that had rejoined still waited for its keys.
     ("crowded", 903324845),
+    # It did the same while a voter was about to remove a member, for a broken path that had just healed.
+    ("crowded", 952448552),
 ]
 
 BY_STORIES = {
