@@ -1,7 +1,7 @@
 """Rolls patches back under drawn workflows that are not strict, or removes the calls of `patched`.
 
 The promise: of a step and the one that a patch puts in its place, at most one takes effect, unless the node warns of
-that very patch. A run that a rollback has blocked ends once the patch is back. Removing the call and adding an
+that very patch or step. A run that a rollback has blocked ends once the patch is back. Removing the call and adding an
 unrelated step blocks nothing.
 
     python -m tests.simulation.workflows.deployments --rollbacks --first 0 --count 100
@@ -77,7 +77,10 @@ async def _play(c: Cluster, rng: Random, count: int) -> list[Violation]:
     found = [("blocked-without-cause", name) for name in blocked if releases[name] == "tidied"]
     statuses = await deploy(dict.fromkeys(blocked, "patched"), 150)
     found += [("run-stopped", f"{name}: {status}") for name, status in statuses.items() if status != "done"]
-    doubts = {entry.values.get("patch") for entry in c.sim.log if entry.event.startswith("a new step may replace")}
+    warnings = [entry.values for entry in c.sim.log if entry.event.startswith("a new step may replace")]
+    doubts = {warning["patch"] for warning in warnings}
+    # A warning names the run's earliest patch that the code lacks, which may not be the one that guards its step.
+    doubts |= {str(warning["recorded"]).removesuffix(" True") for warning in warnings}
     replaced = [name for name, node in log.nodes.items() if node.kind == "replaced" and name not in doubts]
     return found + [("both-sides-acted", name) for name in replaced if len(set(log.effects[name])) > 1]
 

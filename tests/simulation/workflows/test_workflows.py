@@ -95,6 +95,11 @@ def test_a_step_that_is_added_to_the_loser_of_a_race_is_not_taken_for_a_rollback
 
 
 @pytest.mark.slow
+def test_each_doubtful_step_is_warned_of_if_a_run_has_taken_two_patches() -> None:
+    assert not rollbacks.violations(677300311)
+
+
+@pytest.mark.slow
 def test_an_unguarded_rollback_is_caught(monkeypatch: Patch) -> None:
     monkeypatch.setattr(RollbackGuard, "suspects", Mock(return_value=False))
     assert any("both-sides-acted" in dict(rollbacks.violations(seed)) for seed in range(5))
