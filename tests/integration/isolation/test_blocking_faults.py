@@ -135,6 +135,17 @@ def hanging(names: list[str]) -> list[str]:
     return [name for name in names if name.split("-")[1] in HANGS]
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows pending signals")
+def test_a_suspended_process_does_not_count_as_running_while_it_is_killed() -> None:
+    for _ in range(50):
+        with subprocess.Popen(["sleep", "30"]) as process:
+            assert state_of(process.pid) == "running"
+            process.send_signal(signal.SIGSTOP)
+            os.waitpid(process.pid, os.WUNTRACED)
+            process.kill()
+            assert state_of(process.pid) in ("dying", "gone")
+
+
 @pytest.mark.smoke
 def test_a_timeout(shop: Workshop) -> None:
     node = shop.add()

@@ -30,12 +30,23 @@ TIMEOUT = 4.0
 
 
 def state_of(pid: int) -> str:
-    """Return "gone", "suspended" or "running"."""
+    """Return "gone", "dying", "suspended" or "running"."""
     try:
         status = psutil.Process(pid).status()
-    except psutil.NoSuchProcess:
+        if status in ("zombie", "dead"):
+            return "gone"
+        if status == "stopped":
+            return "suspended"
+        # Linux wakes a killed process so that it can exit. It is then listed as running, but executes no more code.
+        return "dying" if sys.platform == "linux" and has_pending_kill(pid) else "running"
+    except (psutil.NoSuchProcess, FileNotFoundError, ProcessLookupError):
         return "gone"
-    return {"zombie": "gone", "dead": "gone", "stopped": "suspended"}.get(status, "running")
+
+
+def has_pending_kill(pid: int) -> bool:
+    words = Path(f"/proc/{pid}/status").read_text().split()
+    pending_signals = int(words[words.index("ShdPnd:") + 1], 16)
+    return bool(pending_signals & (1 << (signal.SIGKILL - 1)))
 
 
 def copies_in(path: Path) -> list[dict[str, Any]]:
