@@ -24,6 +24,8 @@ import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 
+import psutil
+
 from tests import namespaces, servers
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -162,6 +164,16 @@ def _own_prefix() -> Path:
     return prefix
 
 
+def _stop_wine(environment: dict[str, str]) -> None:
+    """End the processes of Wine. Only those of this run are visible in its namespace."""
+    subprocess.run([WINE / "wineserver64", "--kill"], env=environment)
+    # A process that is killed while Wine loads it can outlive the server, and would keep the output open for ever.
+    for process in psutil.process_iter(["exe"]):
+        if process.info["exe"] == str(WINE / "wine64"):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
+
+
 def _run(arguments: Sequence[str]) -> int:
     environment = os.environ | _settings(_own_prefix()) | {"PYTHONPATH": on_windows(Path.cwd())}
     signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(1))  # to remove the database at the time limit, too
@@ -171,7 +183,7 @@ def _run(arguments: Sequence[str]) -> int:
         # Under Wine, Python does not start if a standard stream is a file of Linux.
         given = subprocess.Popen("cat", stdout=subprocess.PIPE).stdout if Path("/dev/stdin").is_file() else None
         out, errors = (stack.enter_context(subprocess.Popen("cat", stdin=subprocess.PIPE, stdout=fd)) for fd in (1, 2))
-        stack.callback(lambda: subprocess.run([WINE / "wineserver64", "--kill"], env=environment))
+        stack.callback(_stop_wine, environment)
         command = [str(WINE / "wine64"), str(PYTHON / "python.exe"), *arguments]
         return subprocess.call(command, env=environment, stdin=given, stdout=out.stdin, stderr=errors.stdin)
 
