@@ -305,9 +305,9 @@ class Harness:
 
     def _pending_removal(self) -> str:
         """Report a member that is to leave for a broken path. Reports count for a lease after the path has healed."""
-        for name, node in self.sim.nodes.items():
+        for name in self.sim.nodes:
             state = self.sim.lineage_state_of(name)
-            if state is not None and state._planner.broken_paths.choice(node.process.app.boot_time()):
+            if state is not None and state._planner.broken_paths.choice(self.sim.process(name).app.boot_time()):
                 return f"{name} is about to remove one end of a broken path"
         return ""
 
