@@ -114,7 +114,8 @@ run_stage() {
   rm -f "$results/$1.status" # so that an interrupted stage does not count as passed
   current_commit >"$results/$1.commit"
   set +e
-  { time (set -e; "${words[@]}") 2>&1 | tee "$results/$1.log"; } 2>"$results/$1.times"
+  # In this shell, `time` would also count the background stages that end meanwhile.
+  (time (set -e; "${words[@]}") 2>&1 | tee "$results/$1.log") 2>"$results/$1.times"
   echo $? >"$results/$1.status"
   set -e
 }

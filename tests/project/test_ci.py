@@ -33,6 +33,15 @@ run_named "$@"
 resume step-c
 """
 
+OVERLAPPING_WORK = r"""
+source .ci/stages.sh
+keep_results_in results
+"$1" -c $'import time\nwhile time.process_time() < 0.6: pass' &
+computing=$!
+stage_idle() { tail --follow --pid="$computing" /dev/null; }
+in_turn idle
+"""
+
 COSTLY_TESTS = r"""
 import subprocess, sys, threading
 
@@ -120,6 +129,12 @@ def test_after_a_fix_only_the_failed_stage_runs(checkout: Checkout, failing: str
     commits = dict(re.findall(r"step-(\w) +(\w+) .* passed", report))
     assert commits == dict.fromkeys("abc", checkout.first_commit) | {failing: fix}
     assert re.findall(r"step-(\w) +(\w+) .* FAILED", report) == [(failing, checkout.first_commit)]
+
+
+def test_a_stage_is_not_charged_for_a_background_process_that_ends_meanwhile(checkout: Checkout) -> None:
+    subprocess.run(["bash", "-c", OVERLAPPING_WORK, "full", sys.executable], cwd=checkout.root, check=True)
+    _, user, system = (checkout.root / "results/idle.times").read_text().split()
+    assert float(user) + float(system) < 0.5
 
 
 def test_only_a_resumed_stage_keeps_its_passed_tests(checkout: Checkout) -> None:
