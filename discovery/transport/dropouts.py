@@ -5,7 +5,8 @@ more than another second, which is enough to lose the lease. A new connection ha
 
 While renewals are overdue, this node *probes* each voter: it opens bare TCP connections in quick succession, until one
 is accepted. If that is the very first, the path works and the voter is merely slow. Its link is then kept, because a
-TLS handshake would only add to its load.
+TLS handshake would only add to its load. Accepting probes does too, so it gets no more of them until this node's
+renewals have been on time for a whole lease.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class DropoutRecovery:
         """Start without probes.
 
         Args:
-            profile: Gives the renewal interval.
+            profile: Gives the lease and the renewal interval.
             spawn: Starts tasks and owns them.
             is_overdue: Returns whether this node's renewals are overdue.
             resend: Sends a frame to an address over a new connection.
@@ -50,10 +51,19 @@ class DropoutRecovery:
         self._resend = resend
         self._renewals: dict[str, bytes] = {}
         """The latest renewal for each address that is being probed."""
+        self._slow_voters: set[str] = set()
+        """The addresses whose path has worked although the renewals were overdue."""
+        self._last_overdue_at = float("-inf")
 
     def on_renewal_sent(self, address: str, frame: bytes) -> None:
-        """Begin to probe a voter if the renewals before this one are overdue."""
+        """Begin to probe a voter if the renewals before this one are overdue, unless it is known to be slow."""
         if not self._is_overdue():
+            return
+        now = asyncio.get_running_loop().time()
+        if now > self._last_overdue_at + self._profile.lease:
+            self._slow_voters.clear()
+        self._last_overdue_at = now
+        if address in self._slow_voters:
             return
         if address not in self._renewals:
             self._spawn(self._recover(address))
@@ -81,6 +91,8 @@ class DropoutRecovery:
                 return
             else:
                 was_down = not is_first
+                if is_first:
+                    self._slow_voters.add(address)
             if not has_returned.done():
                 has_returned.set_result(was_down)
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from unittest import mock
 
 import pytest
 
 from ringcast import Actor, Node
 from ringcast.discovery.storage.row_requests import RowRequests
+from ringcast.discovery.transport import dropouts, sockets
 from ringcast.runtime.simulation.loop import VirtualLoop
 from ringcast.testing import Cluster, ClusterNode, cluster, run, simulated
 from tests.simulation.shared_cpu import SharedCpu
@@ -87,6 +89,25 @@ def test_a_slow_dialler_reports_no_path_and_advises_longer_leases(monkeypatch: p
             assert healthy <= {member.identity for member in c.node(0).members}, "a slow node evicts no healthy one"
 
     run(story, keeps_log=True)
+
+
+@simulated
+async def test_a_slow_voter_is_spared_the_probes_for_a_dropout_until_it_has_recovered() -> None:
+    async with cluster(2) as c:
+        view = c.node(0).view
+        with mock.patch.object(dropouts, "connected", wraps=sockets.connected) as probe:
+            end = slow_down(c.node(1), 0.7)
+            await asyncio.sleep(20)
+            end()
+        assert probe.call_args_list == [mock.call(view.members[1].address)]
+
+        await asyncio.sleep(10)
+        await c.partition([0], [])
+        await asyncio.sleep(2)
+        await c.heal()
+        await asyncio.sleep(0.2)
+        assert all(node.has_lease for node in c.nodes)
+        assert c.node(0).view == view
 
 
 @simulated
