@@ -11,6 +11,7 @@ from typing import Any, cast
 
 from .printable import on_one_line
 from .quoting import print_traceback
+from .redaction import ProcessedError
 from .reporters import handlers_of, reporting_to, with_guarded_handlers
 from .sentry import active_sdk
 
@@ -47,15 +48,25 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
     return any(getattr(one, "stream", None) is sys.stderr and one.filter(record) for one in handlers)
 
 
-def relay_past_handlers(name: str, method: str, event: str, fields: Mapping[str, Any]) -> None:
-    """Tell only Sentry of an error that structlog has given to the handlers. The arguments are those of `relay`."""
+def relay_past_handlers(
+    name: str, method: str, event: str, fields: Mapping[str, Any], processed: ProcessedError
+) -> None:
+    """Tell only Sentry of an error that structlog has given to the handlers, unless a processor has redacted it.
+
+    `processed` is what the handlers have got. The other arguments are those of `relay`.
+    """
     # Version 2 ignores records only if the application has asked for that. An event from here would overrule it, and
     # contain what its structlog processors have removed.
     if not _sentry_ignores_records() or active_sdk().VERSION.startswith("2."):
         return
+    values = dict(fields)
+    raised = _exc_info(values.pop("exc_info", method == "exception"))
+    intact_fields = processed.intact_fields(event, None if raised is None else raised[1], values)
+    if intact_fields is None:
+        return
     logger = logging.getLogger(name)
     level = logging.CRITICAL if method == "critical" else logging.ERROR
-    record = _record(logger, level, event, {"exc_info": method == "exception", **fields})
+    record = _record(logger, level, event, {"exc_info": raised, **intact_fields})
     if logger.isEnabledFor(level) and logger.filter(record):
         _make_sentry_event(record)
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Iterator
+from io import StringIO
 from typing import Any
 
 import pytest
@@ -186,4 +188,78 @@ def test_sentry_overrules_neither_the_processors_nor_the_filters_behind_structlo
     finally:
         structlog.configure(**before)
     assert caplog.messages == ["redacted"]
+    assert events == []
+
+
+CARD = "4242 4242 4242 4242"
+OWNER = "Зоя"
+
+RENDERERS: dict[str, list[Any]] = {
+    "JSON": [structlog.processors.format_exc_info, structlog.processors.JSONRenderer()],
+    "tracebacks as JSON": [structlog.processors.dict_tracebacks, structlog.processors.JSONRenderer()],
+    "key and value": [structlog.processors.format_exc_info, structlog.processors.KeyValueRenderer()],
+    "console": [structlog.dev.ConsoleRenderer(colors=True, exception_formatter=structlog.dev.plain_traceback)],
+}
+
+
+def log_declined_card(processors: list[Any], *, is_in_formatter: bool) -> None:
+    """Log an error with a cause and a note, with processors in structlog's configuration or in a handler's."""
+    error = ValueError(f'"{OWNER}" cannot pay\ntoday')
+    try:
+        raise KeyError(f"{CARD} was declined")
+    except KeyError as cause:
+        error.__cause__ = cause
+    error.add_note("a private note")
+    handler = logging.StreamHandler(StringIO())
+    if is_in_formatter:
+        without_record = structlog.stdlib.ProcessorFormatter.remove_processors_meta
+        handler.setFormatter(structlog.stdlib.ProcessorFormatter(processors=[without_record, *processors]))
+        processors = [structlog.stdlib.ProcessorFormatter.wrap_for_formatter]
+    before = structlog.get_config()
+    structlog.reset_defaults()
+    set_up_logs()
+    structlog.configure(processors=processors, logger_factory=structlog.stdlib.LoggerFactory())
+    logging.getLogger("ringcast").addHandler(handler)
+    try:
+        get_logger("ringcast").error("a payment has failed", exc_info=error, pin="42", shop="acme")
+    finally:
+        logging.getLogger("ringcast").removeHandler(handler)
+        structlog.configure(**before)
+
+
+@pytest.mark.parametrize("is_in_formatter", [False, True])
+@pytest.mark.parametrize("renderer", RENDERERS)
+def test_sentry_3_gets_only_the_errors_and_fields_that_no_processor_has_redacted(
+    renderer: str, is_in_formatter: bool, events: list[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sentry_sdk, "VERSION", "3.0.0")
+    *preparing, render = RENDERERS[renderer]
+
+    def without_pin(_logger: object, _method: str, event: dict[str, Any]) -> dict[str, Any]:
+        return event | {"pin": "**"}
+
+    log_declined_card([*preparing, without_pin, render], is_in_formatter=is_in_formatter)
+    [event] = events
+    assert [error["type"] for error in event["exception"]["values"]] == ["KeyError", "ValueError"]
+    assert event["extra"]["ringcast"] == {"shop": "acme"}
+
+    events.clear()
+    secrets = ["4242 4242 4242 ", f"{OWNER}|\\\\u0417", "private", "payment"]
+    for secret in secrets:
+
+        def redacting(*arguments: Any, secret: str = secret) -> str:
+            return re.sub(secret, "*", render(*arguments))
+
+        log_declined_card([*preparing, redacting], is_in_formatter=is_in_formatter)
+        assert events == [], secret
+
+
+def test_sentry_3_gets_no_error_that_a_processor_has_dropped(
+    events: list[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def drop(*_: object) -> None:
+        raise structlog.DropEvent
+
+    monkeypatch.setattr(sentry_sdk, "VERSION", "3.0.0")
+    log_declined_card([drop], is_in_formatter=False)
     assert events == []
