@@ -8,11 +8,12 @@ from random import Random
 
 import pytest
 
-from ringcast import Actor, LeastBusy, Node, RoundRobin, props, tell
+from ringcast import Actor, LeastBusy, Node, RoundRobin, broadcast, props, tell
 from ringcast.testing import cluster, run, simulated
 
 NEVER = 1e6
 printed: list[tuple[str, int]] = []
+printers: dict[str, LabelPrinter] = {}
 
 
 class LabelPrinter(Actor, mailbox=64):
@@ -21,6 +22,7 @@ class LabelPrinter(Actor, mailbox=64):
         self._load_seconds = load_seconds[int(self._name)]
 
     async def on_start(self) -> None:
+        printers[self._name] = self.context.me
         await asyncio.sleep(self._load_seconds)
 
     async def ping(self) -> None:
@@ -29,6 +31,9 @@ class LabelPrinter(Actor, mailbox=64):
     async def print(self, label: int, seconds: float) -> None:
         printed.append((self._name, label))
         await asyncio.sleep(seconds)
+
+    async def labels(self) -> list[int]:
+        return [label for name, label in printed if name == self._name]
 
 
 async def send(node: Node, route: LeastBusy | RoundRobin, loads: list[float], count: int, seconds: float) -> None:
@@ -51,6 +56,22 @@ async def test_by_default_an_actor_that_has_loaded_takes_its_share_from_each_oth
         await c.node(0).run(lambda node: send(node, LeastBusy(), [0, 2, 0, 2], 16, 3))
         await asyncio.sleep(13)
         assert shares() == dict.fromkeys("0123", 4)
+
+
+@pytest.mark.parametrize("order", ["together", "started first", "loading first"])
+@simulated
+async def test_asking_each_actor_collects_the_results_of_all_earlier_tells(order: str) -> None:
+    async def collect(node: Node) -> list[list[int]]:
+        await send(node, LeastBusy(), [0, 2], 16, 0.5)
+        started, loading = printers["0"], printers["1"]
+        if order == "together":
+            return await broadcast([started, loading], LabelPrinter.labels)
+        in_turn = [started, loading] if order == "started first" else [loading, started]
+        return [await printer.labels() for printer in in_turn]
+
+    async with cluster(1) as c:
+        first, second = await c.node(0).run(collect)
+        assert sorted(first + second) == list(range(16))
 
 
 @pytest.mark.parametrize("nodes", [1, pytest.param(2, marks=pytest.mark.slow)])
