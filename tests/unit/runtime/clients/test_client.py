@@ -242,6 +242,7 @@ async def test_closed_handlers_say_what_would_open_them(client: Client) -> None:
     ) as caught:
         await client.ref(Cart, "ann").wipe()
     assert caught.value.certainty is NOT_SENT
+    assert "does not cover inherited handlers" in str(caught.value)
     with pytest.raises(NotAllowed, match=r"Closed.peek"):
         await client.ref(Closed, "ann").peek()
     assert await client.ref(Closed, "ann").look() == 2
