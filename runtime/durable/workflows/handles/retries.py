@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from .....actors.job_target import is_job_class
 from ..history.archive import ArchivedRun, items_under, stored_records
 from ..history.attempts import JOB_STEP
 from ..history.format import EXTRAS_RECORD, extras_in
@@ -18,6 +19,8 @@ from .description import describe_steps
 
 if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
+
+_CANCELLED_JOB = "the job is cancelled, and a retry does not undo that; to run it, enqueue it again"
 
 
 def _rewind_to(step: str | None, records: list[StepRecord], metadata: RunMetadata) -> dict[str, StepRecord | None]:
@@ -63,6 +66,9 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     cell = runner.cell
     table = runner.table
     id = archived.id
+    is_job = is_job_class(cell.actor_class.actor.cls)
+    if is_job and archived.status == "cancelled" and (from_step is None or not archived.is_whole):
+        raise ValueError(_CANCELLED_JOB)
     if from_step is None and archived.status != "failed":
         raise ValueError(f"the run is {archived.status}; to repeat a part of it, name a step with --from")
     if not archived.is_whole:
@@ -79,6 +85,9 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     stored_by_name = {record.name: record for record in history}
     changes = _rewind_to(from_step, history, archived.metadata)
     unchanged = [record for record in history if record.name not in changes]
+    is_cancelled = any(record.kind == CANCEL for record in unchanged)
+    if is_job and is_cancelled:  # A job has no compensation, so it would end again without running.
+        raise ValueError(_CANCELLED_JOB)
     page_keys = [key async for key, _ in items_under(cell.store, cell.row.name, archive_item(id, STEPS))]
     call_key = archive_item(id, CALL)
     call = (await cell.store.find_items(cell.row.name, [call_key]))[call_key]
@@ -89,7 +98,6 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
 
     # Add it as a live run, at the back of its workflow's queue.
     old = archived.header
-    is_cancelled = any(record.kind == CANCEL for record in unchanged)
     header = RunHeader(old.method, old.began, old.key, old.arguments, is_cancelled=is_cancelled)
     last_order = int(max((record.order for record in unchanged), default=0))
     run = WorkflowRun(id, header, call, last_order=last_order)

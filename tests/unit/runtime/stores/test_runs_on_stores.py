@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from ringcast import DurableActor, Node, NodeConfig, RunCancelled, RunHandle, handler, start, using
+from ringcast import DurableActor, Node, NodeConfig, RunCancelled, RunHandle, current_job, handler, job, start, using
 from ringcast.runtime.durable.workflows.handles import expiry, listing
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
 from tests.unit.runtime.places import WAIT_LIMIT, new_cluster
@@ -151,3 +151,27 @@ async def test_an_expiry_and_an_erasure_leave_nothing(node: Node, monkeypatch: p
         [],
         [],
     )
+
+
+@job(name="stored.export", keep=3600)
+async def export() -> None:
+    this = current_job()
+    assert this is not None
+    this.emit("begun")
+    await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_the_retry_of_a_cancelled_job_says_to_enqueue_it_again(node: Node, is_running: bool) -> None:
+    handle = await node.enqueue(export if is_running else export.using(delay=3600))
+    if is_running:
+        async for _ in handle.follow():
+            break
+    await handle.cancel()
+    with pytest.raises(RunCancelled):
+        await handle.result()
+
+    for options in ([], ["--from", "run"]):
+        refused = await runs(node, "retry", handle.id, *options)
+        assert refused.exit_code != 0
+        assert "enqueue it again" in refused.error
