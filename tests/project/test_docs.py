@@ -189,6 +189,40 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
+WORKERS_IN_PROSE = {
+    "guides/jobs.md": "ringcast up exports",
+    "guides/tasks.md": "ringcast up",
+    "guides/gateway.md": "ringcast up carts",
+    "guides/models.md": "ringcast up serving",
+    "guides/supervision.md": "ringcast up post",
+    "operations/deploy.md": "ringcast up shop",
+    "operations/tracing.md": "ringcast up traced",
+}
+"""The nodes that a page tells its reader to start, outside of its console blocks."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("page", "worker"), WORKERS_IN_PROSE.items())
+def test_programs_also_work_beside_the_node_that_their_page_names(page: str, worker: str, tmp_path: Path) -> None:
+    address = f"127.0.0.1:{servers.free_port()}"
+    with session(tmp_path) as reader:
+        # A default secret and a default store of its own, and a seed in place of multicast.
+        reader.environment |= {"XDG_DATA_HOME": str(tmp_path), "RINGCAST_DISCOVERY": f"seeds:{address}"}
+        for block in blocks(DOCS / page):
+            if block.language == "python":
+                reader.save(block)
+        command = words(f"{worker} --listen {address} --json")
+        with subprocess.Popen(command, cwd=tmp_path, env=reader.environment, stdout=subprocess.PIPE) as node:
+            try:
+                assert node.stdout is not None
+                assert b"ready" in node.stdout.readline()
+                for block in blocks(DOCS / page):
+                    for typed, expected in steps(block) if block.language == "console" else ():
+                        reader.run(typed, expected)
+            finally:
+                node.terminate()
+
+
 @pytest.mark.slow
 def test_the_program_in_the_package_docstring_keeps_its_state(tmp_path: Path) -> None:
     [program] = re.findall(r"```python\n(.*?)```", ringcast.__doc__ or "", re.DOTALL)
