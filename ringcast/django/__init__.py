@@ -14,17 +14,22 @@ from ._sending import send
 __all__ = ["send"]
 
 
-def _has_supported_backport() -> bool:
-    """Return whether django-tasks is installed in a version that the backend can use, without importing it."""
+def _backport_version() -> str | None:
+    """Return the installed version of django-tasks, without importing it. A vendored copy has none."""
     try:
-        version = metadata.version("django-tasks")
+        return metadata.version("django-tasks")
     except metadata.PackageNotFoundError:
-        return False
-    return [int(number) for number in re.findall(r"\d+", version)] >= [0, 12]
+        return None
+
+
+def _has_old_backport() -> bool:
+    """Return whether django-tasks is installed in a version that the backend cannot use."""
+    version = _backport_version()
+    return version is not None and [int(number) for number in re.findall(r"\d+", version)] < [0, 7]
 
 
 # `import *` must not fail in a project that cannot use the backend.
-if find_spec("django.tasks") or (find_spec("django_tasks") and _has_supported_backport()):
+if find_spec("django.tasks") or (find_spec("django_tasks") and _backport_version() and not _has_old_backport()):
     __all__ += ["TaskBackend"]
 
 if TYPE_CHECKING:

@@ -19,8 +19,17 @@ from ...runtime.durable.workflows.history.status import RunStatus
 from ...runtime.jobs.current import CurrentJob, current_job
 from ...runtime.jobs.stored_job import StoredFailure, StoredJob
 from .._sending import find_sent_job
+from .functions import takes_context
 from .library import base, signals
 from .results import stored_task, task_result, through_json
+
+_HAS_RETURNED = "The task has returned this value, so it is not tried again."
+"""The note of an exception that a task's value has caused. Unlike an attribute, it always reaches the node."""
+
+
+def may_retry(error: Exception) -> bool:
+    """Return whether an attempt has failed before its task returned. Otherwise, another would only repeat the work."""
+    return _HAS_RETURNED not in getattr(error, "__notes__", ())
 
 
 def attempt_task(backend: Any, queue: str, job_name: str, call: TaskCall) -> Any:
@@ -29,30 +38,41 @@ def attempt_task(backend: Any, queue: str, job_name: str, call: TaskCall) -> Any
     assert current is not None, "only a queue's job calls this"
     task = stored_task(backend, queue, call)
 
-    def announce(signal: Any, job: StoredJob) -> Any:
+    def announce(signal: str, job: StoredJob) -> Any:
         result = task_result(task, current.id, job)
-        # A receiver's exception is logged. It must not fail, and so repeat, a task that has done its work.
-        signal.send_robust(type(backend), task_result=result)
+        if hasattr(signals, signal):  # The backport 0.7 has no `task_started`.
+            # A receiver's exception is logged. It must not fail, and so repeat, a task that has done its work.
+            getattr(signals, signal).send_robust(type(backend), task_result=result)
         return result
 
     running = _running_job(job_name, call, current)
-    started = announce(signals.task_started, running)
-    context = [base.TaskContext(task_result=started)] if task.takes_context else []
+    started = announce("task_started", running)
+    context = [base.TaskContext(task_result=started)] if takes_context(task) else []
     # The function may change its arguments, and the result for `task_finished` accepts only values of JSON.
     args, kwargs = copy.deepcopy((call.args, call.kwargs))
     try:
-        value = through_json(task.call(*context, *args, **kwargs))
+        value = _storable(task.call(*context, *args, **kwargs))
     except BaseException as error:
         failure = StoredFailure(type_name_of(error), text_of(error), "".join(format_exception(error)))
-        if current.attempt < current.tries and not isinstance(error, Fatal):
+        is_final = isinstance(error, Fatal) or (isinstance(error, Exception) and not may_retry(error))
+        if current.attempt < current.tries and not is_final:
             failed = running._replace(status=RunStatus.WAITING, failure=failure)
         else:
             failed = running._replace(status=RunStatus.FAILED, failure=failure, ended=time.time())
-        announce(signals.task_finished, failed)  # Django's own receiver logs the exception that is being handled.
+        announce("task_finished", failed)  # Django's own receiver logs the exception that is being handled.
         raise
     done = running._replace(status=RunStatus.DONE, result=value, failure=None, ended=time.time())
-    announce(signals.task_finished, done)
+    announce("task_finished", done)
     return value
+
+
+def _storable(value: object) -> Any:
+    """Return a task's value as JSON has it, or raise an exception that `may_retry` refuses."""
+    try:
+        return through_json(value)
+    except Exception as error:  # also `ValueError` for bytes that are not text, and `RecursionError`
+        error.add_note(_HAS_RETURNED)
+        raise
 
 
 def _running_job(name: str, call: TaskCall, current: CurrentJob) -> StoredJob:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import uuid
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -15,7 +16,7 @@ from ...runtime.jobs.definition import AnyJob
 from ...runtime.jobs.stored_job import StoredJob
 from .._eager import EagerJob
 from .._sending import find_sent_job, is_eager, send
-from .library import BaseTaskBackend, exceptions, signals
+from .library import BaseTaskBackend, ResultDoesNotExist, signals
 from .queues import jobs_of_backend
 from .results import stored_task, task_result, through_json, update_result
 
@@ -32,8 +33,10 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
     supports_priority = True
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
+        # A setting that is None counts as missing. Django would fail on it without naming the setting.
+        params = {name: value for name, value in params.items() if value is not None}
+        self._jobs = jobs_of_backend(alias, params)
         super().__init__(alias, params)
-        self._jobs = jobs_of_backend(alias, params.get("QUEUES", self.queues), self.options)
 
     @property
     def supports_get_result(self) -> bool:
@@ -83,10 +86,11 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         if not self.supports_get_result:
             raise NotImplementedError("results cannot be retrieved or refreshed while RINGCAST_EAGER is set")
         queues = {job.name: queue for queue, job in self._jobs.items()}
-        job = find_sent_job(list(queues), str(result_id))
+        id = _job_id(result_id)
+        job = find_sent_job(list(queues), id)
         if job is None:
-            raise exceptions.TaskResultDoesNotExist(result_id)
-        return task_result(stored_task(self, queues[job.name], TaskCall(*job.args)), result_id, job)
+            raise ResultDoesNotExist(result_id)
+        return task_result(stored_task(self, queues[job.name], TaskCall(*job.args)), id, job)
 
     def check(self, **kwargs: Any) -> list[Any]:
         """Report to ``manage.py check`` if the app is missing."""
@@ -94,3 +98,11 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
             return []
         message = f"TASKS[{self.alias!r}] uses ringcast, but its app is not installed."
         return [checks.Error(message, hint="Add 'ringcast.django' to INSTALLED_APPS.", id="ringcast.E001")]
+
+
+def _job_id(result_id: object) -> str:
+    """Return an id as it is stored, with 32 bare digits. A ``UUIDField`` accepts those, but returns another form."""
+    try:
+        return uuid.UUID(str(result_id)).hex
+    except ValueError:
+        return str(result_id)

@@ -30,7 +30,12 @@ def find_task_function(path: str) -> TaskFunction:
         task = _import_task(module_name, name)
     except ImportError as error:
         return TaskFunction(_missing_function(module_name, name, error))
-    return TaskFunction(task.func, task.takes_context)
+    return TaskFunction(task.func, takes_context(task))
+
+
+def takes_context(task: Any) -> bool:
+    """Return whether a ``Task`` takes a context. None does with the backport 0.7."""
+    return bool(getattr(task, "takes_context", False))
 
 
 def _import_task(module_name: str, name: str) -> Any:

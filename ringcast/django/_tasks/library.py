@@ -1,22 +1,64 @@
-"""The modules of ``django.tasks``, or before Django 6 those of the backport ``django_tasks``.
+"""The parts of ``django.tasks``, or before Django 6 those of the backport ``django_tasks``.
 
 A project on Django 6 may use both, as Wagtail does. Both decorators ask the backend for its task class, so all tasks,
 results and signals are then Django's own.
+
+Wagtail 7.0 and 7.2 pin backports before 0.12, which have other names and fields. The other modules use Django's.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
+from .. import _backport_version, _has_old_backport
+
 _PACKAGE = "django.tasks" if find_spec("django.tasks") else "django_tasks"
+_NEEDS = "ringcast.django.TaskBackend needs Django 6, or the backport: pip install 'django-tasks>=0.12'"
 
 if not find_spec(_PACKAGE):
-    raise ImportError("ringcast.django.TaskBackend needs Django 6, or the backport: pip install 'django-tasks>=0.12'")
+    raise ImportError(_NEEDS)
+if _PACKAGE == "django_tasks" and _has_old_backport():
+    raise ImportError(f"{_NEEDS}. Versions from 0.7 on also work, but django-tasks {_backport_version()} is installed")
 
-task_backends: Any = import_module(_PACKAGE).task_backends
-BaseTaskBackend: Any = import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend
-base: Any = import_module(f"{_PACKAGE}.base")
-exceptions: Any = import_module(f"{_PACKAGE}.exceptions")
+
+def _either(owner: object, name: str, older_name: str) -> Any:
+    """Return an attribute that an older backport has under another name."""
+    return getattr(owner, name if hasattr(owner, name) else older_name)
+
+
+base: Any = import_module(f"{_PACKAGE}.base" if find_spec(f"{_PACKAGE}.base") else f"{_PACKAGE}.task")
 signals: Any = import_module(f"{_PACKAGE}.signals")
+task_backends = _either(import_module(_PACKAGE), "task_backends", "tasks")
+BaseTaskBackend: Any = import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend
+ResultDoesNotExist = _either(import_module(f"{_PACKAGE}.exceptions"), "TaskResultDoesNotExist", "ResultDoesNotExist")
+normalize_json = _either(base, "normalize_json", "json_normalize")
+
+_statuses = _either(base, "TaskResultStatus", "ResultStatus")
+READY = _either(_statuses, "READY", "NEW")
+RUNNING = _statuses.RUNNING
+SUCCESSFUL = _either(_statuses, "SUCCESSFUL", "SUCCEEDED")
+FAILED = _statuses.FAILED
+
+
+class _WithoutMetadata(BaseTaskBackend):  # type: ignore[misc]  # Django has no annotations
+    """The base of a backend for the backport 0.11, which alone has metadata, and requires this method."""
+
+    def save_metadata(self, result_id: str, metadata: object) -> None:
+        raise NotImplementedError("ringcast stores no metadata of tasks: keep it in a table of your own")
+
+
+if hasattr(BaseTaskBackend, "save_metadata"):
+    BaseTaskBackend = _WithoutMetadata
+
+
+def instance_of(cls: Any, **values: object) -> Any:
+    """Make a ``Task`` or a ``TaskResult`` from those of the values for which this version has a field."""
+    fields = [field for field in dataclasses.fields(cls) if field.name in values]
+    instance = cls(**{field.name: values[field.name] for field in fields if field.init})
+    for field in fields:
+        if not field.init:
+            object.__setattr__(instance, field.name, values[field.name])  # as Django's own backends do
+    return instance

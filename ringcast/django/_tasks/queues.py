@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
@@ -13,10 +13,11 @@ from ringcast.errors import ConfigError
 from ...actors.concurrency import Concurrency
 from ...actors.task_calls import TaskCall
 from ...runtime.jobs.definition import AnyJob, job
-from .attempt import attempt_task
+from .attempt import attempt_task, may_retry
 from .library import task_backends
 
 _OPTIONS = ("concurrency", "tries", "backoff", "timeout", "keep", "placement")
+_FORM_OF_OPTIONS = "map names from QUEUES to their options, as in {'default': {'tries': 3}}"
 _DEFAULT_KEEP = 86_400.0
 _ATTRIBUTE_PREFIX = "job_of_"
 
@@ -32,16 +33,19 @@ _queues: dict[str, _DefinedQueue] = {}
 _defining = threading.Lock()
 
 
-def jobs_of_backend(alias: str, queues: Any, options: Any) -> dict[str, AnyJob]:
-    """Return the job of each queue, given a backend's ``QUEUES`` and ``OPTIONS``, or raise `ImproperlyConfigured`."""
+def jobs_of_backend(alias: str, params: Mapping[str, Any]) -> dict[str, AnyJob]:
+    """Return the job of each queue, given a backend's entry in ``TASKS``, or raise `ImproperlyConfigured`."""
     setting = f"TASKS[{alias!r}]"
-    if not queues or isinstance(queues, str):
+    queues = params.get("QUEUES", ["default"])
+    options = params.get("OPTIONS", {})
+    if not queues or isinstance(queues, str) or not isinstance(queues, Iterable):
         raise ImproperlyConfigured(f"{setting}['QUEUES'] must list the queues' names, because a worker must know them")
+    if not isinstance(options, Mapping):
+        raise ImproperlyConfigured(f"{setting}['OPTIONS'] is {options!r}, but it must {_FORM_OF_OPTIONS}")
     for queue, of_queue in options.items():
         if queue not in queues or not isinstance(of_queue, Mapping):
             raise ImproperlyConfigured(
-                f"{setting}['OPTIONS'] has {queue!r}: {of_queue!r}, but it must map names from QUEUES to their "
-                "options, as in {'default': {'tries': 3}}"
+                f"{setting}['OPTIONS'] has {queue!r}: {of_queue!r}, but it must {_FORM_OF_OPTIONS}"
             )
         for name in of_queue:
             if name not in _OPTIONS:
@@ -80,6 +84,7 @@ def _define(
         name=name,
         concurrency=Concurrency(concurrency, priority="priority"),
         keep=_DEFAULT_KEEP if keep is None else keep,  # Only an explicit value retains the arguments.
+        retry_if=may_retry,
         **options,
     )(run)
     defined._is_task_queue = True

@@ -68,10 +68,17 @@ def flaky(context, failures):
 @task
 def end_badly(how):
     return os._exit(1) if how == "crash" else {1}
+
+@task(queue_name="retried")
+def write_and_return(kind):
+    undecorated(kind)
+    if kind == "raises":
+        raise TypeError("of the task itself")
+    return {"set": {1}, "bytes": b"\\xff", "large": "x" * 9_000_000}[kind]
 """
 
 START = """
-import io, json, os, random, time
+import io, json, os, random, time, uuid
 from datetime import timedelta
 from unittest import TestCase
 from django.core.management import call_command
@@ -135,6 +142,7 @@ assert result.return_value == [[[1, "two", 2**70]], {"task": {"3": None}}]
 assert result.enqueued_at < result.started_at == result.last_attempted_at <= result.finished_at
 assert (result.attempts, result.errors) == (1, [])
 assert result.task.get_result(result.id) == result
+assert result.task.get_result(uuid.UUID(result.id)) == result.task.get_result(str(uuid.UUID(result.id))) == result
 assert is_unknown(result.id)  # to the default backend
 
 first = until(hold.using(queue_name="serial").enqueue("go"), "RUNNING")
@@ -161,6 +169,11 @@ def test_tasks_follow_their_transactions_and_priorities(site: Project) -> None:
 FAILURES = """
 assert error_of(end_badly.enqueue("crash")) == "WorkerLost"
 assert error_of(end_badly.enqueue("no JSON")) == "TypeError"
+
+for kind, error in {"set": "TypeError", "bytes": "ValueError", "large": "CodecError", "raises": "TypeError"}.items():
+    assert error_of(write_and_return.enqueue(kind)) == error, kind
+assert notes() == ["set", "bytes", "large", "raises", "raises", "raises"], notes()
+Note.objects.all().delete()
 
 late = hold.using(queue_name="limited").enqueue("go")
 assert error_of(late) == "CallTimeout"
@@ -395,9 +408,12 @@ assert not [name for name in defined_jobs if name.startswith("tasks.")]
 from ringcast.django import TaskBackend
 
 TaskBackend("a", {"QUEUES": ["b"]})
+assert TaskBackend("c", {"QUEUES": None, "OPTIONS": None}).queues == {"default"}
 for params in [
     {"QUEUES": []},
     {"QUEUES": "mail"},
+    {"QUEUES": 3},
+    {"OPTIONS": ["tries"]},
     {"QUEUES": ["a.b"]},
     {"OPTIONS": {"tries": 3}},
     {"OPTIONS": {"default": {"expose": True}}},
