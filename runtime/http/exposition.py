@@ -45,6 +45,7 @@ METRICS = {
     "dead_letters_total": "Told messages that were dropped.",
     "store_save_duration_seconds": "Duration of saves of durable state. Sampled.",
     "store_errors_total": "Store operations that failed.",
+    "store_connections_held_back_total": "Times that a busy node left PostgreSQL's last free connections to others.",
     "store_conflicts_total": "Saves that the store refused because another activation had taken over.",
     "states_expired_total": "States that were deleted because their expire_after had passed.",
     "findings": "What `ringcast status` reports about this node and its actors, by rule.",

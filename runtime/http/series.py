@@ -58,6 +58,7 @@ def node_series(report: NodeReport) -> Iterator[Series]:
     yield series("store_save_duration_seconds", *_flat(report["store"]["save_seconds"]))
     yield series("store_errors_total", report["store"]["errors"])
     yield series("store_conflicts_total", report["store"]["conflicts"])
+    yield series("store_connections_held_back_total", report["store"].get("connections_held_back", 0))
     yield series("states_expired_total", report["store"].get("expired", 0))
     if "outbox" in report:
         yield series("sent_messages", report["outbox"]["waiting"], state="waiting")

@@ -4,7 +4,7 @@
 * The stores: `sqlite`, `postgresql`, `redis`, and `memory` with `memory_enqueued` and `sorted_items`.
 * Opening one: `address` creates a store from its address, which `url` parses.
 * Using one: `commit` retries a write until its outcome is known, and `versions` notices changed rows.
-* Parts of the implementations: `connections`, `group_commit`, `patched_payloads` and `untraced`.
+* Parts of the implementations: `connections`, `spare_connections`, `group_commit`, `patched_payloads` and `untraced`.
 * Messages that applications enqueue: `enqueue_statements` and `enqueued_items`.
 * Stores that applications have written: `opting_in` and `plain_writes` keep later additions away from them.
 * Copies and backups: `transfer` and `backup_file`.
