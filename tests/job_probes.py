@@ -57,6 +57,10 @@ class JobProbe:
         later = self._latest[cell.name] = self._here(cell)
         if earlier is None or earlier.cell is cell or earlier.cell.partition == NOT_ADMITTED:
             return
+        # A host redelivers the messages of a cell that it removes before it resets the cell's partition. That cell has
+        # no actor and no task any more. On another node, no activation may start even then.
+        if earlier.cell.host is cell.host and not earlier.cell.is_registered:
+            return
         if earlier.is_alive and earlier.node.has_lease:
             self.second_activations.append(f"{cell.name} on {later.node.name} and {earlier.node.name}")
 
