@@ -22,6 +22,7 @@ the parts of a cell or a host are handed their owner, and name its type.
 * `host` creates and removes cells, and admits messages to them.
 * `eviction` ends activations that are idle, that move, or whose node leaves or is lost. `host_services` has what a
   client shares with a host.
+* `pins` keeps single keys on this node although the ring gives them to another.
 * `cell` starts turns, `draining` works through a mailbox, and `cell_state` has what they work on.
 * `interfaces` and `tracer` are the protocols through which this package calls the layers above it.
 * `context` is what the application's code sees: `Context`, timers, explicit turns and conditions. `middleware` wraps

@@ -14,7 +14,8 @@ On the receiving node:
 * `early_messages` holds a message whose sender knows a newer view, which is a numbered list of the cluster's members.
 * `forwarded_calls` and `gone_readers` end calls and streams whose other end was lost unseen.
 
-`node_calls` makes the RPCs between nodes, which use the same routes and links.
+`node_calls` makes the RPCs between nodes, which use the same routes and links. `pin_exchange` uses it to tell the
+members which keys are pinned to this node, and so are routed here whatever the ring says.
 
 A tell has the `number` 0, and its sender awaits the future `taken` until it is sent. A route's `blockers` count what
 its messages must wait behind, such as a large message. `runtime.flow` explains credit, and `runtime.links` explains

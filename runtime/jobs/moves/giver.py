@@ -175,10 +175,9 @@ class JobGiver:
         host = self._host
         place = self._line.waiting_place((class_name, key))
         cell = None if place is None else self._movable_cell(place)
-        holders = host.classes.pins.holders.get((class_name, key))
-        if place is None or cell is None or not holders or not host.gate.is_open:
+        latest_holder = host.pins.latest_holder((class_name, key))
+        if place is None or cell is None or latest_holder is None or not host.gate.is_open:
             return
-        latest_holder = holders[0]
         node_id, _ = latest_holder
         if node_id != taker:
             return  # The offer has expired, and the job's messages go to another taker.
@@ -224,7 +223,7 @@ class JobGiver:
         while True:
             if not any(member.identity == taker for member in host.members.values()):
                 return  # The job may have crashed that node, which the queue's check counts.
-            if taker not in classes.pins.holders.get((actor_class.name, key), ()):
+            if not host.pins.is_held_by((actor_class.name, key), taker):
                 is_owner = classes.owner_or_none(actor_class, key) == host.node_id and not host.is_leaving
                 if not is_owner or await self._handovers.start(actor_class, key, yielded):
                     return

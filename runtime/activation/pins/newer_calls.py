@@ -1,4 +1,8 @@
-"""Recognizes arguments that were written for another release of their handler; see `LingeringActors.gives_way`."""
+"""Recognizes arguments that were written for another release of their handler.
+
+During a deployment, an actor may stay on a node with the old code to finish its steps, while callers already run the
+new code. A call that does not fit should then make the actor move, instead of failing; see `LingeringActors.gives_way`.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,10 @@ def takes_arguments(message: Message, args: Sequence[Any], kwargs: dict[str, Any
 
 @functools.lru_cache(1024)
 def _can_bind(method: Callable[..., Any], count: int, /, *keywords: str) -> bool:
+    """Return whether a method accepts `count` positional arguments after ``self``, and these keywords.
+
+    It takes the shape of a call and not its values, so that the answer can be cached.
+    """
     parameters = signature(method)
     # A decorator may supply the arguments that seem to be missing.
     bind = parameters.bind_partial if hasattr(method, "__wrapped__") else parameters.bind
