@@ -4,7 +4,7 @@ Importing structlog takes about 0.1 s, so its import and configuration are defer
 starting node calls `load` while it waits to discover peers.
 
 Events go through the application's structlog configuration if there is one, and otherwise through ringcast's own.
-Errors also go to the `logging` module, unless structlog sends them there.
+Errors also go to the `logging` module, unless structlog sends them there. So do the warnings of `relaying_warnings`.
 
 A node's warnings, and the errors that its store causes, follow the rule in `repeated_lines`.
 """
@@ -37,7 +37,7 @@ _KEPT_LEVELS = {"warning": "warning", "error": "error", "exception": "error", "c
 
 
 class LoggedError(NamedTuple):
-    """A call of `method`, which is ``error``, ``exception`` or ``critical``, on the logger with the name `logger`."""
+    """A call of `method`, such as ``error`` or ``exception``, on the logger with the name `logger`."""
 
     logger: str
     method: str
@@ -67,17 +67,24 @@ _warnings: dict[tuple[object, str, str | None, str], LoggedWarning] = {}
 class Logger:
     """A proxy that creates a bound structlog logger on first use."""
 
-    __slots__ = ("_bound", "_follows_application", "_name", "_values")
+    __slots__ = ("_bound", "_follows_application", "_name", "_relays_warnings", "_values")
 
     def __init__(self, name: str, values: dict[str, Any]) -> None:
         self._name = name
         self._values = values
         self._bound: Any = None
         self._follows_application = False
+        self._relays_warnings = False
 
     def bind(self, **values: Any) -> Self:
         """Return a logger with these values bound in addition."""
         return type(self)(self._name, {**self._values, **values})
+
+    def relaying_warnings(self) -> Self:
+        """Return a logger whose warnings go to the `logging` module too, for the few that may precede a crash."""
+        logger = self.bind()
+        logger._relays_warnings = True
+        return logger
 
     def __getattr__(self, name: str) -> Any:
         """Delegate ``info``, ``warning`` and all other attributes to the structlog logger."""
@@ -112,7 +119,7 @@ class Logger:
 
     def _write(self, method: str, event: Any, args: tuple[Any, ...], fields: dict[str, Any], **more: Any) -> None:
         fields = fields | more
-        if method == "warning" or _relay is None:
+        if (method == "warning" and not self._relays_warnings) or _relay is None:
             getattr(self._bound, method)(event, *args, **fields)
         else:
             _relay(self._bound, LoggedError(self._name, method, event, args, fields, self._values))

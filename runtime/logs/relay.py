@@ -15,6 +15,8 @@ from .redaction import ProcessedError
 from .reporters import handlers_of, reporting_to, with_guarded_handlers
 from .sentry import active_sdk
 
+_LEVELS = {"warning": logging.WARNING, "error": logging.ERROR, "exception": logging.ERROR, "critical": logging.CRITICAL}
+
 _SUBJECTS = ("actor", "method", "handler", "task", "node", "error", "why", "reason")
 """The fields that are part of a record's message. All fields are in its attribute ``ringcast``."""
 
@@ -22,16 +24,16 @@ logging.getLogger("ringcast").addHandler(logging.NullHandler())  # or `logging` 
 
 
 def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool:
-    """Log an event of level error or critical; return whether a handler has printed it to stderr.
+    """Log an event of level warning or above; return whether a handler has printed it to stderr.
 
     Args:
         name: The logger's name.
-        method: ``error``, ``exception`` or ``critical``.
+        method: ``warning``, ``error``, ``exception`` or ``critical``.
         event: The fixed text of the event.
         fields: Its values, perhaps with ``exc_info``.
     """
     logger = logging.getLogger(name)
-    level = logging.CRITICAL if method == "critical" else logging.ERROR
+    level = _LEVELS[method]
     if not logger.isEnabledFor(level):
         return False
     record = _record(logger, level, event, {"exc_info": method == "exception", **fields})
@@ -43,7 +45,7 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
     with_guarded_handlers(logger).handle(record)
     if not logger.filter(record):
         return False
-    if _sentry_ignores_records():
+    if level >= logging.ERROR and _sentry_ignores_records():
         _make_sentry_event(record)
     return any(getattr(one, "stream", None) is sys.stderr and one.filter(record) for one in handlers)
 
@@ -65,9 +67,9 @@ def relay_past_handlers(
     if intact_fields is None:
         return
     logger = logging.getLogger(name)
-    level = logging.CRITICAL if method == "critical" else logging.ERROR
+    level = _LEVELS[method]
     record = _record(logger, level, event, {"exc_info": raised, **intact_fields})
-    if logger.isEnabledFor(level) and logger.filter(record):
+    if level >= logging.ERROR and logger.isEnabledFor(level) and logger.filter(record):
         _make_sentry_event(record)
 
 
