@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import math
 import os
@@ -21,7 +22,7 @@ if sys.platform == "win32":
         _fields_ = (("length", DWORD), ("load", DWORD), ("physical", ctypes.c_uint64), ("others", ctypes.c_uint64 * 6))
 
 
-__all__ = ["CpuQuota", "Hardware", "cpu_quota", "hardware"]
+__all__ = ["CpuQuota", "Hardware", "MemoryLimit", "cpu_quota", "hardware", "memory_limit"]
 
 
 class Hardware(NamedTuple):
@@ -30,6 +31,13 @@ class Hardware(NamedTuple):
     machine: str
     cores: int
     memory: int
+
+
+class MemoryLimit(NamedTuple):
+    """The bytes that this process shares with others, and the folder of the cgroup that sets them, if one does."""
+
+    size: int
+    group: Path | None
 
 
 class CpuQuota(NamedTuple):
@@ -67,16 +75,26 @@ def hardware(root: Path = Path("/")) -> Hardware:
     """Return what the processor affinity and the cgroups (version 1 or 2) under `root` allow."""
     allowed = sorted(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 1))
     cores = len(allowed)
-    memory = _physical_memory()
     machine = f"{_words(root / 'proc/sys/kernel/random/boot_id') or socket.gethostname()} {allowed}"
     for group in _groups(root):
         quota = _quota_of(group)
         if quota is not None and (limit := math.ceil(quota.cores)) < cores:
             cores = limit
             machine = f"{machine} {socket.gethostname()} {group}"  # containers have separate quotas
-        limits = _words(group / "memory.max", group / "memory.high", group / "memory.limit_in_bytes")
-        memory = min([memory, *(int(word) for word in limits if word.isdigit())])
-    return Hardware(hashlib.sha256(machine.encode()).hexdigest()[:8], cores, memory)
+    return Hardware(hashlib.sha256(machine.encode()).hexdigest()[:8], cores, memory_limit(root).size)
+
+
+def memory_limit(root: Path = Path("/")) -> MemoryLimit:
+    """Return the lowest memory limit of this process's cgroups under `root`, or else the physical memory."""
+    lowest = MemoryLimit(_physical_memory(), None)
+    with contextlib.suppress(OSError):  # the process was moved, and its cgroup removed
+        for group in _groups(root):
+            limits = _words(group / "memory.max", group / "memory.high", group / "memory.limit_in_bytes")
+            size = min((int(word) for word in limits if word.isdigit()), default=None)
+            # A parent comes after its child. If both have the same limit, the parent reaches it first.
+            if size is not None and size <= lowest.size:
+                lowest = MemoryLimit(size, group)
+    return lowest
 
 
 def cpu_quota(root: Path = Path("/")) -> CpuQuota | None:

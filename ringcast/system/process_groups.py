@@ -88,6 +88,20 @@ def groups_below(worker: int) -> set[int]:
     return {groups[pid] for pid in family if pid != worker and (groups[pid] in relatives or groups[pid] not in groups)}
 
 
+def families_of(pids: Collection[int]) -> dict[int, list[int]]:
+    """Return each process together with its descendants, or alone if the processes cannot be listed."""
+    children: dict[int, list[int]] = {}
+    with contextlib.suppress(OSError, ValueError, subprocess.SubprocessError):
+        for number, _, parent, _ in _processes():
+            children.setdefault(int(parent), []).append(int(number))
+    families = {pid: [pid] for pid in pids}
+    for family in families.values():
+        unvisited = dict(children)
+        for member in family:  # grows while it is read
+            family += unvisited.pop(member, ())
+    return families
+
+
 def _processes() -> Iterator[list[bytes]]:
     """Yield the id, state, parent and group of each process."""
     if not os.path.exists("/proc/self/stat"):

@@ -1,0 +1,106 @@
+"""How much memory a container or a process uses, and a limit for one process. All sizes are in bytes.
+
+The functions that measure read files or call ``ps``, so they belong on a thread. None of them counts the file cache,
+which the kernel gives up before it kills a process.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import sys
+from collections.abc import Collection
+from pathlib import Path
+
+if sys.platform == "win32":
+    from .worker_jobs import working_set_of
+else:
+    import resource
+
+    from . import process_groups
+
+__all__ = ["HAS_CONTAINERS", "LIMITS_DATA", "DataLimit", "container_bytes", "family_bytes", "node_bytes"]
+
+HAS_CONTAINERS = sys.platform == "linux"
+"""Whether all processes of a node may be killed together, because one of them takes too much memory."""
+
+LIMITS_DATA = sys.platform == "linux"
+"""Whether `DataLimit` works. macOS accepts such a limit, but does not apply it to what ``malloc`` maps."""
+
+_CACHE_OF_VERSION_2 = ("active_file", "inactive_file", "slab_reclaimable")
+_CACHE_OF_VERSION_1 = ("total_active_file", "total_inactive_file")
+"""The entries of ``memory.stat`` that are cache. ``file`` and ``cache`` include shared memory, which stays."""
+
+
+class DataLimit:
+    """A limit on the private memory that this process reserves. Each of its subprocesses inherits one of its own."""
+
+    def __init__(self, size: int) -> None:
+        """Set the limit, unless the process has a lower one."""
+        self.size = size
+        if sys.platform == "linux":
+            self._before = resource.getrlimit(resource.RLIMIT_DATA)
+            soft, hard = self._before
+            is_lower = soft != resource.RLIM_INFINITY and soft < size
+            # The hard limit stays, or `lift` would need privileges.
+            resource.setrlimit(resource.RLIMIT_DATA, (soft if is_lower else min(size, sys.maxsize), hard))
+
+    def lift(self) -> None:
+        """Remove the limit. This allocates nothing, so it works when the limit has been reached."""
+        if sys.platform == "linux":
+            try:  # noqa: SIM105 (`contextlib.suppress` would allocate)
+                resource.setrlimit(resource.RLIMIT_DATA, self._before)
+            except ValueError:  # the application has lowered the hard limit since
+                pass
+
+
+def container_bytes(group: Path) -> int | None:
+    """Return the memory of all processes in a cgroup of version 1 or 2, or None if that cannot be read."""
+    for file, cache in (("memory.current", _CACHE_OF_VERSION_2), ("memory.usage_in_bytes", _CACHE_OF_VERSION_1)):
+        with contextlib.suppress(OSError, ValueError):
+            total = int((group / file).read_text())
+            entries = dict(line.split() for line in (group / "memory.stat").read_text().splitlines())
+            return max(total - sum(int(entries.get(name, 0)) for name in cache), 0)
+    return None
+
+
+def family_bytes(pids: Collection[int], *, splits_shared: bool) -> dict[int, int]:
+    """Return the memory of each of these processes together with its descendants. On Windows, it is without them.
+
+    With `splits_shared`, a page that forks still share is divided among them on Linux. That takes milliseconds for each
+    process, because the kernel visits all its pages. Otherwise the page counts for each.
+    """
+    if sys.platform == "win32":
+        return {pid: working_set_of(pid) for pid in pids}
+    else:
+        families = process_groups.families_of(pids)
+        members = {member for family in families.values() for member in family}
+        sizes = {member: _process_bytes(member, splits_shared=splits_shared) for member in members}
+        return {pid: sum(sizes[member] for member in family) for pid, family in families.items()}
+
+
+def node_bytes(workers: Collection[int], *, splits_shared: bool) -> int:
+    """Return the memory of this process and its descendants. Windows knows only those that are among `workers`."""
+    pids = [os.getpid(), *workers] if sys.platform == "win32" else [os.getpid()]
+    return sum(family_bytes(pids, splits_shared=splits_shared).values())
+
+
+if sys.platform != "win32":
+
+    def _process_bytes(pid: int, *, splits_shared: bool) -> int:
+        """Return the resident memory of one process, on Linux without its mapped files. It is 0 after its end."""
+        if splits_shared and (size := _sum_of_entries(f"/proc/{pid}/smaps_rollup", "Pss_Anon|Pss_Shmem")):
+            return size
+        if size := _sum_of_entries(f"/proc/{pid}/status", "RssAnon|RssShmem"):
+            return size
+        return process_groups.resident_bytes(pid) or 0
+
+
+def _sum_of_entries(path: str, names: str) -> int:
+    """Add up some lines of a file in which sizes are given in KiB. Return 0 if this kernel lacks them."""
+    try:
+        with open(path, errors="replace") as file:
+            return 1024 * sum(map(int, re.findall(rf"^(?:{names}):\s+(\d+) kB$", file.read(), re.MULTILINE)))
+    except OSError:
+        return 0
