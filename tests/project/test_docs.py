@@ -193,10 +193,7 @@ WORKERS_IN_PROSE = {
     "guides/jobs.md": "ringcast up exports",
     "guides/tasks.md": "ringcast up",
     "guides/gateway.md": "ringcast up carts",
-    "guides/models.md": "ringcast up serving",
-    "guides/supervision.md": "ringcast up post",
     "operations/deploy.md": "ringcast up shop",
-    "operations/tracing.md": "ringcast up traced",
 }
 """The nodes that a page tells its reader to start, outside of its console blocks."""
 
