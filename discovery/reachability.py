@@ -16,14 +16,12 @@ References:
 
 from __future__ import annotations
 
-import enum
 from dataclasses import replace
 
+from .features import PATHS, Paths
 from .member import Member, View, once_per_view
 
 __all__ = [
-    "PATHS",
-    "Paths",
     "checks_paths",
     "hosts_actors",
     "is_reached_host",
@@ -31,22 +29,6 @@ __all__ = [
     "unreached_ids",
     "with_paths",
 ]
-
-PATHS = "paths"
-"""The name of the feature. Members that have it also take `RenewByDigest`."""
-
-
-class Paths(enum.StrEnum):
-    """The values of the feature `PATHS`."""
-
-    CHECKED = ""
-    """Nothing speaks against giving keys to the member."""
-    UNCHECKED = "unchecked"
-    """The applicant does not want to be admitted yet."""
-    UNREACHED = "unreached"
-    """Some member has not reached this one, which therefore dials all, and hosts only what no other can."""
-    CALLED_BACK = "called back"
-    """The member cannot connect to some host. All members have reached it, and so they dial it."""
 
 
 @once_per_view

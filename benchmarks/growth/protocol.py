@@ -23,7 +23,8 @@ from benchmarks.harness.comparison import markdown
 from ringcast import testing
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.view_log import wire_digest_of
-from ringcast.discovery.member import MACHINE, Member, View
+from ringcast.discovery.features import MACHINE
+from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import (
     Accept,
     Accepted,

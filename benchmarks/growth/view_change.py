@@ -17,7 +17,8 @@ from dataclasses import dataclass, replace
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.lease import LeaseRenewer
 from ringcast.discovery.agreement.quorum import voters_of
-from ringcast.discovery.member import HOST, MACHINE, ROLE, Member, View
+from ringcast.discovery.features import DECIDER, HOST, MACHINE, PATHS, ROLE, ROW
+from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Decided, Meet, Renewed
 from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.messages.codec import MembershipCodec
@@ -28,8 +29,7 @@ from ringcast.discovery.partitions.groups import Groups
 from ringcast.discovery.partitions.handoff import Drained, DrainedSeen
 from ringcast.discovery.partitions.ring import precompute_node
 from ringcast.discovery.profile import LAN
-from ringcast.discovery.reachability import PATHS
-from ringcast.discovery.storage.cluster_row import DECIDER, ROW, ClusterRowContents
+from ringcast.discovery.storage.cluster_row import ClusterRowContents
 
 __all__ = ["GROWTH_GOAL", "Work", "view_change"]
 

@@ -13,12 +13,10 @@ References:
 
 from __future__ import annotations
 
+from ..features import CONTINUES
 from ..member import Member, View
 
-__all__ = ["CONTINUES", "MajorityWait", "all_continue", "continues"]
-
-CONTINUES = "continues"
-"""The feature of a member with ``split_brain="continue"``. Its value is the member's ``takeover_after`` in seconds."""
+__all__ = ["MajorityWait", "all_continue", "continues"]
 
 
 def continues(member: Member) -> bool:

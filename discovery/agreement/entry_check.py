@@ -29,12 +29,13 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable
 
+from ..features import PATHS, Paths
 from ..member import Identity, Member, View
 from ..messages.effects import Effect, Send, SendDirect
 from ..messages.membership import DialBack
 from ..pace import MembershipPace
 from ..profile import Profile
-from ..reachability import PATHS, Paths, checks_paths, hosts_actors, is_reached_host
+from ..reachability import checks_paths, hosts_actors, is_reached_host
 from .waiting_reason import format_members
 
 __all__ = ["Entry", "EntryCheck"]

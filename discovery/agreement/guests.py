@@ -18,10 +18,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from ..features import DECIDER, ROW, WITHOUT_STORE
 from ..member import Member, View, once_per_view
 from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Warn
-from ..storage.cluster_row import DECIDER, ROW, WITHOUT_STORE, ClusterRowContents, Guest, follows_row, guest_of
+from ..storage.cluster_row import ClusterRowContents, Guest, follows_row, guest_of
 from .generation import GenerationState
 from .next_view import fits_store
 from .quorum import voters_of

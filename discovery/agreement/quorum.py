@@ -32,7 +32,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from ..member import CALLER, MACHINE, ROLE, Identity, Member, View, once_per_view
+from ..features import CALLER, MACHINE, ROLE
+from ..member import Identity, Member, View, once_per_view
 from .spread import spread_voters
 
 __all__ = [

@@ -27,7 +27,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
-from ..member import MACHINE, Member
+from ..features import MACHINE
+from ..member import Member
 from ..transport.address import split_address
 
 __all__ = ["ZONE", "Domains", "domains_of", "far_apart", "spread_voters"]

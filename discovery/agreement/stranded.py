@@ -13,11 +13,11 @@ References:
 
 from __future__ import annotations
 
-from ..member import CALLER, ROLE, Member, View
+from ..features import CALLER, PATHS, ROLE, Paths
+from ..member import Member, View
 from ..messages.agreement import Apply, Seeking
 from ..messages.effects import Effect, Send
 from ..profile import Profile
-from ..reachability import PATHS, Paths
 from ..storage.cluster_row import is_storeless
 from .quorum import callers_of
 

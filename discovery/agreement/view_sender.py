@@ -7,7 +7,8 @@ amendments.
 
 from __future__ import annotations
 
-from ..member import AMENDS, Identity, View
+from ..features import AMENDS
+from ..member import Identity, View
 from ..messages.agreement import Amended, Decided, Fetch, Meet
 from ..messages.claims import MemberClaim
 from ..messages.effects import Send

@@ -8,7 +8,8 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import cast
 
-from ..member import FEATURE, KEY_BYTES, Member
+from ..features import FEATURE
+from ..member import KEY_BYTES, Member
 from ..transport.address import split_address
 
 __all__ = [

@@ -23,10 +23,8 @@ from functools import lru_cache
 from itertools import count, takewhile
 from typing import NamedTuple
 
+from ..features import HOSTING
 from ..member import Member, View
-
-HOSTING = "hosting"
-"""The feature of members that place actors by version and honour `pins`. Its value begins their description."""
 
 PART = 256
 """Characters of the description in one feature, which travels as a label. It continues in ``hosting1`` and so on."""

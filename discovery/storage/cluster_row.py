@@ -12,18 +12,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from ..features import DECIDER, OTHER_HOSTS, REACHES, ROW, WITHOUT_STORE
 from ..member import Member, View, once_per_view
 from ..transport.address import join_address, split_address
 
 __all__ = [
-    "DECIDER",
     "MARGIN",
-    "OTHER_HOSTS",
-    "REACHES",
-    "ROW",
     "TIMEOUT",
     "TIMEOUT_MAX",
-    "WITHOUT_STORE",
     "ClusterRowContents",
     "Guest",
     "Register",
@@ -38,16 +34,6 @@ __all__ = [
     "timeout_of",
 ]
 
-DECIDER = "store-decides"
-"""The feature of a member with ``split_brain="store"``. Its value is the member's T in seconds, or `WITHOUT_STORE`."""
-
-WITHOUT_STORE = "none"
-
-ROW = "row"
-"""The feature of a member that follows the row, with guests and announcements. Its value is new in each process."""
-
-OTHER_HOSTS, REACHES = "other hosts", "reaches"
-"""The features with a member's further addresses, and the one that a guest has reached; see `transport/networks.py`."""
 
 TIMEOUT, TIMEOUT_MAX = 5.0, 600.0
 """The default and the longest T: seconds for which a row must stay unchanged before another generation may take it."""

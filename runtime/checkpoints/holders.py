@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, TypeVar
 from ringcast._timing.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
+from ...discovery.features import CHECKPOINTS, HOLDER
 from ..routing.node_calls import FIRST_RETRY, LAST_RETRY
 from ..transport import rpc
 
@@ -47,7 +48,7 @@ class CheckpointHolders:
     def view_changed(self, view: View) -> None:
         """Replace `others` by a new dict."""
         here = self._host.node_id
-        holders = [member for member in view.members if member.features.get(rpc.CHECKPOINTS) == rpc.HOLDER]
+        holders = [member for member in view.members if member.features.get(CHECKPOINTS) == HOLDER]
         self.includes_me = any(member.id == here for member in holders)
         self.others = {member.identity: member for member in holders if self.includes_me and member.id != here}
 

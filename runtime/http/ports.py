@@ -19,9 +19,6 @@ from ringcast.system.machine import network_name
 
 from ...discovery.transport.address import join_address
 
-FEATURE = "http"
-"""The feature under which a member announces its `port_identity`."""
-
 _IMPORTED_IN = os.getpid()
 
 

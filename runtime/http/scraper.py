@@ -15,6 +15,7 @@ from typing import Any, TypeVar, cast
 from ringcast.system.own_threads import run_in_own_thread
 from ringcast.version import __version__
 
+from ...discovery.features import HTTP
 from ..reports.errors import NoAnswerError
 from ..reports.job_rows import job_queues_of
 from ..reports.rates import Load
@@ -24,7 +25,6 @@ from ..transport import rpc
 from .application_metrics import Family, application_families
 from .bridge import BLOCKED, on_loop
 from .exposition import process_series, render
-from .ports import FEATURE
 from .series import (
     ClassSeries,
     EndedJobSeries,
@@ -64,7 +64,7 @@ class Scraper:
         vitals = self._vitals()
         members = list(self.reports.host.members.values())
         others = [
-            one.id for one in members if one.id != vitals.id and one.features.get(FEATURE, "") == self._port_identity
+            one.id for one in members if one.id != vitals.id and one.features.get(HTTP, "") == self._port_identity
         ]
         try:
             found, application = await on_loop(vitals, partial(self._gather, vitals, others))

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from ringcast.system.sockets import CAN_SHARE_PORTS
 
+from ...discovery.features import HTTP
 from ...discovery.transport.address import is_loopback
 from ..http.extras import require_extra
-from ..http.ports import FEATURE, PortInUse, is_worker, listen, port_identity, reachable_host, reserved
+from ..http.ports import PortInUse, is_worker, listen, port_identity, reachable_host, reserved
 from ..http.settings import TokenFile, parse_address, read_token
 from ..http.vitals import Vitals
 
@@ -63,7 +64,7 @@ class HttpOption:
         self.host, self.port = parse_address(address)
         require_extra("http", f"serving HTTP on {address}")
         self.token = read_token(token_file)
-        self.features = {FEATURE: port_identity(self.host, self.port)} if self.port else {}
+        self.features = {HTTP: port_identity(self.host, self.port)} if self.port else {}
 
     def new_port(self) -> HttpPort:
         """Return the port for one instance, not yet open."""
@@ -91,7 +92,7 @@ class HttpPort:
 
         option = self._option
         access = DashboardAccess(option.token, is_public=not is_loopback(option.host), node=lambda: instance.id)
-        app = operations_app(partial(vitals_of, instance), access, port_identity=option.features.get(FEATURE))
+        app = operations_app(partial(vitals_of, instance), access, port_identity=option.features.get(HTTP))
 
         # The workers of one web server all have the same options, and so the same port.
         is_shared = option.port != 0 and is_worker()

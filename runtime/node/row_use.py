@@ -15,9 +15,9 @@ import hashlib
 from ringcast.errors import ConfigError, StoreError
 from ringcast.logger import get_logger
 
-from ...discovery.agreement.continuing import CONTINUES
+from ...discovery.features import CONTINUES, DECIDER, WITHOUT_STORE
 from ...discovery.profile import Profile
-from ...discovery.storage.cluster_row import DECIDER, TIMEOUT, WITHOUT_STORE, RowUse
+from ...discovery.storage.cluster_row import TIMEOUT, RowUse
 from ..config import NodeConfig
 from ..durable.access.node_store import NodeStore
 from ..durable.access.store_user import BY_NAME, NOBODY

@@ -11,8 +11,9 @@ from typing import Any, NotRequired, TypedDict
 
 from ...discovery.agreement.continuing import continues
 from ...discovery.agreement.losses import losses_of
+from ...discovery.features import DECIDER
 from ...discovery.member import View
-from ...discovery.storage.cluster_row import DECIDER, has_store, is_decided_by_store
+from ...discovery.storage.cluster_row import has_store, is_decided_by_store
 
 __all__ = ["Decider", "LossRow", "decider_of", "standing_of"]
 

@@ -26,7 +26,7 @@ from ringcast.errors import NodeStopped, Unreachable
 from ...actors.actor import imported_types
 from ...actors.job_target import has_schedule, is_job_class
 from ...actors.placement import Labels
-from ...discovery.partitions.groups import EVEN_LOADS
+from ...discovery.features import EVEN_LOADS
 from ..routing.node_calls import SYSTEM
 from ..transport import rpc
 from .errors import NoAnswerError, RefusedError

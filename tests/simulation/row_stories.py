@@ -16,16 +16,10 @@ from functools import partial
 
 from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.member import CALLER, HOST, ROLE, Identity, View
+from ringcast.discovery.features import CALLER, DECIDER, HOST, ROLE, ROW, WITHOUT_STORE
+from ringcast.discovery.member import Identity, View
 from ringcast.discovery.messages.effects import AskStore, Dial, Effect, Excluded, StandBy
-from ringcast.discovery.storage.cluster_row import (
-    DECIDER,
-    ROW,
-    WITHOUT_STORE,
-    ClusterRowContents,
-    follows_row,
-    is_decided_by_store,
-)
+from ringcast.discovery.storage.cluster_row import ClusterRowContents, follows_row, is_decided_by_store
 from tests.simulation.checkers import Checker, Violation
 from tests.simulation.core_stories import Outcome, Story, Stuck, recover
 from tests.simulation.released_rules import as_released, released_agreement

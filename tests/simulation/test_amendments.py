@@ -8,10 +8,9 @@ from collections import Counter
 import pytest
 
 from ringcast.discovery.agreement.agreement import Agreement
-from ringcast.discovery.member import AMENDS
+from ringcast.discovery.features import AMENDS, PATHS, Paths
 from ringcast.discovery.messages.agreement import Amended, Decided
 from ringcast.discovery.messages.claims import MemberClaim
-from ringcast.discovery.reachability import PATHS, Paths
 from tests.simulation.core_stories import run_story
 from tests.simulation.released_rules import RELEASE_0_7, released_agreement
 from tests.simulation.schedules import numbers, recover, until

@@ -16,7 +16,8 @@ import pytest
 from ringcast.discovery.agreement.amendments import amendment_of
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.view_log import VIEWS_KEPT
-from ringcast.discovery.member import MACHINE, Member, View
+from ringcast.discovery.features import MACHINE
+from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Amended, Decided, Meet
 from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.messages.codec import MembershipCodec

@@ -10,7 +10,7 @@ import pytest
 
 from ringcast import Actor, Seeds
 from ringcast.discovery.agreement.quorum import voters_of
-from ringcast.discovery.member import CALLER, HOST, MACHINE, ROLE
+from ringcast.discovery.features import CALLER, HOST, MACHINE, ROLE
 from ringcast.discovery.messages.effects import Effect, Record
 from ringcast.testing import cluster, run
 from tests.simulation.checkers import Violation

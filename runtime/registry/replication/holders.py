@@ -10,7 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ....discovery.agreement.spread import domains_of, far_apart
-from ....discovery.member import MACHINE, Member, View
+from ....discovery.features import MACHINE
+from ....discovery.member import Member, View
 from ....discovery.partitions.ring import HashRing
 from ....discovery.partitions.table import PARTITIONS
 from ....discovery.reachability import hosts_actors, unreached_ids

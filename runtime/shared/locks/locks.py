@@ -17,7 +17,7 @@ from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, Sto
 
 from ....actors.durable import DurableActor
 from ....actors.turn import BetweenSteps, running_turn
-from ....discovery.partitions.groups import SHARED, WITH_STORE
+from ....discovery.features import SHARED, WITH_STORE
 from ...flow.wakeup import Signal
 from ..owner import RETRY, OwnedService, Owner, OwnerLink, shard_of
 from ..shared import Shared

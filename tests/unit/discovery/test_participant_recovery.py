@@ -5,7 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ringcast.discovery.agreement.death_proofs import is_same_process
-from ringcast.discovery.member import CALLER, FORMER, HOST, ROLE, Member
+from ringcast.discovery.features import CALLER, FORMER, HOST, ROLE
+from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Apply, Ballot, Decided, Meet, Prepare
 from ringcast.discovery.messages.effects import Excluded, InstallView, Persist, Record, SelfFence
 from ringcast.discovery.messages.membership import Gossip

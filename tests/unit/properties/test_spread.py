@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from ringcast.discovery.agreement.losses import losses_of
 from ringcast.discovery.agreement.quorum import VOTERS_MAX, callers_of, is_full, voters_of
-from ringcast.discovery.member import CALLER, HOST, MACHINE, ROLE, Member, View
+from ringcast.discovery.features import CALLER, HOST, MACHINE, ROLE
+from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.layouts import VIEW
 
 

@@ -9,13 +9,14 @@ import pytest
 from ringcast.discovery.agreement.broken_paths import BrokenPaths, Evidence
 from ringcast.discovery.agreement.entry_check import Entry, EntryCheck
 from ringcast.discovery.agreement.path_watch import PathState, PathWatch
+from ringcast.discovery.features import PATHS, SHARED, Paths
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Unreached
 from ringcast.discovery.messages.effects import Effect, Send, SendDirect, TryConnect, Warn
 from ringcast.discovery.messages.membership import DialBack
-from ringcast.discovery.partitions.groups import BUILT_IN, SHARED, Groups
+from ringcast.discovery.partitions.groups import BUILT_IN, Groups
 from ringcast.discovery.profile import LAN
-from ringcast.discovery.reachability import PATHS, Paths, must_dial, with_paths
+from ringcast.discovery.reachability import must_dial, with_paths
 
 A, B, C, ME = (
     Member(name, f"{name}:1", {}, age, frozenset({"Cart"}), features={PATHS: "", SHARED: "yes"})

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, NodeConfig, Seeds
-from ringcast.discovery.member import CALLER, HOST, ROLE
+from ringcast.discovery.features import CALLER, HOST, ROLE
 from ringcast.runtime.simulation import Simulation
 from ringcast.testing import cluster, run
 from tests.simulation import core_stories, moved_stories

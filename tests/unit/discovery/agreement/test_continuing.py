@@ -4,8 +4,9 @@ import random
 
 import pytest
 
-from ringcast.discovery.agreement.continuing import CONTINUES, all_continue
+from ringcast.discovery.agreement.continuing import all_continue
 from ringcast.discovery.agreement.joining import Founding, Joiner
+from ringcast.discovery.features import CONTINUES
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Charter, Meet
 from ringcast.discovery.messages.claims import MemberClaim

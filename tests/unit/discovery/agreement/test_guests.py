@@ -8,10 +8,11 @@ from ringcast.discovery.agreement.death_proofs import DeathProofs
 from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.guests import OwnEntry
 from ringcast.discovery.agreement.joining import Founding
+from ringcast.discovery.features import ROW
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Charter
 from ringcast.discovery.profile import LAN
-from ringcast.discovery.storage.cluster_row import ROW, ClusterRowContents, guest_of
+from ringcast.discovery.storage.cluster_row import ClusterRowContents, guest_of
 
 T = 5.0
 ME, LAST, *OTHERS = (Member(f"n{n}", f"n{n}:1", {}, n, features={ROW: f"process {n}"}) for n in range(12))

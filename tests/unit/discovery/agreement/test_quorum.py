@@ -11,7 +11,8 @@ from ringcast.discovery.agreement.quorum import (
     voters_of,
     weight_of,
 )
-from ringcast.discovery.member import CALLER, HOST, ROLE, Member, View
+from ringcast.discovery.features import CALLER, HOST, ROLE
+from ringcast.discovery.member import Member, View
 
 
 def view(size: int, leaving: tuple[int, ...] = ()) -> View:

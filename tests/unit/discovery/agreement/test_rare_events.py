@@ -4,11 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.agreement.continuing import CONTINUES
 from ringcast.discovery.agreement.guests import COPY
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.view_log import digest_of
-from ringcast.discovery.member import FORMER
+from ringcast.discovery.features import CONTINUES, FORMER
 from ringcast.discovery.messages.agreement import Apply, Decided, Seeking, Unfit
 from ringcast.discovery.messages.claims import Status
 from ringcast.discovery.messages.effects import Excluded, Record, SelfFence

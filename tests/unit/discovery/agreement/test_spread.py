@@ -9,7 +9,8 @@ import pytest
 
 from ringcast.discovery.agreement.losses import losses_of
 from ringcast.discovery.agreement.quorum import voters_of, weight_of
-from ringcast.discovery.member import CALLER, HOST, MACHINE, ROLE, Member, View
+from ringcast.discovery.features import CALLER, HOST, MACHINE, ROLE
+from ringcast.discovery.member import Member, View
 
 
 def placed(*places: str) -> View:

@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 
 from ringcast.discovery.agreement.joining import Founding
-from ringcast.discovery.member import CALLER, HOST, ROLE, Member, View
+from ringcast.discovery.features import CALLER, HOST, ROLE
+from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Apply, Decided, Meet, Seeking
 from ringcast.discovery.messages.effects import Send
 from ringcast.discovery.profile import LOCAL

@@ -5,12 +5,13 @@ import random
 from ringcast.discovery.agreement.arbiter import Arbiter
 from ringcast.discovery.agreement.joining import Founding, Joiner
 from ringcast.discovery.agreement.takeover_backoff import TakeoverBackoff
+from ringcast.discovery.features import DECIDER
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Charter
 from ringcast.discovery.messages.effects import AskStore
 from ringcast.discovery.pace import MembershipPace
 from ringcast.discovery.profile import LAN
-from ringcast.discovery.storage.cluster_row import DECIDER, ClusterRowContents, Guest
+from ringcast.discovery.storage.cluster_row import ClusterRowContents, Guest
 
 T = 5.0
 

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 from ringcast.discovery.agreement.amendments import amendment_of, amendments_after, apply_amendment
 from ringcast.discovery.agreement.view_log import ViewLog
-from ringcast.discovery.member import AMENDS, Member, View
+from ringcast.discovery.features import AMENDS
+from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Amended, Decided, Fetch, Renew
 from ringcast.discovery.messages.effects import InstallView, SelfFence, Send
 from tests.unit.discovery.agreement.test_agreement import ME, NOW, Bench, X, claim, member, of, view

@@ -8,8 +8,9 @@ from dataclasses import replace
 
 import pytest
 
+from ringcast.discovery.features import EVEN_LOADS
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.partitions.groups import EVEN_LOADS, Groups, bounds_loads, owners_of
+from ringcast.discovery.partitions.groups import Groups, bounds_loads, owners_of
 from ringcast.discovery.partitions.ring import HashRing
 from ringcast.discovery.partitions.table import PARTITIONS, bits_of
 

@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from ringcast.discovery.features import HOSTING
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.fields import TEXT_MAX, pack_member, unpack_member
 from ringcast.discovery.partitions.groups import Groups
-from ringcast.discovery.partitions.versions import HOSTING, PART, PARTS_MAX, Versions, describe
+from ringcast.discovery.partitions.versions import PART, PARTS_MAX, Versions, describe
 
 Code = tuple[int, list[str]]
 OLD: Code = 1, ["add", "total"]

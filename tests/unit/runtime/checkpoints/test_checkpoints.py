@@ -29,9 +29,9 @@ from ringcast import (
     Supervisor,
     props,
 )
+from ringcast.discovery.features import CHECKPOINTS, HOLDER
 from ringcast.runtime.checkpoints import table
 from ringcast.runtime.node.assembly import Parts
-from ringcast.runtime.transport import rpc
 from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.registry.test_beside_limited_nodes import a_node, limited
@@ -284,7 +284,7 @@ async def test_a_limited_node_neither_receives_nor_supplies(tmp_path: Path, monk
     features = Parts._features
 
     def claim_to_be_a_holder(parts: Parts) -> dict[str, str]:
-        return features(parts) | {rpc.CHECKPOINTS: rpc.HOLDER}
+        return features(parts) | {CHECKPOINTS: HOLDER}
 
     monkeypatch.setattr(Parts, "_features", claim_to_be_a_holder)
     name = new_cluster()

@@ -10,9 +10,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import Node, Seeds
-from ringcast.discovery.agreement.continuing import CONTINUES
+from ringcast.discovery.features import CONTINUES, DECIDER, WITHOUT_STORE
 from ringcast.discovery.member import Member, View
-from ringcast.discovery.storage.cluster_row import DECIDER, WITHOUT_STORE
 from ringcast.runtime.cli.survival import statements
 from ringcast.runtime.reports.decider import decider_of, standing_of
 from tests.servers import free_port

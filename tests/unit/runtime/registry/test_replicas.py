@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from ringcast.discovery.member import MACHINE, View
+from ringcast.discovery.features import MACHINE
+from ringcast.discovery.member import View
 from ringcast.discovery.partitions.ring import HashRing
 from ringcast.runtime.registry.messages import Digests, Forget, InSync, Offer, OfferAck, Put, PutAck, Rows
 from ringcast.runtime.registry.replicas import REPEAT, Replicas

@@ -11,11 +11,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from ringcast import TEMPORARY, TRANSIENT, Actor, ChildSpec, ConfigError, Local, Node, NodeConfig, Supervisor, props
+from ringcast.discovery.features import STOPS
 from ringcast.errors import CallError
 from ringcast.runtime.node.assembly import Parts
 from ringcast.runtime.registry.registry import Registry
 from ringcast.runtime.supervision.rejoining import stop_log
-from ringcast.runtime.transport.rpc import STOPS
 from ringcast.testing import Cluster, cluster, simulated
 from tests.lan.addresses import give_new_address
 
