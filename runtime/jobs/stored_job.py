@@ -20,7 +20,7 @@ from ..durable.outbox.message import MESSAGE_PREFIX
 from ..durable.rows.row_names import row_id
 from ..durable.workflows.history.archive import ArchivedRun
 from ..durable.workflows.history.attempts import JOB_STEP
-from ..durable.workflows.history.format import RunDecoder, decode, decode_record
+from ..durable.workflows.history.format import RunDecoder, decode, decode_record, run_id_of
 from ..durable.workflows.history.keys import CALL, OUTCOME, STEPS, archive_item, is_unique_id
 from ..durable.workflows.history.records import STEP, RunMetadata, StepRecord, StepStatus
 from ..durable.workflows.history.status import RunStatus, status_of
@@ -125,7 +125,7 @@ class StoredJobReader:
 
     def _live(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
         """Decode an unfinished or failed job from the items of its row. Return None if they hold no such job."""
-        header_key = next((key for key in items if key.endswith(f":{id}")), None)
+        header_key = next((key for key in items if run_id_of(key) == id), None)
         if header_key is None:
             return None
         decoder = RunDecoder(header_key.removesuffix(id))

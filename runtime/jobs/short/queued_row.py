@@ -15,8 +15,8 @@ from ...durable.rows.row_format import split_head, with_head
 from ...durable.rows.row_items import RUNS, Extent
 from ...durable.workflows.history.attempts import JOB_STEP
 from ...durable.workflows.history.format import (
-    EXTRAS_RECORD,
     METADATA_RECORD,
+    call_item_key,
     decode,
     decode_header,
     encode,
@@ -24,7 +24,9 @@ from ...durable.workflows.history.format import (
     encode_live_record,
     encode_metadata,
     encode_record,
+    extras_key,
     extras_record,
+    lasting_record_key,
     metadata_record,
 )
 from ...durable.workflows.history.keys import CALL, OUTCOME, STEPS, IndexEntry, archive_item, expiry_entry, key_items
@@ -38,7 +40,6 @@ from ...durable.workflows.history.records import (
     SlotState,
     StepRecord,
     StepStatus,
-    step_id,
 )
 
 HANDLER = JOB_STEP
@@ -111,7 +112,7 @@ class QueuedRow:
             return None
         stored = decode_header(items[header_key])
         untouched = RunHeader(HANDLER, stored.began, stored.key, stored.arguments)
-        row = cls(id, untouched, items.get(f"{header_key}:", b""), ticket, prefix)
+        row = cls(id, untouched, items.get(call_item_key(header_key), b""), ticket, prefix)
         is_exact = any(dict(row._items(extras)) == items for extras in (_ENQUEUED_EXTRAS, _REQUESTED_EXTRAS))
         return row if is_exact else None
 
@@ -168,12 +169,12 @@ class QueuedRow:
 
     @cached_property
     def _extras_key(self) -> str:
-        return f"{self.header_key}:{step_id(self.id, EXTRAS_RECORD)}"
+        return extras_key(self.header_key)
 
     @cached_property
     def _keys(self) -> tuple[str, ...]:
-        metadata_key = f"{self.header_key}:{step_id(self.id, METADATA_RECORD)}"
-        return self.header_key, f"{self.header_key}:", metadata_key, self._extras_key
+        metadata_key = lasting_record_key(self.header_key, METADATA_RECORD)
+        return self.header_key, call_item_key(self.header_key), metadata_key, self._extras_key
 
     @cached_property
     def _listed(self) -> IndexEntry:

@@ -6,8 +6,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from ..history.archive import stored_records
-from ..history.format import decode_record
-from ..history.records import INTERNAL, PARENT, step_id
+from ..history.format import PARENT_RECORD, decode_record, header_key_of, lasting_record_key, run_id_of
 from ..lifecycle.parent_wakeups import parent_in
 
 if TYPE_CHECKING:
@@ -19,15 +18,15 @@ async def ancestors_of_live(store: NodeStore, row: str, header_key: str) -> list
     ancestors: list[str] = []
     with contextlib.suppress(ValueError):  # A damaged run must still be selectable.
         while True:
-            found = await store.find_items(row, [f"{header_key}:{step_id(_run_id_in(header_key), INTERNAL + PARENT)}"])
+            found = await store.find_items(row, [lasting_record_key(header_key, PARENT_RECORD)])
             parent = parent_in({record.name: record for record in map(decode_record, found.values())})
             if parent is None:
                 break
             row = parent.row
-            header_key, _, _ = parent.item.rpartition(":")
-            if _run_id_in(header_key) in ancestors:
+            header_key = header_key_of(parent.item)
+            if run_id_of(header_key) in ancestors:
                 break
-            ancestors.append(_run_id_in(header_key))
+            ancestors.append(run_id_of(header_key))
     return ancestors
 
 
@@ -36,10 +35,5 @@ async def ancestors_of_archived(store: NodeStore, row: str, id: str) -> list[str
     with contextlib.suppress(ValueError):
         parent = parent_in({record.name: record for record in await stored_records(store, row, id)})
         if parent is not None:
-            header_key, _, _ = parent.item.rpartition(":")
-            return [_run_id_in(header_key)]
+            return [run_id_of(header_key_of(parent.item))]
     return []
-
-
-def _run_id_in(header_key: str) -> str:
-    return header_key.rpartition(":")[2]

@@ -14,8 +14,8 @@ from ....activation.placement.class_names import stored_name
 from ...rows.row_names import actor_of_row
 from ...turn.step_receipts import StepAsk
 from ...turn.stored_errors import mark_final
-from ..history.format import EXTRAS_RECORD, decode_record, extras_in
-from ..history.records import INTERNAL, NO_EXTRAS, PARENT, step_id
+from ..history.format import EXTRAS_RECORD, PARENT_RECORD, decode_record, extras_in, header_key_of, lasting_record_key
+from ..history.records import NO_EXTRAS
 from ..lifecycle.parent_wakeups import parent_in
 
 if TYPE_CHECKING:
@@ -90,9 +90,8 @@ async def _ancestor_with_slot(runner: WorkflowRunner, step: StepAsk | None, queu
     visited: set[str] = set()
     while step is not None and step.item not in visited:
         visited.add(step.item)
-        header_key = step.item.rpartition(":")[0]
-        run_id = header_key.rpartition(":")[2]
-        note_keys = [f"{header_key}:{step_id(run_id, name)}" for name in (EXTRAS_RECORD, INTERNAL + PARENT)]
+        header_key = header_key_of(step.item)
+        note_keys = [lasting_record_key(header_key, name) for name in (EXTRAS_RECORD, PARENT_RECORD)]
         found = await cell.store.find_items(step.row, [header_key, step.item, *note_keys])
         try:
             # A step that has just begun has no record yet.

@@ -17,7 +17,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from .format import NOTE_ORDER, decode, encode
+from .format import NOTE_ORDER, decode, encode, header_key_of
 from .keys import digest
 from .records import APPROVAL_NOTE, INTERNAL, StepRecord, StepStatus
 
@@ -160,7 +160,7 @@ class ApprovalEntry(NamedTuple):
     @property
     def header_key(self) -> str:
         """The key of the header of the approval's run. It ends with the run's unique id."""
-        return self.note_key.rpartition(":")[0]
+        return header_key_of(self.note_key)
 
 
 def entries_after(place: str) -> str:

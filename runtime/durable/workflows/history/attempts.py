@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from .format import decode_record, extras_in, extras_key, record_suffix
+from .format import decode_record, extras_in, extras_key, record_key
 from .records import StepRecord
 from .status import RunStatus
 
@@ -56,8 +56,7 @@ class JobProgress(NamedTuple):
 
 def step_key(header_key: str) -> str:
     """Return the key of the item with the record of a job's step, given that of its header."""
-    _, _, run_id = header_key.rpartition(":")
-    return f"{header_key}:{record_suffix(run_id, 0, JOB_STEP)}"
+    return record_key(header_key, 0, JOB_STEP)
 
 
 def progress_keys(header_key: str) -> list[str]:

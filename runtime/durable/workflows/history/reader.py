@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from ...rows.row_items import RUNS, RowItems
-from .format import RunDecoder
+from .format import RunDecoder, key_after_run
 from .records import StoredRun
 
 SLICE = 256
@@ -19,9 +19,9 @@ async def stored_runs(items: RowItems, run_id: str = "") -> list[StoredRun]:
         return []
     prefix = key_range.prefix
     if run_id:
-        # The start is exclusive, so it must lie before the key of the run's header. ";" sorts right after ":".
+        # The start is exclusive, so it must lie before the key of the run's header.
         start = prefix + run_id[:-1]
-        end = f"{prefix}{run_id};"
+        end = key_after_run(prefix + run_id)
     else:
         start = prefix
         end = key_range.bound

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping
 from ....stores import ItemStore
 from ....stores.item_ranges import ItemRange, read_small_ranges
 from ...rows.row_items import PAGE, decode
-from .format import decode_record, extras_in, extras_key, round_of
+from .format import decode_record, extras_in, extras_key, header_key_of, round_of
 from .records import StepRecord, StepStatus
 
 Receipt = tuple[str, str, bytes]
@@ -28,14 +28,9 @@ async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[st
     return _waiting_among(items, await _find_in_row(store, row, _keys_to_read(items)))
 
 
-def _run_key(item: str) -> str:
-    """Return the key of a run's header, given that of one of its records."""
-    return item.rpartition(":")[0]
-
-
 def _keys_to_read(items: list[str]) -> list[str]:
     """Return the keys of some records, preceded by those of the headers and the extras of their runs."""
-    run_keys = [_run_key(item) for item in items]
+    run_keys = [header_key_of(item) for item in items]
     return list(dict.fromkeys([*run_keys, *map(extras_key, run_keys), *items]))
 
 
@@ -44,7 +39,7 @@ def _waiting_among(items: list[str], found: Mapping[str, bytes]) -> dict[str, St
     return {
         item: _decode_if_sound(found.get(item))
         for item in items
-        if _run_key(item) in found and not _is_of_earlier_round(item, found.get(extras_key(_run_key(item))))
+        if header_key_of(item) in found and not _is_of_earlier_round(item, found.get(extras_key(header_key_of(item))))
     }
 
 
@@ -75,7 +70,7 @@ def _is_of_earlier_round(item: str, stored_extras: bytes | None) -> bool:
     """Return whether the record with the key `item` belongs to a round that its run has left behind."""
     try:
         present_round = 0 if stored_extras is None else extras_in(decode_record(stored_extras)).round
-        return round_of(item.rpartition(":")[2]) < present_round
+        return round_of(item) < present_round
     except ValueError:
         return False
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ..history.format import header_key_of
 from .parent_wakeups import parent_in
 
 if TYPE_CHECKING:
@@ -20,8 +21,7 @@ async def has_orphan(runner: WorkflowRunner) -> bool:
         parent = parent_in(run.records)
         if parent is None:
             continue
-        # The key of a step's record begins with the key of its run's header, which exists until that run ends.
-        header_key = parent.item.rpartition(":")[0]
+        header_key = header_key_of(parent.item)  # A run's header exists until that run ends.
         if not await runner.cell.store.find_items(parent.row, [header_key]):
             return True
     return False

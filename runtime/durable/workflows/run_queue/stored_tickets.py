@@ -5,9 +5,17 @@ from __future__ import annotations
 import enum
 from typing import TYPE_CHECKING
 
-from ..history.format import METADATA_RECORD, decode_header, decode_metadata, decode_record, extras_in, extras_key
+from ..history.format import (
+    METADATA_RECORD,
+    decode_header,
+    decode_metadata,
+    decode_record,
+    extras_in,
+    extras_key,
+    lasting_record_key,
+)
 from ..history.keys import IndexEntry
-from ..history.records import SlotState, step_id
+from ..history.records import SlotState
 from ..history.status import RunStatus
 
 if TYPE_CHECKING:
@@ -27,7 +35,7 @@ class TicketStatus(enum.Enum):
 
 async def read_ticket(store: NodeStore, run: QueuedRun) -> TicketStatus:
     """Return the status of an entry's ticket. Raise `StoreError` if the store fails."""
-    metadata_key = f"{run.header_key}:{step_id(run.run_id, METADATA_RECORD)}"
+    metadata_key = lasting_record_key(run.header_key, METADATA_RECORD)
     keys = [run.header_key, extras_key(run.header_key), metadata_key]
     found = await store.find_items(run.row, keys)
     if len(found) < len(keys):

@@ -25,7 +25,7 @@ from ringcast.runtime.durable.workflows.history.format import (
     extras_record,
     is_cancellation_of_old_release,
     metadata_record,
-    record_suffix,
+    record_key,
     round_ranges,
 )
 from ringcast.runtime.durable.workflows.history.records import (
@@ -257,10 +257,7 @@ def test_the_key_of_a_run_follows_those_of_the_calls_that_have_joined_it() -> No
 
 def stored_run(records: dict[StepRecord, int]) -> StoredRun:
     """Store records, each in a round, and read their run back."""
-    items = {
-        f"{FIRST}:{record_suffix(FIRST, round, record.name)}": encode_live_record(record)
-        for record, round in records.items()
-    }
+    items = {record_key(FIRST, round, record.name): encode_live_record(record) for record, round in records.items()}
     [run] = read_runs("", sorted([(FIRST, encode_header(RunHeader("place", 1.0))), *items.items()]))
     return run
 
@@ -276,7 +273,7 @@ def test_only_the_records_of_the_present_round_are_read() -> None:
 @pytest.mark.parametrize("round", range(3))
 def test_the_ranges_of_a_round_hold_its_records_and_no_others(round: int) -> None:
     def is_covered(its_round: int, name: str) -> bool:
-        return any(after < record_suffix(FIRST, its_round, name) <= last for after, last in round_ranges(FIRST, round))
+        return any(after < record_key(FIRST, its_round, name) <= last for after, last in round_ranges(FIRST, round))
 
     names = [f"step {number}" for number in range(100)]
     assert {(its, is_covered(its, name)) for its in range(3) for name in names} == {(n, n == round) for n in range(3)}
