@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Any
 
+from ringcast._error_phrases import WRONG_CLOCK
 from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.security.audit import audit_refusal
@@ -71,7 +72,7 @@ class StrangerLog:
         if self._trust.is_for_tests:
             usual = str(usual_data() / "secret")
             advice = f"Under pytest the secret is a temporary one: to join a running service, give secret={usual!r}"
-        if "clock" in str(link.objection):
+        if WRONG_CLOCK in str(link.objection):
             advice = "Set the clocks of both machines to within an hour of each other, with NTP or `date --set`"
         self._refuse(
             address,

@@ -7,6 +7,7 @@ from time import monotonic
 
 import click
 
+from ringcast._error_phrases import UNKNOWN_REQUEST
 from ringcast.security.audit import operator
 
 from ..reports.errors import RefusedError
@@ -55,7 +56,7 @@ async def _restart(inquiry: Inquiry, name: str, is_forced: bool, end: float) -> 
     try:
         answer = await inquiry.ask(address, "restart", actor=actor, force=is_forced, by=operator())
     except RefusedError as error:
-        if "it asks for" not in str(error):
+        if UNKNOWN_REQUEST not in str(error):
             raise
         raise NoAnswerError(f"node {node} runs a version of ringcast that cannot restart actors; upgrade it") from None
     while not answer["done"] and monotonic() < end:

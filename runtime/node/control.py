@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgpack
 
+from ringcast._error_phrases import WRONG_REQUEST
 from ringcast.errors import HandshakeRefused, RingcastError
 from ringcast.security.channels import CONTROL
 from ringcast.security.streams import accepted
@@ -136,5 +137,5 @@ class Control:
         try:
             return framed(await self._requests.answer(opened(data), asker, who))
         except Exception as error:
-            why = str(error) if isinstance(error, RingcastError) else f"the request is wrong: {error}"
+            why = str(error) if isinstance(error, RingcastError) else f"{WRONG_REQUEST}: {error}"
             return framed({"error": why})

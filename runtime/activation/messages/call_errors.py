@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from ringcast._error_phrases import CANCELLED_BY_ACTOR
 from ringcast._timing.clock import monotonic
 from ringcast.errors import (
     MAYBE_EXECUTED,
@@ -49,7 +50,7 @@ def report_cancelled_by_actor(cell: Cell, envelope: Envelope) -> None:
         reply_to.reply(envelope.number, None)  # after a failure, the sender's outbox would deliver the message again
     elif reply_to is not None:
         method = envelope.message.name
-        what = f"{cell.name}.{method} was cancelled by its actor, with context.cancel(self.{method})"
+        what = f"{cell.name}.{method} {CANCELLED_BY_ACTOR}, with context.cancel(self.{method})"
         reply_to.fail(envelope.number, cell.error(CallError, envelope.message, what, MAYBE_EXECUTED))
 
 

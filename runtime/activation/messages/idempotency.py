@@ -19,6 +19,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
+from ringcast._error_phrases import KEY_REUSED
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError, WrongArguments
 
@@ -43,7 +44,7 @@ CLIENT_BYTES_MAX = 16 << 20
 """Bytes of replies that one node remembers for the clients of one credential; the latest stays in any case."""
 
 OTHER_ARGUMENTS = (
-    "this idempotency key was used with other arguments. Only a different request takes a new key. If this is a retry "
+    f"this {KEY_REUSED} with other arguments. Only a different request takes a new key. If this is a retry "
     "whose arguments a release has changed, the first call counts, and a new key would run it twice"
 )
 
