@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from .shapes import ActorRow, ClassReport, MemberRow, NodeReport
 
@@ -38,13 +39,16 @@ class Load:
         self.report = after
         self.classes: dict[str, ClassLoad] = {}
         for one in after["classes"]:
-            now = _counters(one)
-            then = earlier.get(one["name"], (0, 0, 0, 0))
-            turns, loop, measured, seconds = (max(new - old, 0) for new, old in zip(now, then, strict=True))
-            if measured < 0.5:
-                measured, seconds = now[2:]
-            mean = seconds / measured if measured >= 0.5 else None
-            self.classes[one["name"]] = ClassLoad(int(turns), turns * per_second, loop * per_second, mean)
+            total = _counters(one)
+            recent = total.since(earlier.get(one["name"], _Counters()))
+            # Durations are sampled, so a short interval may have none.
+            measured = recent if recent.has_durations else total
+            self.classes[one["name"]] = ClassLoad(
+                turns=int(recent.turns),
+                rate=recent.turns * per_second,
+                loop=recent.loop_seconds * per_second,
+                turn_seconds=measured.mean_duration,
+            )
         self.rate = sum(one.rate for one in self.classes.values())
         self.remote_rate = _remote_rate(before, after, self.classes, per_second)
         """The part of `rate` that came from other nodes; None if the node's release does not count it."""
@@ -71,11 +75,34 @@ def _remote_rate(
     return rate
 
 
-def _counters(one: ClassReport) -> tuple[float, float, float, float]:
+class _Counters(NamedTuple):
+    """What one class has done on a node, since its start or between two reports."""
+
+    turns: float = 0
+    loop_seconds: float = 0
+    measured_turns: float = 0
+    measured_seconds: float = 0
+
+    def since(self, earlier: _Counters) -> _Counters:
+        """Return the growth of each counter. One that was reset meanwhile has none."""
+        return _Counters(*(max(new - old, 0) for new, old in zip(self, earlier, strict=True)))
+
+    @property
+    def has_durations(self) -> bool:
+        """Whether any turn was measured. Their number is an estimate from samples, and may be a fraction."""
+        return self.measured_turns >= 0.5
+
+    @property
+    def mean_duration(self) -> float | None:
+        """The seconds of a measured turn, or None if there was none."""
+        return self.measured_seconds / self.measured_turns if self.has_durations else None
+
+
+def _counters(one: ClassReport) -> _Counters:
     handlers = one["handlers"].values()
     measured = sum(sum(each["counts"]) for each in handlers)
     seconds = sum(each["seconds"] for each in handlers)
-    return one["turns"], one["loop_seconds"], measured, seconds
+    return _Counters(one["turns"], one["loop_seconds"], measured, seconds)
 
 
 def notable(answers: Iterable[tuple[MemberRow, object]]) -> list[tuple[ActorRow, str, Load]]:

@@ -116,9 +116,12 @@ def _steps_of(group: ActorGroup, inventories: Mapping[str, NodeInventory], total
         if count.actors > fewest and count.actors >= even_share:
             break  # it would have to pass the actors on, once an emptier node has finished starting its own
         gap = counts[giver].actors - count.actors
-        if gap > step_limit:
+        evens_the_group = gap > step_limit
+        # Moving one actor only reverses a gap of 1, so it helps only if the nodes' totals get closer.
+        evens_the_totals = gap == 1 and totals[giver] - totals[taker] > 1
+        if evens_the_group:
             must_wait = count.down > 0
-        elif gap == 1 and totals[giver] - totals[taker] > 1:
+        elif evens_the_totals:
             must_wait = any(other.down for other in counts.values())  # this may be the group's only actor that is up
         else:
             continue
