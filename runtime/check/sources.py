@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError
 
+from ..stores.address import StoreKind, file_of, kind_of
+
 if TYPE_CHECKING:
     from ..stores import Store
     from ..stores.transfer import TransferSource
-
-_SQLITE = "sqlite:///"
 
 
 def source_of(store: Store) -> TransferSource:
@@ -22,15 +21,16 @@ def source_of(store: Store) -> TransferSource:
     """
     name: str = getattr(store, "name", type(store).__name__)
     address: str | None = getattr(store, "_address", None)
-    if name.startswith(_SQLITE) and name != f"{_SQLITE}:memory:":
+    kind = kind_of(name)
+    if kind is StoreKind.SQLITE and str(file_of(name)) != ":memory:":
         from ..stores.sqlite.transfer import SQLiteReader
 
-        return SQLiteReader(Path(name.removeprefix(_SQLITE)))
-    if name.startswith("postgresql:") and address is not None:
+        return SQLiteReader(file_of(name))
+    if kind is StoreKind.POSTGRESQL and address is not None:
         from ..stores.postgresql.transfer import PostgreSQLTransfer
 
         return PostgreSQLTransfer(address)
-    if name.startswith(("redis:", "rediss:", "unix:")) and address is not None:
+    if kind is StoreKind.REDIS and address is not None:
         from ..stores.redis.reader import RedisReader
 
         return RedisReader(address, name)

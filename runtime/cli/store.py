@@ -17,7 +17,7 @@ from ringcast.errors import ConfigError, StoreError
 from ..durable.access.file_locks import is_used
 from ..logs.printable import on_lines
 from ..node.store_init import initialize, unopened_store
-from ..stores.address import redis_url
+from ..stores.address import StoreKind, file_of, kind_of, redis_url
 from ..stores.backup_file import BackupSource, BackupTarget
 from ..stores.transfer import Target, TransferSource, refusal, transfer
 from .options import AS_JSON, Option, cluster_option, print_json
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from ..stores.redis.transfer import RedisTransfer
     from ..stores.sqlite.transfer import SQLiteTransfer
 
-_SQLITE = "sqlite:///"
 
 _LENIENT = {"allow_extra_args": True}
 """Click would quote a surplus argument, which may hold a password. `_refusing` rejects it instead."""
@@ -139,23 +138,27 @@ def _path(file: str) -> Path:
 def _store_at(address: str | None, cluster: str = "") -> SQLiteTransfer | PostgreSQLTransfer | RedisTransfer:
     """Return the store that a node with this address would use. Drivers are imported only when needed."""
     name = unopened_store(address, cluster).name
-    if address is None or name.startswith(_SQLITE):
+    kind = kind_of(name)
+    if address is None or kind is StoreKind.SQLITE:
         from ..stores.sqlite.transfer import SQLiteTransfer
 
-        return SQLiteTransfer(Path(name.removeprefix(_SQLITE)))
-    if name.startswith("postgresql:"):
-        from ..stores.postgresql.transfer import PostgreSQLTransfer
+        return SQLiteTransfer(file_of(name))
+    assert kind is not None, "`unopened_store` refuses the store in memory"
+    match kind:
+        case StoreKind.POSTGRESQL:
+            from ..stores.postgresql.transfer import PostgreSQLTransfer
 
-        return PostgreSQLTransfer(address.strip())
-    from ..stores.redis.transfer import RedisTransfer
+            return PostgreSQLTransfer(address.strip())
+        case StoreKind.REDIS:
+            from ..stores.redis.transfer import RedisTransfer
 
-    return RedisTransfer(redis_url(address.strip()), name)
+            return RedisTransfer(redis_url(address.strip()), name)
 
 
 def _is_open(end: TransferSource | Target) -> bool:
     """Return whether a node is known to have an SQLite store open."""
     with contextlib.suppress(OSError):
-        return end.name.startswith(_SQLITE) and is_used(Path(end.name.removeprefix(_SQLITE)))
+        return kind_of(end.name) is StoreKind.SQLITE and is_used(file_of(end.name))
     return False
 
 

@@ -1,7 +1,8 @@
-"""Create a store from its address."""
+"""Create a store from its address, and recognise a store by its name."""
 
 from __future__ import annotations
 
+import enum
 import re
 from importlib import import_module
 from pathlib import Path
@@ -13,7 +14,7 @@ from .interfaces import Store
 from .memory import MemoryStore
 from .url import Url, keywords_as_url
 
-__all__ = ["TAKES", "redis_url", "store_at"]
+__all__ = ["TAKES", "StoreKind", "file_of", "kind_of", "redis_url", "store_at"]
 
 TAKES = "memory:, sqlite:///path, postgresql://user@host/database or redis://host:6379/0"
 """The accepted forms of ``store=``, for error messages."""
@@ -73,6 +74,27 @@ _REDIS_FIXED_OPTIONS = frozenset(
     }
 )
 """Redis URL parameters that are ignored, because the store controls decoding and retries and tries IPv6."""
+
+
+_SQLITE = "sqlite:///"
+
+
+class StoreKind(enum.Enum):
+    """The stores that outlast a process. Each value has the ways in which the name of such a store begins."""
+
+    SQLITE = (_SQLITE,)
+    POSTGRESQL = ("postgresql://", "postgres://")
+    REDIS = ("redis://", "rediss://", "unix://")
+
+
+def kind_of(name: str) -> StoreKind | None:
+    """Return the kind of the store with this name. None for the store in memory, and for an application's own."""
+    return next((kind for kind in StoreKind if name.startswith(kind.value)), None)
+
+
+def file_of(name: str) -> Path:
+    """Return the file of the SQLite store with this name."""
+    return Path(name.removeprefix(_SQLITE))
 
 
 def store_at(address: str) -> Store:

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Protocol
 
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.logger import get_logger
 
 from ...stores import Store
+from ...stores.address import StoreKind, file_of, kind_of
 from .file_locks import InUseError, Slot, take_slots
 from .server_use import ServerUse, answer_probes
 from .store_user import StoreUser
@@ -23,9 +23,6 @@ __all__ = ["Use", "begin_use", "is_refusal"]
 
 RENEW = 5.0
 """Seconds between checks whether the node's description has changed, as it does when the secret is rotated."""
-
-_FILE = "sqlite:///"
-_SERVERS = "postgresql://", "postgres://", "redis://", "rediss://", "unix://"
 
 
 class Use(Protocol):
@@ -102,13 +99,14 @@ async def begin_use(store: Store, users: Sequence[Callable[[], StoreUser]]) -> U
     def is_alive() -> bool:
         return not loop.is_closed()
 
+    kind = kind_of(store.name)
     try:
-        if store.name.startswith(_FILE):
-            slots = take_slots(Path(store.name.removeprefix(_FILE)), [user() for user in users], is_alive)
+        if kind is StoreKind.SQLITE:
+            slots = take_slots(file_of(store.name), [user() for user in users], is_alive)
             for slot in slots:
                 _warn_of(slot.stranger, store)
             return FileUse(slots, users)
-        if store.name.startswith(_SERVERS):
+        if kind is not None:  # Every other kind is a server.
             uses = [ServerUse(store, user, is_alive) for user in users]
             together = ServerUses(store, uses)
             await together.take()
