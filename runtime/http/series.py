@@ -8,7 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypedDict
 
 from ..durable.workflows.run_queue.ended_jobs import END_STATUSES, QueueTally
-from ..reports.attention import OWN_RULES, of_own_report
+from ..reports.attention import of_own_report
+from ..reports.finding import OWN_RULES
 from ..reports.rates import Load
 from ..reports.shapes import ClassReport, Histogram, NodeReport
 
