@@ -1,8 +1,9 @@
 """Background jobs: plain functions with ``@job``, as a thin layer on workflows.
 
 Each function gets a generated durable class, whose workflow ``run`` has ``concurrency=`` and a single step. Each job
-that is enqueued is an actor of that class, and its *id* is both the actor's key and the id of its run. So queues,
-listings, handles, permissions and placement need to know nothing of jobs.
+that is enqueued is an actor of that class, and its *id* is both the actor's key and the id of its run. So jobs reuse
+the queues, listings, handles, permissions and placement of workflows. Each of those treats a job specially somewhere:
+about 30 files outside this folder ask `WorkflowRun.is_job`, or the functions in `actors.job_target`.
 
 An *attempt* is one try of that step. It needs a *slot* of the function's queue, which limits the whole cluster, and
 for a plain function also one of the node's worker processes, which `isolation` manages.
