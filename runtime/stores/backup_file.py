@@ -37,7 +37,7 @@ _unpack = cast("Callable[..., Any]", msgpack.unpackb)  # pyright: ignore[reportU
 
 
 class BackupSource:
-    """A backup file as a `Source`."""
+    """A backup file as a `TransferSource`."""
 
     def __init__(self, path: Path) -> None:
         """Name the file without opening it."""
@@ -46,7 +46,7 @@ class BackupSource:
         self._file: IO[bytes] | None = None
 
     async def open(self) -> None:
-        """See `Source`. The whole file is checked, so that a damaged one leaves the target untouched."""
+        """See `TransferSource`. The whole file is checked, so that a damaged one leaves the target untouched."""
         with _refusing(self.name, "read"):
             if self._path.exists() and not self._path.is_file():
                 raise refusal(self.name, "is not a regular file: a backup is read twice, so save it in one first")
@@ -55,17 +55,17 @@ class BackupSource:
                 await asyncio.sleep(0)
 
     async def read(self) -> AsyncGenerator[Batch]:
-        """See `Source`."""
+        """See `TransferSource`."""
         assert self._file is not None
         for batch in _batches(self._file, self.name):
             yield batch
 
     async def has_changed(self) -> bool:
-        """See `Source`."""
+        """See `TransferSource`."""
         return False
 
     async def aclose(self) -> None:
-        """See `Source`."""
+        """See `TransferSource`."""
         if self._file is not None:
             self._file.close()
 

@@ -110,7 +110,7 @@ class PostgreSQLAddress:
         files: Paths that the driver will read, by parameter name.
         schema: The schema of the tables, or an empty string if the ``search_path`` finds them.
         settings: Session settings.
-        begin_within: The connection timeout in seconds, if given.
+        connect_timeout: The connection timeout in seconds, if given.
         cache: The size of each connection's prepared statement cache, if given.
         max_connections: The most connections of a node, if given.
     """

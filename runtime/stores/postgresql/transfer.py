@@ -42,7 +42,7 @@ _HAS_RECORDS = "SELECT EXISTS (SELECT FROM {} WHERE left(id, length($1::text)) <
 
 
 class PostgreSQLTransfer:
-    """A `Source` and `Target` in PostgreSQL."""
+    """A `TransferSource` and `Target` in PostgreSQL."""
 
     def __init__(self, address: str) -> None:
         """Parse the address without connecting; see `PostgreSQLStore`."""
@@ -54,7 +54,7 @@ class PostgreSQLTransfer:
         self._has_items = False
 
     async def open(self) -> None:
-        """See `Source`."""
+        """See `TransferSource`."""
         # Several hosts mean "the primary": the standby among them may lack the latest saves.
         self._server.needs_writes = len(self._server.address.places) > 1
         with self._refusing():
@@ -88,7 +88,7 @@ class PostgreSQLTransfer:
         return [table for table in Table if await self._connection.fetchval(is_there, qualified(table.value))]
 
     async def read(self) -> AsyncGenerator[Batch]:
-        """See `Source`."""
+        """See `TransferSource`."""
         async with self._transaction("repeatable_read") as connection:
             if not await self._require_all_rows():
                 await connection.execute("SET LOCAL row_security = off")  # if it is turned on meanwhile, reads fail
@@ -110,7 +110,7 @@ class PostgreSQLTransfer:
                     most = most * 16
 
     async def has_changed(self) -> bool:
-        """See `Source`."""
+        """See `TransferSource`."""
         async with self._transaction():
             return await self._read_versions() != self._versions
 
@@ -175,7 +175,7 @@ class PostgreSQLTransfer:
             raise taken_over(self.name)
 
     async def aclose(self) -> None:
-        """See `Source`."""
+        """See `TransferSource`."""
         if self._connection is not None:
             self._connection.terminate()
 

@@ -100,7 +100,7 @@ return cmsgpack.pack({{found, #KEYS, 0}})"""
 
 
 class RedisTransfer:
-    """A `Source` and `Target` in Redis."""
+    """A `TransferSource` and `Target` in Redis."""
 
     def __init__(self, url: str, name: str) -> None:
         """Take an address as the driver reads it, and its display name, without connecting."""
@@ -112,7 +112,7 @@ class RedisTransfer:
         self._clock: object = None
 
     async def open(self) -> None:
-        """See `Source`."""
+        """See `TransferSource`."""
         with self._refusing():
             found: bytes | None = await self._client.get(ID)
         if found is None:
@@ -120,7 +120,7 @@ class RedisTransfer:
         require_finished(self.name, found.decode())
 
     async def read(self) -> AsyncGenerator[Batch]:
-        """See `Source`."""
+        """See `TransferSource`."""
         with self._refusing(), contextlib.closing(RedisKeySet()) as keys:
             self._clock = await self._read_clock()
             await self._collect(keys)
@@ -142,7 +142,7 @@ class RedisTransfer:
             )
 
     async def has_changed(self) -> bool:
-        """See `Source`."""
+        """See `TransferSource`."""
         with self._refusing():
             return await self._read_clock() != self._clock
 
@@ -254,7 +254,7 @@ class RedisTransfer:
                 raise ResponseError(str(error).rpartition("of pipeline caused error: ")[2]) from None
 
     async def aclose(self) -> None:
-        """See `Source`."""
+        """See `TransferSource`."""
         await self._client.aclose()
 
     @contextlib.contextmanager

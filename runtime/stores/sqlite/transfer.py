@@ -31,7 +31,7 @@ _VERSIONS = "SELECT sum(ver) || ' ' || count(*) FROM ringcast_state"
 
 
 class SQLiteTransfer:
-    """A `Source` and `Target` in an SQLite file."""
+    """A `TransferSource` and `Target` in an SQLite file."""
 
     def __init__(self, path: Path) -> None:
         """Name the file without opening it."""
@@ -43,7 +43,7 @@ class SQLiteTransfer:
         self._versions: str | None = None
 
     async def open(self) -> None:
-        """See `Source`."""
+        """See `TransferSource`."""
         with self._refusing():
             if not self.path.exists():
                 raise no_store(self.name)
@@ -65,7 +65,7 @@ class SQLiteTransfer:
         return {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
 
     async def read(self) -> AsyncGenerator[Batch]:
-        """See `Source`."""
+        """See `TransferSource`."""
         with self._transaction("BEGIN") as connection:
             there = self._tables()  # release 0.1.0 has no items
             self._versions = connection.execute(_VERSIONS).fetchone()[0]
@@ -76,7 +76,7 @@ class SQLiteTransfer:
                         yield batch
 
     async def has_changed(self) -> bool:
-        """See `Source`."""
+        """See `TransferSource`."""
         with self._refusing():
             return bool(self._connection.execute(_VERSIONS).fetchone()[0] != self._versions)
 
@@ -125,7 +125,7 @@ class SQLiteTransfer:
             raise taken_over(self.name)
 
     async def aclose(self) -> None:
-        """See `Source`."""
+        """See `TransferSource`."""
         self._cleanup.close()
 
     @contextlib.contextmanager
@@ -143,7 +143,7 @@ class SQLiteTransfer:
 
 
 class SQLiteReader(SQLiteTransfer):
-    """A `Source` that leaves the file and its log as they are, and needs no right to write them."""
+    """A `TransferSource` that leaves the file and its log as they are, and needs no right to write them."""
 
     def _new_connection(self) -> sqlite3.Connection:
         if Path(f"{self.path}-wal").exists():
