@@ -18,7 +18,7 @@ from ringcast.logger import get_logger
 
 from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..flow.scheduler import Scheduler
-from ..flow.slices import Job, run_slice
+from ..flow.slices import SlicedWork, run_slice
 
 if TYPE_CHECKING:
     from ...discovery.member import Member, View
@@ -132,7 +132,7 @@ class HostServices:
         if error is not None and not isinstance(error, NodeStopped):
             self.loop.call_exception_handler({"message": "a task of a node failed", "exception": error, "task": task})
 
-    def run_in_slices(self, job: Job) -> None:
+    def run_in_slices(self, job: SlicedWork) -> None:
         """Run a job without blocking the event loop. A node that has ended runs only its first slice."""
         if self.ended is None:
             self._scheduler.run(job)

@@ -29,7 +29,7 @@ from ringcast.errors import StoreError
 
 from ...actors.actor import ActorType
 from ...actors.ref import is_spawned
-from ..flow.slices import UPDATE, Job, run_to_end
+from ..flow.slices import UPDATE, SlicedWork, run_to_end
 from .access import scan
 from .reminders.alarms import LOOKAHEAD
 from .reminders.clock_mark import ClockMark
@@ -224,7 +224,7 @@ class Poll:
         self._last_poll_began = began
         self._polls_in_view += 1
 
-    def _set_alarms(self, page: _DuePage, class_of: _ClassLookup, ambiguous_rows: list[_AmbiguousRow]) -> Job:
+    def _set_alarms(self, page: _DuePage, class_of: _ClassLookup, ambiguous_rows: list[_AmbiguousRow]) -> SlicedWork:
         """Set the alarms for a page of rows, in slices that do not block the event loop.
 
         A row whose key must be looked up in the store is appended to `ambiguous_rows` instead, since this cannot await.

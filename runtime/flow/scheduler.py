@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from .slices import BUDGET, SHORT, Job, run_to_end
+from .slices import BUDGET, SHORT, SlicedWork, run_to_end
 
 
 class Scheduler:
@@ -31,10 +31,10 @@ class Scheduler:
         self._fail = fail
         self._in_order = in_order
         self._spent = 0
-        self._jobs: deque[Job] = deque()
+        self._jobs: deque[SlicedWork] = deque()
         self._task: asyncio.Task[None] | None = None
 
-    def run(self, job: Job) -> None:
+    def run(self, job: SlicedWork) -> None:
         """Run a job. Its first slice runs now, unless other jobs are unfinished."""
         if not self._in_order:
             self._spent = 0
@@ -45,7 +45,7 @@ class Scheduler:
                 self._task = None  # an eager task may add jobs before `_start` returns
                 self._task = self._start(run_to_end(self._take_turns()))
 
-    def _advance(self, job: Job, limit: int) -> bool:
+    def _advance(self, job: SlicedWork, limit: int) -> bool:
         """Run a job until the costs reach `limit`; return whether it has ended."""
         try:
             while self._spent < limit:
@@ -58,7 +58,7 @@ class Scheduler:
             return False
         return True
 
-    def _take_turns(self) -> Job:
+    def _take_turns(self) -> SlicedWork:
         jobs = self._jobs
         while True:
             self._spent = 0

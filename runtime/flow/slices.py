@@ -1,10 +1,10 @@
 """Cuts work on many items into slices, so that the event loop serves calls between them.
 
-A job yields the estimated cost of each item after handling it. A slice ends when the costs reach
-a budget. Estimates are used instead of a clock because they include the work that an item leaves to later callbacks,
-and because simulations stay deterministic.
+`SlicedWork` is a generator that yields the estimated cost of each item after handling it. A slice ends when the costs
+reach a budget. Estimates are used instead of a clock because they include the work that an item leaves to later
+callbacks, and because simulations stay deterministic.
 
-A job must iterate over a snapshot, and check each item again when it gets to it.
+The generator must iterate over a snapshot, and check each item again when it gets to it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ringcast._timing.clock import monotonic
 
 T = TypeVar("T")
 
-Job = Generator[int, None, None]
+SlicedWork = Generator[int, None, None]
 
 BUDGET: Final = 1500
 """The cost of the longest slice. One unit is roughly a microsecond."""
@@ -32,30 +32,30 @@ TASK: Final = 50
 TASKS_PER_SLICE: Final = BUDGET // TASK
 
 
-def run_slice(job: Job, budget: int = BUDGET) -> bool:
-    """Run one slice of a job; return whether the job has finished."""
+def run_slice(work: SlicedWork, budget: int = BUDGET) -> bool:
+    """Run one slice of some work; return whether that has finished."""
     spent = 0
-    for cost in job:
+    for cost in work:
         spent += cost
         if spent >= budget:
             return False
     return True
 
 
-async def run_to_end(job: Job) -> None:
-    """Run a job, one slice per loop iteration.
+async def run_to_end(work: SlicedWork) -> None:
+    """Run some work, one slice per loop iteration.
 
-    A slice grows to half the time of the loop's other work, so that a busy loop does not starve the job.
+    A slice grows to half the time of the loop's other work, so that a busy loop does not starve it.
     """
     budget = SHORT
-    while not run_slice(job, budget):
+    while not run_slice(work, budget):
         paused = monotonic()
         await asyncio.sleep(0)
         budget = min(max(SHORT, int((monotonic() - paused) * 1e6 / 2)), BUDGET)
 
 
 def consume(snapshot: list[T]) -> Iterator[T]:
-    """Yield a list's items in order while emptying it, so that they are not all freed in the job's last slice."""
+    """Yield a list's items in order while emptying it, so that they are not all freed in the work's last slice."""
     snapshot.reverse()
     while snapshot:
         yield snapshot.pop()

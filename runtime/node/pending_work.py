@@ -9,7 +9,7 @@ from collections.abc import Generator, Iterator
 
 from ..activation.cell import Cell
 from ..activation.host import Host
-from ..flow.slices import CHECK, Job
+from ..flow.slices import CHECK, SlicedWork
 
 FIRST_REPORT = 0.25
 """Seconds before the first report. Most nodes have left by then."""
@@ -27,7 +27,7 @@ def reporting_pending_work(host: Host, seconds: float, *, is_interrupted: bool) 
         timer = host.loop.call_later(REPORT_EVERY, report)
         host.run_in_slices(find_and_log())
 
-    def find_and_log() -> Job:
+    def find_and_log() -> SlicedWork:
         running: list[str] = []
         for cell in host.walk():
             running += itertools.islice(_running(cell), NAMES_MAX - len(running))

@@ -24,7 +24,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, Certainty
 
 from ..flow.overload import BEHIND_FRACTION
-from ..flow.slices import CHECK, SHORT, UPDATE, Job, consume, run_slice
+from ..flow.slices import CHECK, SHORT, UPDATE, SlicedWork, consume, run_slice
 from ..links.calls import OutboundMessage, OutstandingCall
 from .timeout_errors import expired_in_queue
 
@@ -150,7 +150,7 @@ class DeadlineSweeper:
     def _sweep(self) -> None:
         self._run_slice(self._find_and_expire())
 
-    def _run_slice(self, sweep: Job) -> None:
+    def _run_slice(self, sweep: SlicedWork) -> None:
         """Run one slice of a sweep, and schedule the next slice or, after the last, the next sweep."""
         self.is_scheduled = False
         is_finished = run_slice(sweep)
@@ -160,7 +160,7 @@ class DeadlineSweeper:
         elif self._calls or self._tells:
             self.schedule()
 
-    def _find_and_expire(self) -> Job:
+    def _find_and_expire(self) -> SlicedWork:
         """Make one sweep: report the slow calls, handle the waiting tells, and expire the calls that are late."""
         now = monotonic()
         if self._asked:
@@ -200,7 +200,7 @@ class DeadlineSweeper:
         timeout = own_timeout or call.message.options.timeout or self._ask_timeout
         return call.deadline - now <= _LEFT_WHEN_SLOW * timeout
 
-    def _sweep_tells(self, now: float) -> Job:
+    def _sweep_tells(self, now: float) -> SlicedWork:
         """Fail the waiting tells whose time is over, and start a load estimate for each route with a slow one."""
         newly_slow: set[Route] = set()
         futures = list(self._tells)
@@ -236,7 +236,7 @@ class DeadlineSweeper:
 
     # ---- expired calls -----------------------------------------------------------------------------
 
-    def _expire_all(self, expired: list[OutstandingCall]) -> Job:
+    def _expire_all(self, expired: list[OutstandingCall]) -> SlicedWork:
         """Expire calls, except those that have ended since an earlier slice found them."""
         for call in consume(expired):
             if self._calls.get(call.number) is call:

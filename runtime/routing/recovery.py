@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import MAYBE_EXECUTED, Unreachable
 
-from ..flow.slices import TASK, TASKS_PER_SLICE, Job, consume
+from ..flow.slices import TASK, TASKS_PER_SLICE, SlicedWork, consume
 from ..links.calls import OutstandingCall
 from ..transport import frames as wire
 from .resending import may_run_again, queue_again
@@ -95,7 +95,7 @@ class CallRecovery:
         if self._sender.queued_routes(link):
             link.connect_soon()
 
-    def _fail_each(self, calls: list[OutstandingCall], link: PeerLink, why: str) -> Job:
+    def _fail_each(self, calls: list[OutstandingCall], link: PeerLink, why: str) -> SlicedWork:
         """Fail the asks of a closed connection in slices, except those that have ended or were rerouted meanwhile."""
         for call in consume(calls):
             if self._calls.get(call.number) is call and call.link is link and not call.is_waiting:

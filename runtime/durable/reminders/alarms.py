@@ -21,7 +21,7 @@ from ringcast._timing.clock import monotonic
 
 from ....actors.ref import is_spawned
 from ...activation.placement.class_names import stored_name
-from ...flow.slices import UPDATE, Job
+from ...flow.slices import UPDATE, SlicedWork
 from ..rows.agenda import Agenda
 from .held_actors import BATCH, HeldActors
 
@@ -246,7 +246,7 @@ class Alarms:
     def view_changed(self) -> None:
         """Forget the held actors that now belong to another node."""
 
-        def forget_moved() -> Job:
+        def forget_moved() -> SlicedWork:
             for actor_class, held in list(self._held.items()):
                 for key in list(held.since):
                     if not self._owns(actor_class, key):

@@ -16,7 +16,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from ...activation.messages.envelope import Envelope
-from ...flow.slices import TASK, Job, run_to_end
+from ...flow.slices import TASK, SlicedWork, run_to_end
 from ...transport import rpc
 from .inventory import LONG_SIDE_TURN, LONG_TURN, RebalancedActors, can_move
 from .planning import NodeInventory, RebalanceStep, next_step
@@ -169,7 +169,7 @@ class Rebalancer:
             if is_still_due and can_move(cell) and not has_waiting_blocks and not cell.has_readers():
                 self._transfers.send(cell, taker)
 
-        def request_all() -> Job:
+        def request_all() -> SlicedWork:
             for cell in cells:
                 if can_move(cell):
                     request = _BetweenTurns(cell, partial(move, cell))

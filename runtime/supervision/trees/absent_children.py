@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, cast
 
 from ringcast.errors import CallError
 
-from ...flow.slices import CHECK, TASK, Job
+from ...flow.slices import CHECK, TASK, SlicedWork
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ..child_events import ChildEvent
 from ..spawn_state import children_of, spawn_state_of
@@ -65,7 +65,7 @@ class AbsentChildren:
         has_lost_members = not former_members <= self._members
         self._host.run_in_slices(self._review_cells(newly_leaving, has_lost_members=has_lost_members))
 
-    def _review_cells(self, newly_leaving: set[str], *, has_lost_members: bool) -> Job:
+    def _review_cells(self, newly_leaving: set[str], *, has_lost_members: bool) -> SlicedWork:
         """Check each local actor against the new view, both as a parent and as a child."""
         for cell in self._host.walk():
             children = children_of(cell)
@@ -79,7 +79,7 @@ class AbsentChildren:
                 yield TASK
             yield CHECK
 
-    def _review_children(self, parent: Cell, children: SupervisedChildren, newly_leaving: set[str]) -> Job:
+    def _review_children(self, parent: Cell, children: SupervisedChildren, newly_leaving: set[str]) -> SlicedWork:
         """Mark a parent's children as away if their nodes are gone, and expect those whose nodes begin to leave."""
         locations = self._registry.locations
         for child in cast("Iterable[ActorRef]", children):

@@ -14,7 +14,7 @@ from ....actors.ref import SPAWNED, ActorRef, spawned_path
 from ....actors.supervision import Restart, Strategy
 from ....actors.supervisor import Supervisor
 from ...activation.lifecycle.life import FENCED, RESTARTABLE_REASONS
-from ...flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, Job, consume, run_to_end
+from ...flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, SlicedWork, consume, run_to_end
 from ...transport import rpc
 from ..declaration import ChildOptions
 from ..notes_format import options_in
@@ -99,7 +99,7 @@ class SupervisorSide:
         parent = self._host.classes.ref_by_name(actor_class.name, key, self._host.node_id)
         children = self._new_children(actor_class, parent, declares=True)
 
-        def restore() -> Job:
+        def restore() -> SlicedWork:
             inherited: list[_InheritedChild] = []
             for row in rows:
                 inherited.append(self._inherited_child(row))
@@ -136,7 +136,7 @@ class SupervisorSide:
         await self._take_over_all(parent, children)
         execute = self._supervision.executor.execute
 
-        def arrange_and_start() -> Job:
+        def arrange_and_start() -> SlicedWork:
             steps = children.arrange(declared)
             while children.awaits_declaration:  # false if the parent is already stopping
                 try:
@@ -241,7 +241,7 @@ class SupervisorSide:
         cell.children = None
         steps = children.abandon()
 
-        def free_records() -> Job:
+        def free_records() -> SlicedWork:
             for _ in steps:
                 yield CHECK
             self.finish_closing(children)

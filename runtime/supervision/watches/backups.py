@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 
 from ....discovery.member import Identity, View
 from ....discovery.partitions.ring import key_hash, partition_of
-from ...flow.slices import CHECK, TASK, Job, consume
+from ...flow.slices import CHECK, TASK, SlicedWork, consume
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from .handover_format import (
@@ -221,7 +221,7 @@ class WatchBackups:
         self._host.run_in_slices(self._update_backups())
         self._host.run_in_slices(self._hand_over_lost(view))
 
-    def _update_backups(self) -> Job:
+    def _update_backups(self) -> SlicedWork:
         """Send each of this node's records to its backups, in batches, if the view has changed who those are."""
         unsent: dict[Identity, list[BackupRecord]] = {}
         for handover_id in consume(list(self._own)):
@@ -243,7 +243,7 @@ class WatchBackups:
             if len(batch) == BATCH:
                 self._host.background(self._send(backup, unsent.pop(backup)))
 
-    def _hand_over_lost(self, view: View) -> Job:
+    def _hand_over_lost(self, view: View) -> SlicedWork:
         """Start a handover for each stored record whose node is not in `view`."""
         members = {member.identity for member in view.members}
         for handover_id in consume(list(self._stored)):

@@ -17,7 +17,7 @@ from ringcast.errors import NOT_SENT, Unreachable
 from ....actors.ref import is_spawned
 from ....discovery.member import Identity, View
 from ...activation.lifecycle.life import STOPPED_REASONS
-from ...flow.slices import CHECK, TASK, Job, consume
+from ...flow.slices import CHECK, TASK, SlicedWork, consume
 from ...transport import rpc
 from ..rejoining.stop_log import is_revived_claim
 from ..spawn_state import spawn_state_of
@@ -143,7 +143,7 @@ class WatchedSide:
             self._notifying += 1
             self._host.run_in_slices(self._send_notices(actor, watches, reason))
 
-    def _send_notices(self, actor: ActorId, watches: _Watches, reason: str) -> Job:
+    def _send_notices(self, actor: ActorId, watches: _Watches, reason: str) -> SlicedWork:
         """Tell each watcher's node of an actor's end. A limited node keeps the reason for that node's poll instead."""
         here = self._host.node_id
         for watch_id in consume(list(watches)):
@@ -172,7 +172,7 @@ class WatchedSide:
         """Drop the watches on an actor that moves while this node stays. They register again after its `handover`."""
         watches = self._watchers.pop((type_name, key), {})
 
-        def send_notices() -> Job:
+        def send_notices() -> SlicedWork:
             for node, number in watches:
                 self._node_calls.post(node, rpc.TARGET_MOVED(number), repeat_while=lambda: True)
                 yield TASK
@@ -202,7 +202,7 @@ class WatchedSide:
         """Drop the watches held by nodes that are no longer in the view."""
         self._host.run_in_slices(self._drop_watches_of_lost_nodes(view))
 
-    def _drop_watches_of_lost_nodes(self, view: View) -> Job:
+    def _drop_watches_of_lost_nodes(self, view: View) -> SlicedWork:
         incarnations = {member.identity for member in view.members}
         node_ids = {member.id for member in view.members}
         for target in consume(list(self._watchers)):

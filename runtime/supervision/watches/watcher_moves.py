@@ -21,7 +21,7 @@ from ringcast._timing.delays import delays
 from ringcast.errors import CallError
 
 from ...activation.lifecycle.life import FENCED
-from ...flow.slices import TASK, Job, run_to_end
+from ...flow.slices import TASK, SlicedWork, run_to_end
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
 from .handover_format import AlwaysOnHandover, WatchHandover, handover_from_wire, handover_request
@@ -69,7 +69,7 @@ class WatcherMoves:
 
     # ---- watchers that end, and spawned watchers that move ---------------------------------------
 
-    def end_watches(self, watcher: ActorId, watches: dict[ActorId, Watch], reason: str) -> Job:
+    def end_watches(self, watcher: ActorId, watches: dict[ActorId, Watch], reason: str) -> SlicedWork:
         """End the watches of an actor whose cell was removed for `reason`. They have been taken out of `by_watcher`."""
         while watches:
             target, watch = watches.popitem()

@@ -17,7 +17,7 @@ from ringcast.errors import CallError
 
 from ....actors.ref import ActorRef, require_ref
 from ...activation.lifecycle.life import STOPPED_REASONS
-from ...flow.slices import CHECK, TASK, Job, consume, run_to_end
+from ...flow.slices import CHECK, TASK, SlicedWork, consume, run_to_end
 from ...transport import rpc
 from ..spawn_state import require_spawn_state, spawn_state_of
 from .notices import NoticeDelivery
@@ -52,7 +52,7 @@ class WatcherSide:
 
         They are not lost if that node is gone.
         """
-        self._review: Job = self._review_watches([], set(), set())
+        self._review: SlicedWork = self._review_watches([], set(), set())
         """The job that checks the watches against the current view."""
 
     # ---- the calls of users ----------------------------------------------------------------------
@@ -223,7 +223,7 @@ class WatcherSide:
         for _ in self._review:
             pass
 
-    def _review_watches(self, watches: list[Watch], members: set[Identity], unpinned: set[ActorId]) -> Job:
+    def _review_watches(self, watches: list[Watch], members: set[Identity], unpinned: set[ActorId]) -> SlicedWork:
         """Check both ends of each watch against a view with these `members`."""
         for watch in consume(watches):
             if self._has_watcher_moved(watch):

@@ -16,7 +16,7 @@ from ringcast.runtime.activation.messages import idempotency, mailbox
 from ringcast.runtime.activation.messages.envelope import Envelope
 from ringcast.runtime.activation.messages.keyed_queue import KeyedQueue
 from ringcast.runtime.activation.turns import side_runner
-from ringcast.runtime.flow.slices import BUDGET, Job, run_to_end
+from ringcast.runtime.flow.slices import BUDGET, SlicedWork, run_to_end
 from ringcast.runtime.routing import early_messages
 from tests.unit.runtime.places import Place, eventually, gates
 
@@ -61,9 +61,9 @@ async def steps_of(calls: list[asyncio.Task[None]]) -> int:
     return len(counts)
 
 
-def hold_jobs(host: Host, monkeypatch: pytest.MonkeyPatch) -> list[Job]:
+def hold_jobs(host: Host, monkeypatch: pytest.MonkeyPatch) -> list[SlicedWork]:
     """Keep a host's jobs from running, as if their slices had not come yet."""
-    jobs: list[Job] = []
+    jobs: list[SlicedWork] = []
     monkeypatch.setattr(host, "run_in_slices", jobs.append)
     return jobs
 
@@ -122,7 +122,7 @@ async def test_a_fence_during_a_recount_releases_each_count_once(here: Place, mo
 
 
 async def test_an_error_in_a_later_slice_is_a_failure_of_the_node(here: Place) -> None:
-    def job() -> Job:
+    def job() -> SlicedWork:
         yield BUDGET
         raise LookupError
 

@@ -8,7 +8,7 @@ import pytest
 
 from ringcast.runtime.flow import slices
 from ringcast.runtime.flow.scheduler import Scheduler, Throttle
-from ringcast.runtime.flow.slices import BUDGET, SHORT, Job
+from ringcast.runtime.flow.slices import BUDGET, SHORT, SlicedWork
 
 
 async def most_per_iteration(done: Sequence[object], count: int) -> int:
@@ -24,7 +24,7 @@ async def test_jobs_take_turns_in_one_budget(monkeypatch: pytest.MonkeyPatch, ot
     monkeypatch.setattr(slices, "monotonic", itertools.count(0.0, other_work).__next__)
     done, errors = list[str](), list[Exception]()
 
-    def job(name: str, items: int) -> Job:
+    def job(name: str, items: int) -> SlicedWork:
         for _ in range(items):
             done.append(name)
             yield SHORT
@@ -60,7 +60,7 @@ async def test_jobs_still_run_after_all_tasks_were_cancelled() -> None:
     """`asyncio.run` cancels them at its end, and only then does a node that is still running leave."""
     done, before = list[str](), asyncio.all_tasks()
 
-    def job(name: str) -> Job:
+    def job(name: str) -> SlicedWork:
         yield SHORT
         done.append(name)
 
@@ -76,7 +76,7 @@ async def test_jobs_still_run_after_all_tasks_were_cancelled() -> None:
 async def test_a_burst_of_jobs_in_order_shares_its_slices_and_outlives_a_failure() -> None:
     done, errors = list[int](), list[Exception]()
 
-    def job(number: int) -> Job:
+    def job(number: int) -> SlicedWork:
         done.append(number)
         yield SHORT
         done.append(number)
