@@ -46,6 +46,7 @@ from ...discovery.member import View
 from ...discovery.partitions.table import PARTITIONS
 from ...discovery.profile import LAN, Profile
 from ..activation.cell import Cell
+from ..activation.lifecycle.life import EndReason
 from ..clients.client import Client
 from ..node.node import Node
 from . import substitutes
@@ -134,7 +135,7 @@ class SimulatedNode(Node):
                 observer.activated(sim.now, machine, run, cell)
             started(cell)
 
-        def on_removed(cell: Cell, reason: str) -> None:
+        def on_removed(cell: Cell, reason: EndReason) -> None:
             for observer in sim.observers:
                 observer.deactivated(sim.now, machine, run, cell)
             removed(cell, reason)

@@ -23,20 +23,23 @@ from __future__ import annotations
 import enum
 import math
 import random
-from typing import Final
+from typing import Final, Literal
 
 from ....actors.supervision import Strategy
+
+EndReason = Literal["idle", "moved", "leaving", "ended", "stopped", "failed", "restarting", "lost"]
+"""Why an activation ends. `on_stop` gets it as a `str`."""
 
 FENCED: Final = "lost"
 """The stop reason of the activations of a fenced node. They must have no further effects."""
 
-RESTARTABLE_REASONS: Final = frozenset({"ended", "failed", "restarting"})
+RESTARTABLE_REASONS: Final[frozenset[EndReason]] = frozenset({"ended", "failed", "restarting"})
 """Stop reasons after which the supervisor may restart a spawned actor."""
 
-STOPPED_REASONS: Final = frozenset({"stopped", "ended"})
+STOPPED_REASONS: Final[frozenset[EndReason]] = frozenset({"stopped", "ended"})
 """Stop reasons with which a keyed actor has ended, rather than moved or gone idle."""
 
-_GRACEFUL_REASONS: Final = frozenset({"idle", "moved", "leaving"})
+_GRACEFUL_REASONS: Final[frozenset[EndReason]] = frozenset({"idle", "moved", "leaving"})
 """Stop reasons that let running streams and background calls finish first."""
 
 _FAILURE_LENGTH_MAX: Final = 300
@@ -90,7 +93,7 @@ class LifeState:
     def __init__(self, *, is_spawned: bool) -> None:
         self.is_spawned = is_spawned
         self.is_serving = True
-        self.reason: str | None = None
+        self.reason: EndReason | None = None
         self.fault: BaseException | None = None
         self.is_deactivating = False
         self.is_over = False
@@ -124,7 +127,7 @@ class LifeState:
 
     # ---- requests, from anywhere -----------------------------------------------------------------
 
-    def end(self, reason: str) -> bool:
+    def end(self, reason: EndReason) -> bool:
         """Ask the activation to end after its running turn. Return False if the cell has nothing new to do.
 
         If it is ending already, a permanent reason replaces one that allows a restart, and otherwise the first stays.
@@ -138,7 +141,7 @@ class LifeState:
         self._become(reason, self.fault)
         return True
 
-    def cut(self, reason: str) -> None:
+    def cut(self, reason: EndReason) -> None:
         """End the activation at once, whatever its state: it has nothing to wait for, or it is fenced."""
         self._become(reason, self.fault)
 
@@ -239,7 +242,7 @@ class LifeState:
         self._become(None, self.fault)
         return NextAction.REPORT
 
-    def _become(self, reason: str | None, fault: BaseException | None) -> None:
+    def _become(self, reason: EndReason | None, fault: BaseException | None) -> None:
         """Set the reason and the fault, and keep `is_serving` in step with them."""
         self.reason = reason
         self.fault = fault

@@ -9,6 +9,8 @@ from __future__ import annotations
 from contextvars import Context
 from typing import TYPE_CHECKING
 
+from ...activation.lifecycle.life import EndReason
+
 if TYPE_CHECKING:
     from ...durable.durable_cell import DurableCell
     from .attempt import FirstAttempt
@@ -17,7 +19,7 @@ JOIN_TIMEOUT = 10.0
 """The most seconds for which a move waits for the join, unless the node is leaving."""
 
 
-def is_move(cell: DurableCell, reason: str) -> bool:
+def is_move(cell: DurableCell, reason: EndReason) -> bool:
     """Return whether an activation that ends for this reason is moving to another node."""
     # An actor that has lost track of its row also ends as "moved", but it can save nothing more.
     return reason in ("leaving", "moved") and not cell.row.is_stale
@@ -30,7 +32,7 @@ class PostponedMove:
         is_waiting: False once the request is repeated, so that it is not postponed again.
     """
 
-    def __init__(self, cell: DurableCell, attempt: FirstAttempt, reason: str) -> None:
+    def __init__(self, cell: DurableCell, attempt: FirstAttempt, reason: EndReason) -> None:
         """Begin to wait. `reason` is the argument of the postponed `Cell.retire`."""
         self.is_waiting = True
         self._cell = cell

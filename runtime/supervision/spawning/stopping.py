@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
 from ....actors.ref import ActorRef, require_ref
+from ...activation.lifecycle.life import EndReason
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
 from .departures import REPORT_TIMEOUT
@@ -36,7 +37,7 @@ class ActorStopper:
         self._supervision = supervision
         self._registry = supervision.registry
 
-    async def stop(self, ref: Any, *, supervisors_reason: str | None = None) -> None:
+    async def stop(self, ref: Any, *, supervisors_reason: EndReason | None = None) -> None:
         """Stop an actor permanently, and wait until it has ended. A keyed actor is deactivated.
 
         Args:

@@ -13,7 +13,7 @@ from ringcast._timing.clock import monotonic
 from ....actors.ref import SPAWNED, ActorRef, spawned_path
 from ....actors.supervision import Restart, Strategy
 from ....actors.supervisor import Supervisor
-from ...activation.lifecycle.life import FENCED, RESTARTABLE_REASONS
+from ...activation.lifecycle.life import FENCED, RESTARTABLE_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, SlicedWork, consume, run_to_end
 from ...transport import rpc
 from ..declaration import ChildOptions
@@ -37,7 +37,7 @@ class _Closing(NamedTuple):
     """A supervisor that waits for its children to stop, and the stop reason that its named children are given."""
 
     done: asyncio.Future[None]
-    reason: str
+    reason: EndReason
 
 
 class _InheritedChild(NamedTuple):
@@ -181,7 +181,7 @@ class SupervisorSide:
 
     # ---- when the supervisor stops ---------------------------------------------------------------
 
-    async def close(self, cell: Cell, reason: str) -> None:
+    async def close(self, cell: Cell, reason: EndReason) -> None:
         """Stop an actor's children in reverse start order, because its activation is ending for `reason`.
 
         The children of a `Supervisor` that may restart keep their cells and stay down.
@@ -217,7 +217,7 @@ class SupervisorSide:
         if not keeps_children:
             cell.children = None
 
-    def stop_reason_for(self, children: SupervisedChildren, child: ActorRef) -> str:
+    def stop_reason_for(self, children: SupervisedChildren, child: ActorRef) -> EndReason:
         """Return the reason for a child's permanent stop. Only a named child outlives its parent's node."""
         closing = self._closing.get(children)
         if closing is not None and children.is_named(child):

@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from ...activation.lifecycle.life import FENCED, STOPPED_REASONS
+from ...activation.lifecycle.life import FENCED, STOPPED_REASONS, EndReason
 from ...registry.claim_ids import new_claim_id
 from ...routing.node_calls import NodeCalls, TryAgain
 from ..rejoining.stop_log import STOPS_MAX, StartOrigin
@@ -105,7 +105,7 @@ class AlwaysOnActors:
 
     # ---- getting a duty --------------------------------------------------------------------------
 
-    def cell_removed(self, cell: Cell, reason: str) -> None:
+    def cell_removed(self, cell: Cell, reason: EndReason) -> None:
         """Follow an always-on actor whose cell was removed, unless it was stopped or this node was fenced."""
         if reason in STOPPED_REASONS or reason == FENCED or not cell.is_always_on:
             return

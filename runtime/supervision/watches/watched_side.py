@@ -16,7 +16,7 @@ from ringcast.errors import NOT_SENT, Unreachable
 
 from ....actors.ref import is_spawned
 from ....discovery.member import Identity, View
-from ...activation.lifecycle.life import STOPPED_REASONS
+from ...activation.lifecycle.life import STOPPED_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, SlicedWork, consume
 from ...transport import rpc
 from ..rejoining.stop_log import is_revived_claim
@@ -183,7 +183,7 @@ class WatchedSide:
 
         handover.add_done_callback(on_handed_over)
 
-    def keyed_cell_removed(self, type_name: str, key: Any, reason: str) -> None:
+    def keyed_cell_removed(self, type_name: str, key: Any, reason: EndReason) -> None:
         """Handle the removal of a keyed activation. Going idle or moving does not count as an end.
 
         The watches stay until their nodes withdraw them, because the next activation may be on this node again.

@@ -16,7 +16,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from ....actors.ref import ActorRef, require_ref
-from ...activation.lifecycle.life import STOPPED_REASONS
+from ...activation.lifecycle.life import STOPPED_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, SlicedWork, consume, run_to_end
 from ...transport import rpc
 from ..spawn_state import require_spawn_state, spawn_state_of
@@ -141,7 +141,7 @@ class WatcherSide:
             self.table.add(watch)
             self.registration.register_in_background(watch)
 
-    def cell_removed(self, cell: Cell, reason: str) -> None:
+    def cell_removed(self, cell: Cell, reason: EndReason) -> None:
         """End the watches of an actor whose cell was removed. A keyed watcher that goes idle or moves keeps them."""
         if cell.spawn_state is None and reason not in STOPPED_REASONS:
             return
