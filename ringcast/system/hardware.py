@@ -12,6 +12,8 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
+from .gil_reads import read_holding_gil
+
 if sys.platform == "win32":
     import ctypes
     from ctypes.wintypes import DWORD
@@ -58,15 +60,7 @@ class CpuQuota(NamedTuple):
 
         The kernel also counts the time of waiting, but it sums that over the cores, so it can exceed the real time.
         """
-        # Three system calls and no more: after each, this thread has to queue for the GIL behind all busy threads.
-        try:
-            descriptor = os.open(self.group / "cpu.stat", os.O_RDONLY)
-            try:
-                text = os.read(descriptor, 4096)
-            finally:
-                os.close(descriptor)
-        except OSError:
-            return None
+        text = read_holding_gil(self.group / "cpu.stat")
         found = re.search(rb"^nr_throttled (\d+)$", text, re.MULTILINE)
         return None if found is None else int(found[1]) * self.period
 

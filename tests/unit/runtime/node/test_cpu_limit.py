@@ -97,7 +97,7 @@ import ringcast
 def holds_the_gil():
     began = time.process_time()
     sum(range(1_000_000))
-    sum(range(int(1_000_000 * 0.8 / (time.process_time() - began))))
+    sum(range(int(1_000_000 * 0.5 / (time.process_time() - began))))
 
 def compute(begin, end):
     begin.wait()
@@ -111,8 +111,11 @@ async def command(node, *words):
 
 async def main():
     async with ringcast.Node(discovery=[], config=ringcast.NodeConfig(profile="wan")) as node:
-        holds_the_gil()
         await asyncio.sleep(1)
+        print("native", file=sys.stderr, flush=True)
+        for _ in range(5):
+            holds_the_gil()
+            await asyncio.sleep(1)
         print("threads", file=sys.stderr, flush=True)
         begin, end = threading.Event(), threading.Event()
         for _ in range(100):
@@ -164,9 +167,12 @@ def test_a_real_limit_is_diagnosed(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     status, doctor = answers
     native, threads = (tmp_path / "log").read_text().split("\nthreads\n")
     assert "this process did not run" not in native + threads
-    [blocked] = [json.loads(line) for line in native.splitlines() if "holds_the_gil" in line]
-    assert "a handler blocks it" in blocked["event"]
-    assert blocked["cpu_limit"] == 0.25
+    stalls = [json.loads(line) for line in native.partition("native\n")[2].splitlines() if "the event loop" in line]
+    assert [stall["cpu_limit"] for stall in stalls] == [0.25] * 5
+    # After about one stall in six, the operating system gives the GIL to the loop before the watchdog.
+    located = [stall for stall in stalls if "at an unknown place" not in stall["event"]]
+    assert located
+    assert all("a handler blocks it" in stall["event"] and "holds_the_gil" in stall["stack"] for stall in located)
     assert "other threads compute" in threads
     [throttled] = [one["what"] for one in status["attention"] if one["rule"] == "throttled"]
     assert "CPU limit of 0.25 cores" in throttled
