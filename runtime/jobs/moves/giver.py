@@ -1,4 +1,12 @@
-"""`JobGiver`: offers the jobs that wait for a process on this node to the other hosts of their functions."""
+"""`JobGiver`: offers the jobs that wait for a process on this node to other nodes, the *takers*.
+
+This is the giver's part in steps 1 and 2 of a move: it tells the other hosts of a function that jobs wait, and offers
+them the oldest. Each waiting job has a *place* in this node's *line* for its processes, and keeps it while it is on
+offer. So the job still runs here if a process becomes free first.
+
+A taker that accepts an offer *pins* the job, which makes all members send its messages there, and then asks for it. If
+the job still waits, it leaves the line, and an `OutgoingMove` has all that this node knows of the move.
+"""
 
 from __future__ import annotations
 
@@ -8,21 +16,20 @@ import heapq
 import math
 from collections.abc import Collection, Iterator
 from contextvars import Context
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
-from ringcast._timing.delays import delays
-from ringcast.errors import CallError
 
-from ...activation.placement.class_names import stored_name
 from ...durable.short_path import LISTING_TIMEOUT
 from ...transport import rpc
-from .handover import JobOffer, YieldedJob, can_move, describe_job, parameters_of
-from .timing import REPEAT_AFTER, START_TIMEOUT, STEP_TIMEOUT, wait_before_move
+from .handover import can_move, parameters_of
+from .messages import JobOffer
+from .outgoing import OutgoingMove
+from .timing import REPEAT_AFTER, STEP_TIMEOUT, wait_before_move
 
 if TYPE_CHECKING:
-    from ....discovery.member import Identity
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
@@ -41,27 +48,27 @@ class JobGiver:
     """One node's part in the moves of its own waiting jobs.
 
     Attributes:
-        moves_under_way: How many jobs have left the line, and have not been started again.
+        moves: The moves whose jobs have left the line, and have not been started again, as an ordered set.
     """
 
     def __init__(self, host: Host, calls: NodeCalls, line: JobLine, handovers: JobHandovers) -> None:
-        self.moves_under_way = 0
+        """Begin to serve the takers' requests, and to watch `line` for jobs that have to wait."""
+        self.moves: dict[OutgoingMove, None] = {}
         self._host = host
         self._calls = calls
         self._line = line
         self._handovers = handovers
         self._tell_again_at: dict[str, float] = {}
-        """The nodes that were told that jobs wait here. They remember that until they are answered that none does."""
+        """When to repeat the notice to each node that has got one. A node remembers it until it has asked for all."""
         self._check_timer: asyncio.TimerHandle | None = None
         self._check_due = 0.0
-        self._awaited_answers: dict[asyncio.Event, str] = {}
-        """For each job that has left the line and whose taker has not answered yet, the stored name of its class."""
+        """The monotonic time for which that timer is set."""
         self._last_answer_at: dict[str, float] = {}
         """The monotonic time of a taker's latest answer, by stored class name."""
         line.on_waiting = self._on_waiting
         calls.serve(rpc.OFFER_JOBS, self._offer)
         calls.serve(rpc.DECLINE_JOB, self._on_declined)
-        calls.serve(rpc.YIELD_JOB, self._yield)
+        calls.serve(rpc.YIELD_JOB, self._on_job_requested)
         calls.serve(rpc.RETURN_JOB, self._on_returned)
         calls.serve(rpc.SAVE_JOB_STATUSES, self._save_statuses)
 
@@ -73,10 +80,12 @@ class JobGiver:
         return place.since + wait_before_move(mean_seconds, len(self._host.members))
 
     def _class_of(self, place: PlaceInLine) -> HostedClass:
+        """Return the actor class of a waiting job. Each ``@job`` function has one, and each job is an actor of it."""
         class_name, _ = place.job
         return self._host.classes.named(class_name)
 
     def _movable_cell(self, place: PlaceInLine) -> Cell | None:
+        """Return the activation of a waiting job, or None if that has ended or must stay on this node."""
         _, key = place.job
         cell = self._class_of(place).cells.get(key)
         return cell if cell is not None and can_move(cell) else None
@@ -86,14 +95,15 @@ class JobGiver:
         return (place for place in places if place.offered_until <= now and self._movable_cell(place) is not None)
 
     def _hosts_for(self, place: PlaceInLine) -> tuple[str, ...]:
-        """Return the nodes to which the ring could have given a job."""
+        """Return the nodes that may run a job: its function's hosts, and in a deployment those with its newest code."""
         classes = self._host.classes
         actor_class = self._class_of(place)
         return classes.fittest(actor_class, classes.hosts(actor_class))
 
-    # ---- telling the other hosts ----
+    # ---- step 1: the notice ----
 
     def _on_waiting(self, place: PlaceInLine) -> None:
+        """Arrange to tell other nodes about a job that has no process, once it has waited for long enough."""
         self._check_by(self._movable_from(place))
 
     def _check_by(self, due: float) -> None:
@@ -103,10 +113,11 @@ class JobGiver:
                 return
             self._check_timer.cancel()
         self._check_due = due
+        # The empty context keeps the timer from counting as work of the job that has caused it.
         self._check_timer = self._host.loop.call_later(max(due - monotonic(), 0.0), self._check, context=Context())
 
     def _check(self) -> None:
-        """Announce waiting jobs to the other hosts of each function whose oldest job is worth a move."""
+        """Notify the other hosts of each function whose oldest job is worth a move. It repeats while jobs wait."""
         self._check_timer = None
         if self._host.ended is not None or not self._line.waiting:
             return
@@ -131,13 +142,17 @@ class JobGiver:
                 self._tell_again_at[node] = now + REPEAT_AFTER
                 self._calls.notify(node, rpc.JOBS_WAIT(me))
 
-    # ---- offers ----
+    # ---- step 2: offers ----
 
     async def _offer(self, taker: str, most: int, unwanted: list[str]) -> tuple[list[list[Any]], bool]:
-        """Serve `rpc.OFFER_JOBS`. Return the oldest jobs that the taker could run, and whether there are more."""
+        """Serve `rpc.OFFER_JOBS`. Return the `most` oldest jobs that the taker could run, and whether there are more.
+
+        `unwanted` names the functions that have recently failed on the taker.
+        """
         now = monotonic()
 
         def movable(places: Collection[PlaceInLine]) -> Iterator[PlaceInLine]:
+            """Yield the jobs of one function that the taker may have now, the oldest first."""
             for place in self._unoffered(places, now):
                 if self._movable_from(place) > now or taker not in self._hosts_for(place):
                     return  # The same holds for all jobs behind it.
@@ -148,6 +163,7 @@ class JobGiver:
         offers = [list(self._make_offer(place, now)) for place in islice(oldest_first, most)]
         has_more = next(oldest_first, None) is not None
         if not has_more:
+            # The taker now forgets this node, and so needs a new notice. That waits if it would only decline again.
             has_unwanted = len(wanted) < len(self._line.waiting)
             self._tell_again_at[taker] = now + CHECK_INTERVAL if has_unwanted else now
             self._check_by(now + CHECK_PAUSE)  # Younger jobs may be waiting.
@@ -156,96 +172,90 @@ class JobGiver:
     def _make_offer(self, place: PlaceInLine, now: float) -> JobOffer:
         """Describe a job for one taker, and withhold it from the others while that taker prepares."""
         class_name, key = place.job
-        place.offered_until = now + 2 * STEP_TIMEOUT
+        place.offered_until = now + 2 * STEP_TIMEOUT  # One for the offer to arrive, and one to announce its pin.
         return JobOffer(
-            place.function, class_name, self._host.classes.blob(class_name), key, parameters_of(self._class_of(place))
+            function=place.function,
+            class_name=class_name,
+            class_blob=self._host.classes.blob(class_name),
+            key=key,
+            parameters=parameters_of(self._class_of(place)),
         )
 
     async def _on_declined(self, class_name: str, key: Any) -> None:
-        """Serve `rpc.DECLINE_JOB`: let other takers have the job."""
+        """Serve `rpc.DECLINE_JOB`: end the offer of a job that a taker cannot use, so that others may have it."""
         place = self._line.waiting_place((class_name, key))
         if place is not None:
             place.offered_until = monotonic()
             self._on_waiting(place)
 
-    # ---- handing a job over ----
+    # ---- steps 3 and 4: the request and the handover ----
 
-    async def _yield(self, taker: str, move_id: int, class_name: str, key: Any) -> None:
-        """Serve `rpc.YIELD_JOB`: have the taker start a job if that still waits. Return when the taker has answered."""
+    async def _on_job_requested(self, taker: str, move_id: int, class_name: str, key: Any) -> None:
+        """Serve `rpc.YIELD_JOB`: hand a job over if it still waits here.
+
+        The taker releases its pin if this returns before it has started the job. So it returns only after that start.
+        """
         host = self._host
         place = self._line.waiting_place((class_name, key))
         cell = None if place is None else self._movable_cell(place)
-        latest_holder = host.pins.latest_holder((class_name, key))
-        if place is None or cell is None or latest_holder is None or not host.gate.is_open:
-            return
-        node_id, _ = latest_holder
-        if node_id != taker:
+        if place is None or cell is None:
+            return  # The job has got a process since the offer, or is ending.
+        if not host.gate.is_open:
+            return  # Without a valid lease, this node cannot be sure that it has the job's only activation.
+        holder = host.pins.latest_holder((class_name, key))
+        if holder is None:
+            return  # The request is late, and the taker has released its pin.
+        holder_id, _ = holder
+        if holder_id != taker:
             return  # The offer has expired, and the job's messages go to another taker.
 
         self._line.leave(place)
-        self.moves_under_way += 1
-        yielded = describe_job(cell)
+        move = OutgoingMove(cell, holder, move_id, self._calls, self._handovers)
+        move.on_answered = partial(self._note_answer, move.function_name)
+        self.moves[move] = None
         cell.retire("moved")
-        is_answered = asyncio.Event()
-        host.background(self._hand_over(cell, yielded, latest_holder, move_id, is_answered))
-        name = stored_name(cell.actor_class.actor)
-        self._awaited_answers[is_answered] = name
-        try:
-            await is_answered.wait()
-        finally:
-            del self._awaited_answers[is_answered]
-            self._last_answer_at[name] = monotonic()
+        # The move has a task of its own, because it must go on if the taker gives up this request.
+        host.background(self._run_move(move))
+        await move.is_answered.wait()
 
-    async def _hand_over(
-        self, cell: Cell, yielded: YieldedJob, taker: Identity, move_id: int, is_answered: asyncio.Event
-    ) -> None:
-        """Once the activation of a job has ended, have it started on the taker, or else here."""
-        node_id, _ = taker
+    async def _run_move(self, move: OutgoingMove) -> None:
+        """Take a move to its end, and then drop it from `moves`."""
         try:
-            with self._handovers.without_crash((cell.actor_class.name, cell.key), yielded, taker):
-                if not await self._handovers.wait_until_ended(cell):
-                    return
-                with contextlib.suppress(CallError):
-                    request = rpc.START_MOVED_JOB(move_id, list(yielded))
-                    if await self._calls.call(node_id, request, seconds=START_TIMEOUT + STEP_TIMEOUT):
-                        return
-                is_answered.set()  # The taker keeps its pin until then.
-                await self._take_back(cell.actor_class, cell.key, yielded, taker)
+            await move.run()
         finally:
-            self.moves_under_way -= 1
-            is_answered.set()
+            del self.moves[move]
 
-    async def _take_back(self, actor_class: HostedClass, key: Any, yielded: YieldedJob, taker: Identity) -> None:
-        """Start a job here once the taker's pin is gone. If only the taker's answer was lost, the job has run there."""
-        host = self._host
-        classes = host.classes
-        pauses = delays(0.01, 0.5)
-        while True:
-            if not any(member.identity == taker for member in host.members.values()):
-                return  # The job may have crashed that node, which the queue's check counts.
-            if not host.pins.is_held_by((actor_class.name, key), taker):
-                is_owner = classes.owner_or_none(actor_class, key) == host.node_id and not host.is_leaving
-                if not is_owner or await self._handovers.start(actor_class, key, yielded):
-                    return
-            await host.wait_for_view(next(pauses))
+    # ---- step 5: the return ----
 
     async def _on_returned(self, class_name: str, class_blob: bytes | None, key: Any) -> None:
-        """Serve `rpc.RETURN_JOB`: load a job that is this node's again, after its activation on a taker has ended."""
+        """Serve `rpc.RETURN_JOB`: load a job that has failed on a taker, or waits for a retry, and is this node's now.
+
+        This node then counts it and makes its next attempt on time, without waiting for the store's next poll.
+        """
         self._handovers.adopt(self._host.classes.learn(class_name, class_blob), key)
 
     # ---- listings ----
 
-    async def _save_statuses(self, class_names: list[str]) -> bool:
-        """Serve `rpc.SAVE_JOB_STATUSES`. Return whether a job may have reached its taker after that node has answered.
+    def _note_answer(self, function_name: str) -> None:
+        """Remember when a job of a function has last reached its taker, or failed to, for `_save_statuses`."""
+        self._last_answer_at[function_name] = monotonic()
 
-        A moving job is on no host, so none could store it as running. The answer therefore waits until it has arrived.
+    async def _save_statuses(self, class_names: list[str]) -> bool:
+        """Serve `rpc.SAVE_JOB_STATUSES`: have the running jobs of some functions stored as running, for a listing.
+
+        The listing asks all hosts at once. A moving job is on none of them, so this waits until it has arrived.
+
+        Returns:
+            Whether a job may have reached its taker after that node has answered. The listing then asks all again.
         """
         deadline = monotonic() + STEP_TIMEOUT  # It includes the saves, so that the listing still gets this answer.
         await self._handovers.save_statuses(class_names)
-        awaited = [is_answered for is_answered, name in self._awaited_answers.items() if name in class_names]
+        in_transit = [
+            move for move in self.moves if move.function_name in class_names and not move.is_answered.is_set()
+        ]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(deadline - monotonic()):
-                for is_answered in awaited:
-                    await is_answered.wait()
+                for move in in_transit:
+                    await move.is_answered.wait()
         last_answer_at = max((self._last_answer_at.get(name, -math.inf) for name in class_names), default=-math.inf)
-        return bool(awaited) or monotonic() < last_answer_at + LISTING_TIMEOUT
+        return bool(in_transit) or monotonic() < last_answer_at + LISTING_TIMEOUT

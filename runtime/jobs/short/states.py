@@ -10,12 +10,16 @@ The table keeps two rules:
 
 * A job that has given up its row never takes it back, and begins no further write.
 * A success that is saved stands, whatever has happened during its write. Nobody makes another attempt.
+
+The table calls some pairs of state and event impossible. A real node ignores those, and a simulation fails.
 """
 
 from __future__ import annotations
 
 import enum
 from typing import NamedTuple
+
+from ..impossible_events import report_impossible_event
 
 
 class ShortJobState(enum.StrEnum):
@@ -116,12 +120,31 @@ _OTHERWISE = None
 
 _IGNORE = ShortJobReaction()
 
-_TABLE: dict[ShortJobEvent, dict[ShortJobState | None, ShortJobReaction]] = {
+_IMPOSSIBLE = None
+"""Stands in place of the reaction where the event cannot occur."""
+
+_Entries = dict[ShortJobState | None, ShortJobReaction | None]
+"""The reactions to one event, by state."""
+
+_BEFORE_ATTEMPT = (_State.ARRIVING, _State.LOADING, _State.QUEUED, _State.UNLOADING)
+"""The states in which the job cannot have an attempt."""
+
+_NEEDS_ATTEMPT: _Entries = dict.fromkeys(_BEFORE_ATTEMPT, _IMPOSSIBLE)
+"""The entries of an event that concerns the attempt."""
+
+_NEEDS_ROW: _Entries = dict.fromkeys((_State.ARRIVING, _State.LOADING), _IMPOSSIBLE)
+"""The entries of an event that follows the job's first write or read."""
+
+_GAVE_UP_ROW: _Entries = dict.fromkeys((_State.WOKEN, _State.ENDED), _IGNORE)
+"""The entries of an event that comes too late if the job has given up its row during an ``await``."""
+
+_TABLE: dict[ShortJobEvent, _Entries] = {
     # ---- arriving and waiting ----
     _Event.ROW_READY: {
         _State.ARRIVING: ShortJobReaction(becomes=_State.QUEUED),
         _State.LOADING: ShortJobReaction(becomes=_State.QUEUED),
-        _OTHERWISE: _IGNORE,  # The job has given up the row during the request. An actor will find it in the store.
+        **_GAVE_UP_ROW,  # An actor will find the row in the store.
+        _OTHERWISE: _IMPOSSIBLE,
     },
     _Event.GAVE_UP: {
         **dict.fromkeys(OWNS_ROW, ShortJobReaction(becomes=_State.ENDED)),
@@ -129,19 +152,23 @@ _TABLE: dict[ShortJobEvent, dict[ShortJobState | None, ShortJobReaction]] = {
     },
     _Event.QUEUE_ANSWERED: {
         _State.QUEUED: ShortJobReaction(action=_Action.SCHEDULE_UNLOADING),
+        **_NEEDS_ROW,
         _OTHERWISE: _IGNORE,  # The slot or the actor has come before the answer.
     },
     _Event.QUEUE_FAILED: {
         _State.QUEUED: ShortJobReaction(action=_Action.WAKE_ACTOR),  # It repeats the request for as long as it takes.
+        **_NEEDS_ROW,
         _OTHERWISE: _IGNORE,
     },
     _Event.WAITED_TOO_LONG: {
         _State.QUEUED: ShortJobReaction(becomes=_State.UNLOADING, action=_Action.UNLOAD),
+        **_NEEDS_ROW,
         _OTHERWISE: _IGNORE,
     },
     _Event.UNLOADED: {
         _State.UNLOADING: ShortJobReaction(becomes=_State.ENDED),
-        _OTHERWISE: _IGNORE,
+        **_GAVE_UP_ROW,
+        _OTHERWISE: _IMPOSSIBLE,
     },
     _Event.GOT_SLOT: {
         _State.QUEUED: ShortJobReaction(becomes=_State.RUNNING),
@@ -150,21 +177,24 @@ _TABLE: dict[ShortJobEvent, dict[ShortJobState | None, ShortJobReaction]] = {
     # ---- success ----
     _Event.RETURNED: {
         _State.RUNNING: ShortJobReaction(action=_Action.WAIT_FOR_BATCH),
-        _OTHERWISE: _IGNORE,  # Only the row's owner may save the result.
+        **_GAVE_UP_ROW,  # Only the row's owner may save the result.
+        _OTHERWISE: _IMPOSSIBLE,
     },
     _Event.BATCH_READY: {
         _State.RUNNING: ShortJobReaction(action=_Action.SAVE_RESULT),
-        _OTHERWISE: _IGNORE,  # The job has given up the row during the wait.
+        **_GAVE_UP_ROW,
+        _OTHERWISE: _IMPOSSIBLE,
     },
     _Event.RESULT_SAVED: {
         _State.RUNNING: ShortJobReaction(becomes=_State.SUCCEEDED),
         _State.ENDED: ShortJobReaction(becomes=_State.SUCCEEDED),
         _State.WOKEN: ShortJobReaction(becomes=_State.WOKEN_TOO_LATE),
-        _OTHERWISE: _IGNORE,  # No result is being written in these.
+        _OTHERWISE: _IMPOSSIBLE,  # No result is being written in these.
     },
     _Event.ATTEMPT_ENDED: {
         _State.SUCCEEDED: ShortJobReaction(action=_Action.ANSWER_HANDLES),
         _State.WOKEN_TOO_LATE: ShortJobReaction(action=_Action.ANSWER_HANDLES),
+        **_NEEDS_ATTEMPT,
         _OTHERWISE: ShortJobReaction(action=_Action.WAKE_ACTOR),  # An interrupted job needs another attempt.
     },
     # ---- the actor ----
@@ -175,24 +205,30 @@ _TABLE: dict[ShortJobEvent, dict[ShortJobState | None, ShortJobReaction]] = {
     _Event.ACTOR_LOADED: {
         _State.SUCCEEDED: _IGNORE,
         _State.WOKEN_TOO_LATE: _IGNORE,
+        **dict.fromkeys(OWNS_ROW, _IMPOSSIBLE),  # The actor has taken the row before it has loaded it.
         _OTHERWISE: ShortJobReaction(action=_Action.HAND_OVER_ATTEMPT),
     },
     _Event.CANCELLED: {
         _State.SUCCEEDED: _IGNORE,
         _State.WOKEN_TOO_LATE: _IGNORE,
+        **_NEEDS_ATTEMPT,
         _OTHERWISE: ShortJobReaction(action=_Action.ABORT_ATTEMPT),  # The function must not run without its slot.
     },
     # ---- the end of the activation ----
     _Event.MOVE: {
+        **_NEEDS_ATTEMPT,
         _OTHERWISE: ShortJobReaction(action=_Action.POSTPONE_MOVE),  # Only the actor can save every kind of outcome.
     },
     _Event.STOP_BEFORE_CALL: {
+        **_NEEDS_ATTEMPT,
         _OTHERWISE: ShortJobReaction(action=_Action.CANCEL_ATTEMPT),  # No work is lost, so the end need not wait.
     },
     _Event.STOP_DURING_CALL: {
+        **_NEEDS_ATTEMPT,
         _OTHERWISE: _IGNORE,  # The cell waits for the function or cancels it, like any side turn.
     },
     _Event.STOP_AFTER_CALL: {
+        **_NEEDS_ATTEMPT,
         _State.WOKEN: ShortJobReaction(action=_Action.CANCEL_ATTEMPT),  # It waits for a join that will not come.
         _OTHERWISE: _IGNORE,  # A result may still be saved.
     },
@@ -206,4 +242,8 @@ _TABLE: dict[ShortJobEvent, dict[ShortJobState | None, ShortJobReaction]] = {
 def reaction_to(event: ShortJobEvent, state: ShortJobState) -> ShortJobReaction:
     """Return what an event does to a job that is in the given state."""
     by_state = _TABLE[event]
-    return by_state[state] if state in by_state else by_state[_OTHERWISE]
+    reaction = by_state[state] if state in by_state else by_state[_OTHERWISE]
+    if reaction is None:  # `_IMPOSSIBLE`
+        report_impossible_event(event, state)
+        return _IGNORE
+    return reaction

@@ -21,8 +21,9 @@ from typing import Any
 
 from ringcast import Backoff, Concurrency, NodeConfig, current_job, job
 from ringcast.runtime.activation.cell import Cell
+from ringcast.runtime.jobs.moves.states import MovePhase
 from ringcast.runtime.reports.run_queues import run_queues_in
-from ringcast.testing import Cluster, Quality, cluster, run
+from ringcast.testing import Cluster, ClusterNode, Quality, cluster, run
 from tests.job_paths import short_jobs
 from tests.job_probes import JobProbe
 
@@ -76,6 +77,11 @@ def everywhere(number: int, group: int) -> None:
 )
 def limited(number: int, group: int) -> None:
     _attempt(number)
+
+
+def _is_fetching_job(node: ClusterNode) -> bool:
+    phases = (move.phase for move in node.node._parts.job_taker.moves.values())
+    return any(phase in (MovePhase.REQUESTED, MovePhase.STARTING) for phase in phases)
 
 
 class FleetStory:
@@ -142,7 +148,7 @@ class FleetStory:
         fault = rng.choice(GENTLE_FAULTS + 2 * HARSH_FAULTS if self._is_harsh else GENTLE_FAULTS)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(1):
-                while not any(node.node._parts.job_taker._requested for node in c.running):  # noqa: ASYNC110
+                while not any(map(_is_fetching_job, c.running)):  # noqa: ASYNC110
                     await asyncio.sleep(0.002)
         await asyncio.sleep(rng.choice([0, rng.uniform(0, 0.05)]))
         node, *others = rng.sample(c.running, len(c.running))
