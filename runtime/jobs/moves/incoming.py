@@ -22,9 +22,9 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from ...transport import rpc
-from .handover import has_work_left, waits_for_result
+from .handover import has_work_left, must_stay_on_taker, waits_for_result
 from .states import MoveAction, MoveEvent, MovePhase, MoveRecord
-from .timing import HANDLE_TIMEOUT, START_TIMEOUT, STEP_TIMEOUT
+from .timing import HANDLE_TIMEOUT, INACTIVE_CHECK_INTERVAL, START_TIMEOUT, STEP_TIMEOUT
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -152,9 +152,27 @@ class IncomingMove(MoveRecord):
             action = self.apply(MoveEvent.READY_TO_RELEASE)
             if action is not MoveAction.WAIT_FOR_END:
                 break
-            await self._invitation.has_ended.wait()
+            await self._watch_activation()
         if action is MoveAction.RELEASE_PIN:
             self._host.invitations.withdraw(self._invitation)
+
+    async def _watch_activation(self) -> None:
+        """Return when the job's activation has ended. End it once the job has no attempt to make here.
+
+        It usually ends by itself, after a second without a call. But a caller that polls the job's status or waits for
+        its retry would keep it active, and so pinned, without a limit.
+        """
+        was_inactive = False
+        while True:
+            await self._wait_for_end(INACTIVE_CHECK_INTERVAL)
+            if self.phase is not MovePhase.ACTIVE:
+                return
+            cell = self._actor_class.cells[self._key]
+            is_inactive = not must_stay_on_taker(cell)
+            # Two checks in a row leave the job time to answer its handles, and to deliver the jobs that it enqueues.
+            if was_inactive and is_inactive and self.apply(MoveEvent.JOB_INACTIVE) is MoveAction.END_ACTIVATION:
+                self._host.lingering.retire(cell)
+            was_inactive = is_inactive
 
     def _on_deactivated(self, cell: Cell) -> None:
         """Decide whether the job's owner on the ring must load it, while the ending cell still shows what is left."""

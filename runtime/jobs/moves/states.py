@@ -85,6 +85,8 @@ class MoveEvent(enum.Enum):
     START_FAILED = enum.auto()
     REQUEST_ENDED = enum.auto()
     """The giver has answered the request for the job, or that request has failed."""
+    JOB_INACTIVE = enum.auto()
+    """For a while now, the job has been over, or has waited for a retry."""
     DEACTIVATED = enum.auto()
     READY_TO_RELEASE = enum.auto()
     """The request has ended, and the taker is not erasing the job. So only an activation can still need the pin."""
@@ -184,6 +186,9 @@ _TABLE: dict[MoveEvent, dict[MovePhase, MoveReaction]] = {
         **dict.fromkeys((_Phase.STARTING, _Phase.ENDED, _Phase.RELEASED), _IGNORE),
     },
     # ---- step 5 on the taker: the return ----
+    _Event.JOB_INACTIVE: {
+        _Phase.ACTIVE: MoveReaction(action=_Action.END_ACTIVATION),  # Its callers would keep it here for ever.
+    },
     _Event.DEACTIVATED: {
         _Phase.ACTIVE: MoveReaction(becomes=_Phase.ENDED, action=_Action.RETURN_AFTER_RELEASE),
     },
