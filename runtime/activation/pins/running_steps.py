@@ -6,6 +6,8 @@ if its handler has ``concurrency=``.
 
 Each attempt of a step is a side turn of its actor. A step that waits for a retry or for a child workflow has no turn,
 and so delays nothing. A step that asks another durable actor runs as an exclusive turn of that actor.
+
+A *side turn* runs beside the actor's other turns. An *exclusive turn* runs alone, and is the cell's `current` one.
 """
 
 from __future__ import annotations
@@ -46,7 +48,8 @@ def is_running_step(cell: Cell, moved_at: float) -> bool:
     if step_to_wait_for(cell, moved_at) is not None:
         return True
     call = cell.current
-    # The turn that starts a child workflow only saves the call.
+    # A step of another actor's workflow may be calling this actor. One that starts a child workflow here
+    # does not count, because its turn only saves the call.
     if call is None or not is_step_ask(call) or call.message.options.resumable:
         return False
     return monotonic() < max(cell.since, moved_at) + _drain_timeout(cell)
