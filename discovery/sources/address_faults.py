@@ -47,7 +47,12 @@ class _Discovered:
     since: float
     is_own: bool = False
     is_other: bool = False
+    has_had_member: bool = False
     is_reported: bool = False
+
+    @property
+    def is_answered(self) -> bool:
+        return self.is_own or self.is_other or self.has_had_member
 
 
 @dataclass(slots=True)
@@ -122,7 +127,17 @@ class AddressFaults:
             now: Current time in seconds.
         """
         self._checked_at = now
+        self._note_members(members)
         return [*self._unreachable(unreached, now), *self._unanswered(members, now), *self._bypassed(members, now)]
+
+    def _note_members(self, members: Collection[Member]) -> None:
+        """Count the members' addresses as answered, also those that this node has never dialled.
+
+        DNS lists an address for a while after its member has left, which is no fault.
+        """
+        for member in members:
+            if (discovered := self._discovered.get(member.address)) is not None:
+                discovered.has_had_member = True
 
     def _bypassed(self, members: Collection[Member], now: float) -> list[Effect]:
         if self._bypass is None or len(members) < 2 or now < self._bypass[1] + self._profile.discovery_window:
@@ -174,7 +189,7 @@ class AddressFaults:
         silent = [
             address
             for address, seen in sorted(self._discovered.items())
-            if not (seen.is_own or seen.is_other or seen.is_reported or address == self._address)
+            if not (seen.is_answered or seen.is_reported or address == self._address)
             and now >= seen.since + wait
             and (len(members) < 2 or _host_of(address) not in hosts)
         ]

@@ -60,6 +60,32 @@ def test_addresses_that_never_answer_are_reported_once_and_later_in_a_cluster_of
     assert core.check([ME], [], 600.0) == []
 
 
+@pytest.mark.parametrize("remaining", [[ME], [ME, WORKER], []])
+def test_the_address_of_a_member_that_has_left_is_not_reported_while_dns_still_lists_it(
+    remaining: list[Member],
+) -> None:
+    core = showing(ME.address, PEER.address)
+    core.heard(claim(PEER), None, 0.0, is_own=False)  # the peer has dialled, so this node never does
+    assert core.check([ME, PEER], [], 100.0) == []
+    assert core.check(remaining, [], 101.0) == core.check(remaining, [], 600.0) == []
+
+
+def test_a_member_is_noted_also_right_after_another_address_was_reported() -> None:
+    core = showing(PEER.address, "silent:7400")
+    core.gone(PEER.address)
+    assert only(core.check([ME], [], 10.0)).address == "silent:7400"
+    core.found(PEER.address, 10.0)
+    assert core.check([ME, PEER], [], 11.0) == core.check([ME], [], 600.0) == []
+
+
+def test_an_address_that_dns_lists_again_after_its_member_has_left_must_answer_again() -> None:
+    core = showing(PEER.address)
+    assert core.check([ME, PEER], [], 100.0) == []
+    core.gone(PEER.address)
+    core.found(PEER.address, 200.0)
+    assert only(core.check([ME], [], 210.0)).address == PEER.address
+
+
 @pytest.mark.parametrize(
     ("shown", "members", "advice"),
     [
