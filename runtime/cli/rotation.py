@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +42,7 @@ class Behind:
     node: str
     address: str
     reason: str
+    is_silent: bool = field(default=False, compare=False)  # `reason` says so too
 
 
 def newest(secret: Secret) -> Key:
@@ -76,8 +77,12 @@ def behind(secret: Secret, replies: Iterable[tuple[Mapping[str, Any], Answer | N
         secret: The current content of the secret file.
         replies: Each member with its answer to ``status``.
     """
-    reasons = ((member, _reason(secret, answer)) for member, answer in replies)
-    return [Behind(member["id"], member["address"], reason) for member, reason in reasons if reason is not None]
+    lagging: list[Behind] = []
+    for member, answer in replies:
+        if (reason := _reason(secret, answer)) is not None:
+            is_silent = isinstance(answer, NoAnswerError)
+            lagging.append(Behind(member["id"], member["address"], reason, is_silent))
+    return lagging
 
 
 def _reason(secret: Secret, answer: Answer | NoAnswerError) -> str | None:

@@ -89,7 +89,9 @@ async def test_each_step_waits_for_a_node_with_its_own_copy_of_the_secret(shop: 
             cluster=shop.cluster, discovery=[Seeds([two["address"]])], bootstrap="join", hosts=[], secret=path
         ) as node:
             await node.wait_for_members(3, LIMIT)
-        assert (await rotate())[0] == 0
+        code, out, _ = await rotate()
+        assert code == 0
+        assert "restart those that still see the old one, as under systemd" in out
         added = Secret.read(path)
         new = added.keys[1]
 
@@ -100,6 +102,7 @@ async def test_each_step_waits_for_a_node_with_its_own_copy_of_the_secret(shop: 
         waits = {who["node"]: who["reason"] for who in refused["waiting_for"]}
         assert waits[two["node"]] == f"does not accept the new key {new.id} yet"
         assert f"promote is refused: copy {path} to the machines of these nodes" in err
+        assert "forwarded" not in err  # every node has answered
         assert Secret.read(path) == added
 
         shutil.copy2(path, copy)
@@ -140,6 +143,7 @@ async def test_drop_is_refused_while_a_member_does_not_answer(shop: Shop) -> Non
     # The second text appears once the node's watchdog has noticed the blocked loop.
     assert cause.startswith(("no answer within", f"The event loop of node {node.id} has stood still")), blocked.stderr
     assert "stop any node that does not answer" in blocked.stderr
+    assert "a port that is forwarded to one node is not enough" in blocked.stderr
     assert len(Secret.read(path).keys) == 2
 
 
