@@ -37,6 +37,7 @@ services:
     build:
       context: ..
       dockerfile: deploy/Containerfile
+    # Each authenticated user can call every key, until you add your own rule: --authorize, "shop:owns"
     command: [gateway, shop, --dns, "shop:7400", --http, "0.0.0.0:8000", --authenticate, "shop:user_of"]
     ports: ["127.0.0.1:8000:8000"]
     environment:
@@ -77,6 +78,7 @@ services:
 secrets:
   cluster:
     # Compose keeps the file's owner and mode, so it must belong to user 10001.
+    # Change it in place: running containers do not see a file that has replaced it.
     file: ./shop.secret
 
 volumes:

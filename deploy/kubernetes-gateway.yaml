@@ -40,6 +40,7 @@ spec:
       containers:
         - name: gateway
           image: shop:1
+          # Each authenticated user can call every key, until you add your own rule: --authorize, "shop:owns"
           args: [gateway, shop, --dns, "shop-nodes:7400", --http, "0.0.0.0:8000", --authenticate, "shop:user_of"]
           env:
             - {name: RINGCAST_CLUSTER, value: shop}
@@ -68,6 +69,7 @@ spec:
             periodSeconds: 2
           lifecycle:
             # A Service goes on sending requests for a moment after the removal.
+            # From Kubernetes 1.30 on, `preStop: {sleep: {seconds: 5}}` does the same without a program in the image.
             preStop:
               exec:
                 command: [sleep, "5"]

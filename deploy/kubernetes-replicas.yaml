@@ -42,7 +42,8 @@ spec:
       containers:
         - name: node
           image: shop:1
-          # For a web application with its own Node(), set `command` to its server instead, and add a Service.
+          # For the image of service.Containerfile, delete `args`, set DATABASE_URL below, and add a Service for port
+          # 8000. For another web application with its own Node(), replace `args` by a `command` that starts its server.
           args: [up, shop]
           env:
             - {name: RINGCAST_CLUSTER, value: shop}
@@ -56,6 +57,10 @@ spec:
             - name: RINGCAST_STORE
               valueFrom:
                 secretKeyRef: {name: shop, key: store}
+            # The application's own tables. Add this key to the Secret first.
+            # - {name: DATABASE_URL, valueFrom: {secretKeyRef: {name: shop, key: database}}}
+            # The probes' port, which both Containerfiles set. Any other image needs this line, and ringcast[http].
+            # - {name: RINGCAST_HTTP, value: "0.0.0.0:7480"}
           ports:
             - {name: ringcast-tcp, containerPort: 7400, protocol: TCP}
             - {name: ringcast-udp, containerPort: 7400, protocol: UDP}
@@ -74,6 +79,7 @@ spec:
             periodSeconds: 2
           lifecycle:
             # Needed only if the pod serves HTTP: a Service goes on sending requests for a moment after the removal.
+            # From Kubernetes 1.30 on, `preStop: {sleep: {seconds: 5}}` does the same without a program in the image.
             preStop:
               exec:
                 command: [sleep, "5"]
@@ -121,5 +127,7 @@ metadata:
   name: shop
 spec:
   maxUnavailable: 1
+  # While the database is unavailable, no replica is ready. Without this, their machines could then not be drained.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {app: shop}

@@ -74,6 +74,8 @@ spec:
             - name: RINGCAST_STORE
               valueFrom:
                 secretKeyRef: {name: shop, key: store}
+            # The probes' port, which both Containerfiles set. Any other image needs this line, and ringcast[http].
+            # - {name: RINGCAST_HTTP, value: "0.0.0.0:7480"}
           ports:
             - {name: ringcast-tcp, containerPort: 7400, protocol: TCP}
             - {name: ringcast-udp, containerPort: 7400, protocol: UDP}
@@ -92,6 +94,7 @@ spec:
             periodSeconds: 2
           lifecycle:
             # Needed only if the pod serves HTTP: a Service goes on sending requests for a moment after the removal.
+            # From Kubernetes 1.30 on, `preStop: {sleep: {seconds: 5}}` does the same without a program in the image.
             preStop:
               exec:
                 command: [sleep, "5"]

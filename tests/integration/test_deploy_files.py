@@ -1,14 +1,18 @@
-"""The files in deploy/ pass their validators, and set only variables that exist."""
+"""The files in deploy/ pass their validators, set only variables that exist, and fit each other and the manual."""
 
 import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
+import yaml
 
+from ringcast.runtime.http.extras import HTTP
 from tests import servers
+from tests.project.test_docs import DOCS, blocks
 
 pytestmark = pytest.mark.slow
 
@@ -77,3 +81,83 @@ def test_systemd_accepts_the_unit_of_the_lan_guide(tmp_path: Path) -> None:
     unit = tmp_path / "lab.service"
     unit.write_text(text.replace("/opt/lab/.venv/bin", str(BIN)))
     assert output_of(servers.program("systemd-analyze", "systemd"), "verify", str(unit)) == ""
+
+
+def container_in(manifest: str) -> dict[str, Any]:
+    objects = yaml.safe_load_all((DEPLOY / manifest).read_text())
+    [workload] = [one for one in objects if one["kind"] in ("Deployment", "StatefulSet")]
+    container: dict[str, Any] = workload["spec"]["template"]["spec"]["containers"][0]
+    return container
+
+
+def without_comments(name: str) -> str:
+    return re.sub(r"(?m)^\s*#.*\n", "", (DEPLOY / name).read_text())
+
+
+@pytest.mark.parametrize(
+    ("manifest", "image"),
+    [
+        ("kubernetes.yaml", "Containerfile"),
+        ("kubernetes.yaml", "service.Containerfile"),
+        ("kubernetes-replicas.yaml", "Containerfile"),
+        ("kubernetes-replicas.yaml", "service.Containerfile"),
+        ("kubernetes-gateway.yaml", "Containerfile"),
+    ],
+)
+def test_each_probe_has_a_port_that_the_image_opens(manifest: str, image: str) -> None:
+    container = container_in(manifest)
+    settings = " ".join([without_comments(image), *container["args"]])
+    opened = {int(port) for port in re.findall(r"(?:RINGCAST_HTTP=|--http )0\.0\.0\.0:(\d+)", settings)}
+    numbers = {port["name"]: port["containerPort"] for port in container["ports"]}
+    for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+        assert numbers[container[probe]["httpGet"]["port"]] in opened, probe
+
+
+def test_the_service_image_can_open_that_port_with_the_requirements_of_an_earlier_release() -> None:
+    earlier = "starlette uvicorn"  # which FastAPI and its server have brought
+    [install] = re.findall(r"pip install .*", without_comments("service.Containerfile"))
+    assert set(HTTP) <= set(f"{earlier} {install}".replace("-", "_").split())
+
+
+@pytest.mark.parametrize(
+    "name", ["kubernetes.yaml", "kubernetes-replicas.yaml", "kubernetes-gateway.yaml", "compose.yaml"]
+)
+def test_nothing_is_set_that_an_existing_image_or_cluster_may_refuse(name: str) -> None:
+    """An image may lack prometheus_client, an option or the user's function, and a cluster the action `sleep`."""
+    for setting in ("RINGCAST_HTTP", "RINGCAST_CONFIG", "--authorize", "sleep:"):
+        assert setting not in without_comments(name)
+
+
+@pytest.mark.parametrize("manifest", ["kubernetes.yaml", "kubernetes-replicas.yaml", "kubernetes-gateway.yaml"])
+def test_the_settings_in_comments_are_valid(manifest: str, tmp_path: Path) -> None:
+    text = (DEPLOY / manifest).read_text().replace("# - {name:", "- {name:")
+    [sleep] = re.findall(r"`(preStop: .*?)`", text)
+    text, count = re.subn(r"preStop:\n +exec:\n.*", sleep, text)
+    assert count == 1
+    (tmp_path / manifest).write_text(text)
+    assert "passed for" in output_of("kubernetes-validate", "--strict", str(tmp_path / manifest))
+
+
+def test_a_machine_can_be_drained_while_the_database_makes_all_replicas_unready() -> None:
+    *_, budget = yaml.safe_load_all((DEPLOY / "kubernetes-replicas.yaml").read_text())
+    assert budget["spec"] == {
+        "maxUnavailable": 1,
+        "unhealthyPodEvictionPolicy": "AlwaysAllow",
+        "selector": {"matchLabels": {"app": "shop"}},
+    }
+
+
+@pytest.mark.parametrize("manifest", sorted(path.name for path in DEPLOY.glob("kubernetes*.yaml")))
+def test_the_upgrade_guide_has_the_commands_for_each_manifest(manifest: str) -> None:
+    objects = yaml.safe_load_all((DEPLOY / manifest).read_text())
+    [name] = [f"{one['kind'].lower()}/{one['metadata']['name']}" for one in objects if "template" in one["spec"]]
+    [row] = re.findall(rf"(?m)^\| {manifest} \|.*", (DOCS / "operations/upgrade.md").read_text())
+    assert f"`kubectl set image {name} {container_in(manifest)['name']}=shop:2`" in row
+    assert f"`kubectl rollout undo {name}`" in row
+
+
+def test_the_production_guide_names_no_commit() -> None:
+    """A commit cannot contain its own hash, so the page would always name the release before."""
+    page = DOCS / "operations/production.md"
+    assert any("archive/COMMIT.tar.gz" in block.text for block in blocks(page))
+    assert re.findall(r"\b[0-9a-f]{8,40}\b", page.read_text()) == []

@@ -3,8 +3,6 @@
 pytest does not find this file by itself, because it needs the downloads and the network namespace of `__main__`.
 """
 
-import re
-import shutil
 import signal
 import tempfile
 from collections.abc import Iterator
@@ -15,8 +13,7 @@ import pytest
 
 from ringcast.security.secret import Secret, new_key
 from tests import servers
-from tests.integration.test_production import block_with
-from tests.platforms.images import base
+from tests.platforms.images import base, projects
 from tests.platforms.images.engine import WAIT_LIMIT, Builder, Image
 from tests.platforms.windows import checkout
 
@@ -48,10 +45,6 @@ sys.addaudithook(on_event)
 """
 
 
-def with_local_archive(requirements: str) -> str:
-    return requirements.replace("https://URL/archive/", "file:///")
-
-
 def get(url: str) -> str | None:
     """Return the body of a successful response, or None."""
     try:
@@ -74,21 +67,13 @@ def builder() -> Iterator[Builder]:
 
 @pytest.fixture(scope="module")
 def node_image(builder: Builder, tmp_path_factory: pytest.TempPathFactory) -> Image:
-    project = tmp_path_factory.mktemp("node")
-    [requirement] = re.findall(r"depends on\s`(ringcast.+?)`", (base.ROOT / "docs/operations/deploy.md").read_text())
-    settings = f'[project]\nname = "shop"\nversion = "1"\ndependencies = ["{with_local_archive(requirement)}"]\n'
-    (project / "pyproject.toml").write_text(settings)
-    (project / "shop.py").write_text(SHOP)
-    shutil.copytree(base.ROOT / "deploy", project / "deploy")
+    project = projects.node(tmp_path_factory.mktemp("node"), SHOP)
     return builder.build(project, "deploy/Containerfile")
 
 
 @pytest.fixture(scope="module")
 def service_image(builder: Builder, tmp_path_factory: pytest.TempPathFactory) -> Image:
-    project = tmp_path_factory.mktemp("service")
-    (project / "requirements.txt").write_text(with_local_archive(block_with("archive/COMMIT.tar.gz")))
-    (project / "shop.py").write_text(block_with("# shop.py"))
-    shutil.copy(base.ROOT / "deploy/service.Containerfile", project)
+    project = projects.service(tmp_path_factory.mktemp("service"))
     return builder.build(project, "service.Containerfile")
 
 
@@ -131,6 +116,7 @@ def test_the_service_keeps_its_state_through_a_restart(service_image: Image, var
     def order_and_stop(order: int, stop_signal: signal.Signals) -> None:
         with service_image.run(**variables, RINGCAST_SPLIT_BRAIN="store") as replica:
             replica.wait_until(lambda: get(f"{WEB}/ready") is not None)
+            replica.wait_until(lambda: get("http://127.0.0.1:7480/readyz") is not None)
             url = f"{WEB}/orders/{order}?customer=ann&cents=950"
             httpx.put(url, timeout=WAIT_LIMIT, trust_env=False).raise_for_status()
             replica.wait_until(lambda: get(f"{WEB}/accounts/ann") == str(950 * order))

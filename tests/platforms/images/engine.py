@@ -98,11 +98,19 @@ class Builder:
 
     def build(self, context: Path, file: str) -> Image:
         tag = context.name
-        options = ["--isolation=chroot", "--pull-never", f"--file={context / file}", f"--tag={tag}"]
-        self._buildah("build", *options, str(context))
+        self._build(context, file, tag)
         root = self._buildah("mount", self._buildah("from", "--pull-never", tag))
         description = json.loads(self._buildah("inspect", "--type=image", tag))
         return Image(Path(root), description["OCIv1"]["config"])
+
+    def export(self, context: Path, file: str, tag: str, *, layout: Path) -> None:
+        """Build an image into an OCI layout, under the name that containerd and Docker look up for `tag`."""
+        self._build(context, file, tag)
+        self._buildah("push", "--disable-compression", tag, f"oci:{layout}:docker.io/library/{tag}")
+
+    def _build(self, context: Path, file: str, tag: str) -> None:
+        options = ["--isolation=chroot", "--pull-never", f"--file={context / file}", f"--tag={tag}"]
+        self._buildah("build", *options, str(context))
 
     def _buildah(self, *arguments: str) -> str:
         done = subprocess.run([*self._command, *arguments], capture_output=True, text=True, check=False)
