@@ -33,6 +33,16 @@ def find_task_function(path: str) -> TaskFunction:
     return TaskFunction(task.func, takes_context(task))
 
 
+def has_task(path: str) -> bool:
+    """Return whether this code has a task at a dotted path."""
+    module_name, _, name = path.rpartition(".")
+    try:
+        _import_task(module_name, name)
+    except ImportError:
+        return False
+    return True
+
+
 def takes_context(task: Any) -> bool:
     """Return whether a ``Task`` takes a context. None does with the backport 0.7."""
     return bool(getattr(task, "takes_context", False))

@@ -14,6 +14,7 @@ from ...actors.concurrency import Concurrency
 from ...actors.task_calls import TaskCall
 from ...runtime.jobs.definition import AnyJob, job
 from .attempt import attempt_task, may_retry
+from .functions import has_task
 from .library import task_backends
 
 _OPTIONS = ("concurrency", "tries", "backoff", "timeout", "keep", "placement")
@@ -88,6 +89,7 @@ def _define(
         **options,
     )(run)
     defined._is_task_queue = True
+    defined._has_task = has_task
     globals()[run.__qualname__] = defined
     return defined
 

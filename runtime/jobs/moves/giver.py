@@ -6,6 +6,9 @@ offer. So the job still runs here if a process becomes free first.
 
 A taker that accepts an offer *pins* the job, which makes all members send its messages there, and then asks for it. If
 the job still waits, it leaves the line, and an `OutgoingMove` has all that this node knows of the move.
+
+A *stranded* job cannot run here, because this node lacks its task. It is not in the line, and is offered only to the
+nodes that have the task; see `missing_tasks`.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import asyncio
 import contextlib
 import heapq
 import math
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Generator, Iterator
 from contextvars import Context
 from functools import partial
 from itertools import islice
@@ -30,6 +33,7 @@ from .outgoing import OutgoingMove
 from .timing import REPEAT_AFTER, STEP_TIMEOUT, wait_before_move
 
 if TYPE_CHECKING:
+    from ....discovery.partitions.pins import Key
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
@@ -58,6 +62,9 @@ class JobGiver:
         self._calls = calls
         self._line = line
         self._handovers = handovers
+        self._stranded: dict[Key, PlaceInLine] = {}
+        self._takers_of: dict[PlaceInLine, tuple[str, ...]] = {}
+        """The nodes that can run each stranded job."""
         self._tell_again_at: dict[str, float] = {}
         """When to repeat the notice to each node that has got one. A node remembers it until it has asked for all."""
         self._check_timer: asyncio.TimerHandle | None = None
@@ -72,7 +79,45 @@ class JobGiver:
         calls.serve(rpc.RETURN_JOB, self._on_returned)
         calls.serve(rpc.SAVE_JOB_STATUSES, self._save_statuses)
 
+    # ---- stranded jobs ----
+
+    @contextlib.contextmanager
+    def stranding(self, place: PlaceInLine) -> Generator[None]:
+        """Count a job as waiting during a block, although it is not in the line. `offer_to` says who may take it."""
+        self._stranded[place.job] = place
+        self._takers_of[place] = ()
+        try:
+            yield
+        finally:
+            del self._takers_of[place]
+            if self._stranded.get(place.job) is place:
+                del self._stranded[place.job]
+
+    def offer_to(self, place: PlaceInLine, takers: tuple[str, ...]) -> None:
+        """Replace the nodes that may take a stranded job."""
+        self._takers_of[place] = takers
+        self._on_waiting(place)
+
     # ---- which jobs may move ----
+
+    def _waiting_groups(self, unwanted: Collection[str] = ()) -> list[Collection[PlaceInLine]]:
+        """Return the waiting jobs in groups that the same nodes can run, each with its oldest job first.
+
+        The jobs of `unwanted` functions are left out, unless they are stranded and so could wait for ever.
+        """
+        in_line = [places for function, places in self._line.waiting.items() if function not in unwanted]
+        return [*in_line, *([place] for place in self._stranded.values())]
+
+    def _waiting_place(self, job: Key) -> PlaceInLine | None:
+        """Return the place of a job that is stranded, or still waits in the line."""
+        return self._stranded.get(job) or self._line.waiting_place(job)
+
+    def _end_wait(self, place: PlaceInLine) -> None:
+        """Make sure that a waiting job neither starts here nor is offered again, because it is about to move."""
+        if self._stranded.pop(place.job, None) is None:
+            self._line.leave(place)
+        else:
+            place.has_left = True
 
     def _movable_from(self, place: PlaceInLine) -> float:
         """Return the monotonic time from which a job has waited for long enough to be worth a move."""
@@ -96,6 +141,8 @@ class JobGiver:
 
     def _hosts_for(self, place: PlaceInLine) -> tuple[str, ...]:
         """Return the nodes that may run a job: its function's hosts, and in a deployment those with its newest code."""
+        if place in self._takers_of:
+            return self._takers_of[place]
         classes = self._host.classes
         actor_class = self._class_of(place)
         return classes.fittest(actor_class, classes.hosts(actor_class))
@@ -119,12 +166,13 @@ class JobGiver:
     def _check(self) -> None:
         """Notify the other hosts of each function whose oldest job is worth a move. It repeats while jobs wait."""
         self._check_timer = None
-        if self._host.ended is not None or not self._line.waiting:
+        groups = self._waiting_groups()
+        if self._host.ended is not None or not groups:
             return
         now = monotonic()
         self._tell_again_at = {node: at for node, at in self._tell_again_at.items() if at > now}
         next_check = now + CHECK_INTERVAL
-        for places in self._line.waiting.values():
+        for places in groups:
             oldest = next(self._unoffered(places, now), None)
             if oldest is None:
                 continue
@@ -158,13 +206,12 @@ class JobGiver:
                     return  # The same holds for all jobs behind it.
                 yield place
 
-        wanted = [places for function, places in self._line.waiting.items() if function not in unwanted]
-        oldest_first = heapq.merge(*map(movable, wanted), key=lambda place: place.since)
+        oldest_first = heapq.merge(*map(movable, self._waiting_groups(unwanted)), key=lambda place: place.since)
         offers = [list(self._make_offer(place, now)) for place in islice(oldest_first, most)]
         has_more = next(oldest_first, None) is not None
         if not has_more:
             # The taker now forgets this node, and so needs a new notice. That waits if it would only decline again.
-            has_unwanted = len(wanted) < len(self._line.waiting)
+            has_unwanted = any(function in unwanted for function in self._line.waiting)
             self._tell_again_at[taker] = now + CHECK_INTERVAL if has_unwanted else now
             self._check_by(now + CHECK_PAUSE)  # Younger jobs may be waiting.
         return offers, has_more
@@ -183,7 +230,7 @@ class JobGiver:
 
     async def _on_declined(self, class_name: str, key: Any) -> None:
         """Serve `rpc.DECLINE_JOB`: end the offer of a job that a taker cannot use, so that others may have it."""
-        place = self._line.waiting_place((class_name, key))
+        place = self._waiting_place((class_name, key))
         if place is not None:
             place.offered_until = monotonic()
             self._on_waiting(place)
@@ -196,7 +243,7 @@ class JobGiver:
         The taker releases its pin if this returns before it has started the job. So it returns only after that start.
         """
         host = self._host
-        place = self._line.waiting_place((class_name, key))
+        place = self._waiting_place((class_name, key))
         cell = None if place is None else self._movable_cell(place)
         if place is None or cell is None:
             return  # The job has got a process since the offer, or is ending.
@@ -209,7 +256,7 @@ class JobGiver:
         if holder_id != taker:
             return  # The offer has expired, and the job's messages go to another taker.
 
-        self._line.leave(place)
+        self._end_wait(place)
         move = OutgoingMove(cell, holder, move_id, self._calls, self._handovers)
         move.on_answered = partial(self._note_answer, move.function_name)
         self.moves[move] = None

@@ -436,3 +436,56 @@ def test_a_subclass_of_the_backend_runs_tasks(site: Project) -> None:
     site.script(START + "write.enqueue('done')")
     with worker(site):
         site.wait_for_notes("done")
+
+
+ONLY_IN_THE_NEW_RELEASE = """
+if os.environ.get("RELEASE") != "old":
+    @task
+    def receipt(number):
+        return number
+
+    @task
+    def needs_a_library():
+        import a_library_that_is_not_installed
+
+def note_the_end(task_result, **_):
+    undecorated(f"{task_result.task.name} {task_result.status}")
+
+signals.task_finished.connect(note_the_end)
+"""
+
+HANDED_ON = """
+while len(json.loads(status())["nodes"]) < 2:
+    time.sleep(0.1)
+receipts = [receipt.enqueue(number) for number in range(20)]
+assert [(until(result).return_value, result.attempts) for result in receipts] == [(number, 1) for number in range(20)]
+assert notes() == ["receipt SUCCESSFUL"] * 20, notes()
+
+for result in [needs_a_library.enqueue() for _ in range(4)]:
+    assert error_of(result) == "ModuleNotFoundError" and result.attempts == 1, result
+
+unknown = backend.get_result(send(backend._jobs["default"], "shop.work.gone", [], {}, 0, time.time(), None))
+assert error_of(unknown) == "ImportError"
+"""
+
+STATUS = """
+def status():
+    output = io.StringIO()
+    try:
+        call_command("ringcast", "status", "--json", "--node", os.environ["RINGCAST_LISTEN"], stdout=output)
+    except BaseException:  # The first worker is still starting.
+        return '{"nodes": []}'
+    return output.getvalue()
+"""
+
+
+@pytest.mark.smoke
+def test_an_old_worker_hands_a_new_task_to_a_new_one(site: Project) -> None:
+    site.append("shop/work.py", ONLY_IN_THE_NEW_RELEASE)
+    site.variables["RINGCAST_DISCOVERY"] = f"seeds:{site.variables['RINGCAST_LISTEN']}"
+    of_new_release = site.variables
+    with worker(site):
+        site.variables = of_new_release | {"RELEASE": "old", "RINGCAST_LISTEN": f"127.0.0.1:{free_port()}"}
+        with worker(site):
+            site.variables = of_new_release
+            site.script(START + STATUS + HANDED_ON)
