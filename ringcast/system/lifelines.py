@@ -30,9 +30,11 @@ class Supervised:
         self._was_asked = False
 
     def stop(self) -> None:
-        """Send SIGTERM. Windows has none, so there the first call closes the lifeline, and the second one kills."""
+        """Send SIGTERM, or on Windows close the lifeline. A second call kills the process."""
         with contextlib.suppress(OSError):
-            if sys.platform == "win32" and not self._was_asked:
+            if self._was_asked:
+                self.process.kill()
+            elif sys.platform == "win32":
                 self.lifeline.shutdown(socket.SHUT_WR)
             else:
                 self.process.terminate()
