@@ -25,6 +25,7 @@ def of_jobs(reports: list[NodeReport], *, for_scripts: bool) -> Iterator[Attenti
     yield from map(_failed, _by_exception(failures[:1] if for_scripts else failures))
     yield from map(_retrying, _by_exception(retrying_in(reports)))
     yield from _refused(reports)
+    yield from _lost_nodes(reports)
     for queue in sorted(run_queues_in(reports), key=lambda queue: queue["name"]):
         yield from _of_queue(queue)
         yield from _held_back(queue, reports)
@@ -83,6 +84,21 @@ def _refused(reports: list[NodeReport]) -> Iterator[Attention]:
             "`ringcast state retry ID`."
         )
         yield finding("refused_jobs", what, detail)
+
+
+def _lost_nodes(reports: list[NodeReport]) -> Iterator[Attention]:
+    """Report each job that may be what kills its nodes, the one that has lost most first."""
+    rows = {row["id"]: (row, report["id"]) for report in reports for row in report.get("lost_node_jobs", ())}
+    for row, node in sorted(rows.values(), key=lambda found: -found[0]["lost_nodes"]):
+        id = clipped(row["id"])
+        function = clipped(row.get("task", row["name"]))
+        what = f"The job {id} of {function} has been running on {counted(row['lost_nodes'], 'lost node')}"
+        detail = (
+            "It may be what kills them, usually by taking too much memory, or may only have run beside the job that "
+            "does. Check why those nodes ended, and their logs. With `NodeConfig(job_memory=…)` such a job fails "
+            f"alone, and `ringcast runs cancel {shlex.quote(id)}` ends this one."
+        )
+        yield finding("lost_nodes", what, detail, node)
 
 
 def _of_queue(queue: RunQueueRow) -> Iterator[Attention]:

@@ -9,14 +9,24 @@ from typing import TYPE_CHECKING, Any
 from ...actors.job_target import KEYED_PREFIX, has_slot_per_process
 from ...actors.messages import concurrency_of
 from ..activation.placement.class_names import stored_name
+from ..durable.workflows.handles.task_names import stored_task_field
 from ..durable.workflows.run_queue.slot_counts import processes_for, slots_of
 from ..jobs.definition import defined_jobs
-from .shapes import EndedJobsRow, FailedJobsRow, IdleProcesses, RefusedJobsRow, ScheduleRow, WaitingJobsRow
+from .shapes import (
+    EndedJobsRow,
+    FailedJobsRow,
+    IdleProcesses,
+    LostNodeJobRow,
+    RefusedJobsRow,
+    ScheduleRow,
+    WaitingJobsRow,
+)
 from .wording import clipped, duration
 
 if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass, HostedClasses
     from ..durable.rows.reminder_table import Reminder
+    from ..durable.workflows.lifecycle.lost_nodes import LostNodeJob
     from ..durable.workflows.run_queue.ended_jobs import RecentJobs
 
 _JOB_HANDLER = "run"
@@ -72,6 +82,20 @@ def idle_processes(count: int, node_id: str, classes: HostedClasses) -> IdleProc
             if slots is not None and slots < processes_for(classes, actor_class):
                 queues.append(name)
     return {"count": count, "queues": queues}
+
+
+def lost_node_row(job: LostNodeJob) -> LostNodeJobRow:
+    """Describe a job that may be killing its nodes."""
+    run, cell = job
+    actor = cell.actor_class.actor
+    row: LostNodeJobRow = {
+        "name": clipped(stored_name(actor)),
+        "id": clipped(str(cell.key)),
+        "lost_nodes": run.extras.lost_nodes,
+    }
+    if task := stored_task_field(actor.cls, run.call or run.job_call, cell.store.codec).get("task"):
+        row["task"] = clipped(task)
+    return row
 
 
 def schedule_row(job_name: str, reminder: Reminder) -> ScheduleRow:
