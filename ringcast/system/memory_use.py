@@ -20,7 +20,15 @@ else:
 
     from . import process_groups
 
-__all__ = ["HAS_CONTAINERS", "LIMITS_DATA", "DataLimit", "container_bytes", "family_bytes", "node_bytes"]
+__all__ = [
+    "HAS_CONTAINERS",
+    "LIMITS_DATA",
+    "DataLimit",
+    "container_bytes",
+    "family_bytes",
+    "machine_bytes",
+    "node_bytes",
+]
 
 HAS_CONTAINERS = sys.platform == "linux"
 """Whether all processes of a node may be killed together, because one of them takes too much memory."""
@@ -63,6 +71,12 @@ def container_bytes(group: Path) -> int | None:
             entries = dict(line.split() for line in (group / "memory.stat").read_text().splitlines())
             return max(total - sum(int(entries.get(name, 0)) for name in cache), 0)
     return None
+
+
+def machine_bytes() -> int | None:
+    """Return the memory that is in use on the whole machine, or None off Linux. Unlike `node_bytes`, it is quick."""
+    total = _sum_of_entries("/proc/meminfo", "MemTotal")
+    return total - _sum_of_entries("/proc/meminfo", "MemAvailable") if total else None
 
 
 def family_bytes(pids: Collection[int], *, splits_shared: bool) -> dict[int, int]:
