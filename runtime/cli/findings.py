@@ -290,6 +290,7 @@ def about_node(
     yield from _about_datagrams(about, datagrams)
     yield from _about_clock(about, what.skew)
     yield from _about_cpu_limit(about, status.get("stats", {}))
+    yield from _about_preloading(about, status.get("preload_refusal"))
     yield from _about_keys(trust, about, status["secret"])
     yield from _about_versions(about, status["versions"])
     yield from _about_address(about, address, status)
@@ -334,6 +335,12 @@ def _about_cpu_limit(about: str, stats: Mapping[str, float]) -> Iterator[Finding
         yield Finding(Level.WARNING, about, f"it {throttling_text(limit, throttled)}", THROTTLING_ADVICE)
     elif limit:
         yield Finding(Level.OK, about, f"it {throttling_text(limit, throttled)}")
+
+
+def _about_preloading(about: str, refusal: str | None) -> Iterator[Finding]:
+    if refusal:
+        todo = "start threads and open connections in job_initializer or on first use, and restart the node"
+        yield Finding(Level.WARNING, about, f"preload_jobs has no effect, because {refusal}", todo)
 
 
 def _about_keys(trust: Trust, about: str, secret: Mapping[str, object]) -> Iterator[Finding]:

@@ -11,6 +11,7 @@ take over this node's actors, all links are *revoked*, which ends their processe
 * `job_workers` lends processes to jobs, which wait in the `job_line` in the order that `job_turns` decides. `job_code`
   says how a job's function gets there, and `inline_jobs` uses threads instead, for tests.
 * `pool_memory` measures the job processes, so that `pool_size` can decide how many fit. `job_memory` limits each.
+* `preloader` keeps a server that has imported the jobs, in which `preloaded_imports` runs.
 * `links` keeps the node's links, and follows its lease.
 * `process` starts a process and exchanges messages with it. `requests` is the other end, which runs in the process.
 """

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
     from ..durable.workflows.operator_requests import OperatorRequests
+    from ..isolation.service import IsolationService
     from ..jobs.schedules import JobSchedules
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
@@ -112,6 +113,7 @@ class ReportedParts(Protocol):
     checkpoints: CheckpointService
     store: NodeStore
     durable: DurableLayer
+    isolation: IsolationService
     job_schedules: JobSchedules
     node_calls: NodeCalls
     tasks: TaskService
@@ -147,6 +149,7 @@ class Reports:
         self.tasks = parts.tasks
         self.shared = parts.shared
         self.durable = parts.durable
+        self.isolation = parts.isolation
         self.job_schedules = parts.job_schedules
         self._node_calls = parts.node_calls
         self._trust = parts.trust

@@ -1,0 +1,84 @@
+"""`ForkCheck`: finds out whether code that has run in a process on Linux has left it safe to fork.
+
+A fork has none of the other threads, and shares all open files with its siblings. An ordinary file can be opened again
+in each fork, which gives it its own position and locks. A socket, a pipe or a database cannot.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import stat
+import sys
+import threading
+import time
+
+from ..interpreter.memory import collect_garbage
+
+assert sys.platform != "win32"
+
+THREAD_SECONDS = 0.5
+"""How long a thread that is just ending is waited for."""
+
+_SQLITE_HEADER = b"SQLite format 3\0"
+
+
+class ForkCheck:
+    """The open files of this process before some code runs, and those that it has added."""
+
+    def __init__(self) -> None:
+        self._before = _open_files()
+        self._files_to_reopen: list[int] = []
+
+    def obstacle(self) -> str | None:
+        """Return what the code has done that forbids a fork, as the end of a sentence, or None."""
+        collect_garbage()  # which closes what is no longer in use
+        deadline = time.monotonic() + THREAD_SECONDS
+        while len(os.listdir("/proc/self/task")) > 1:
+            if time.monotonic() > deadline:
+                names = [thread.name for thread in threading.enumerate() if thread is not threading.main_thread()]
+                return f"have started a thread, which a fork would lack: {', '.join(names) or 'one of a library in C'}"
+            time.sleep(0.01)
+
+        standard_streams = {target for descriptor, target in self._before if descriptor <= 2}
+        for descriptor, target in sorted(_open_files() - self._before):
+            mode = os.fstat(descriptor).st_mode
+            if stat.S_ISCHR(mode) or stat.S_ISDIR(mode) or target in standard_streams:
+                continue  # such as /dev/urandom, or a copy of standard output
+            if not stat.S_ISREG(mode) or not target.startswith("/"):
+                return f"have left a socket or a pipe open, which the forks would share: {target}"
+            if _may_be_database(descriptor):
+                return f"have left a database or another changing file open, which the forks would share: {target}"
+            self._files_to_reopen.append(descriptor)
+        return None
+
+    def reopen_files(self) -> None:
+        """In a fork, open the ordinary files again, as it would have done if it had run the code itself."""
+        for descriptor in self._files_to_reopen:
+            with contextlib.suppress(OSError):  # It then stays shared.
+                flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & ~os.O_NOFOLLOW
+                if flags & os.O_ACCMODE == os.O_WRONLY:
+                    flags |= os.O_APPEND  # or the forks would overwrite each other's lines of a log
+                copy = os.open(f"/proc/self/fd/{descriptor}", flags)
+                os.lseek(copy, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+                os.dup2(copy, descriptor, inheritable=os.get_inheritable(descriptor))
+                os.close(copy)
+
+
+def _open_files() -> set[tuple[int, str]]:
+    """Return each descriptor with what it refers to."""
+    found: set[tuple[int, str]] = set()
+    for name in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):  # the descriptor of the listing itself
+            found.add((int(name), os.readlink(f"/proc/self/fd/{name}")))
+    return found
+
+
+def _may_be_database(descriptor: int) -> bool:
+    """Return whether a file is both read and overwritten, or is SQLite's, whose connections must not be forked."""
+    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+    access = flags & os.O_ACCMODE
+    if access == os.O_RDONLY:
+        return os.pread(descriptor, len(_SQLITE_HEADER), 0) == _SQLITE_HEADER
+    return access == os.O_RDWR and not flags & os.O_APPEND

@@ -1,0 +1,114 @@
+"""Lets a worker outlast a SIGTERM that its server has got too, as when Heroku or systemd signals every process.
+
+The worker cannot know by itself who else has got the signal, so it reports each to its server, over a socket of their
+own. `SigtermCase` is the server's end. If the server gets no SIGTERM around that time, it kills the worker.
+
+A report has two parts:
+
+1. `faulthandler` writes a traceback, whose text does not matter. It is the one handler of the standard library that
+   works while other code holds the interpreter lock, and that an application's own handler replaces.
+2. The handler in Python then sends `_ASK`, and waits for the answer. So a worker that is about to be killed does not
+   finish its call meanwhile.
+
+The signal is neither ignored nor blocked, because subprocesses would inherit that. Windows has no such signal.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import faulthandler
+import math
+import os
+import signal
+import socket
+import sys
+
+from .signals import reset_sigterm_in_forks
+
+TOGETHER_SECONDS = 1.0
+"""How long a worker's SIGTERM waits for that of its server. Signals within this time also count as one."""
+
+_ASK = b"\0"
+
+_channel: int | None = None
+_guarded_pid = 0
+
+
+def guard_against_sigterm(channel: int) -> None:
+    """In a new worker, report SIGTERM to the server. The signal has been blocked until now."""
+    global _channel, _guarded_pid
+    if sys.platform != "win32":
+        _channel = channel
+        _guarded_pid = os.getpid()
+        own_handler = signal.signal(signal.SIGTERM, _wait_for_verdict)
+        reset_sigterm_in_forks()
+        signal.signal(signal.SIGTERM, own_handler)  # a preloaded module may have set one
+        renew_sigterm_guard()
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
+
+
+def renew_sigterm_guard() -> None:
+    """Guard this worker again, if the application has had a handler of its own, and has removed it."""
+    if sys.platform != "win32" and _channel is not None:
+        if signal.getsignal(signal.SIGTERM) not in (signal.SIG_DFL, _wait_for_verdict):
+            return
+        faulthandler.unregister(signal.SIGTERM)  # or `register` would assume that its handler is still in place
+        signal.signal(signal.SIGTERM, _wait_for_verdict)
+        faulthandler.register(signal.SIGTERM, _channel, all_threads=False, chain=True)
+
+
+def _wait_for_verdict(number: int, _frame: object) -> None:
+    """Return if the server has got the signal too."""
+    if os.getpid() == _guarded_pid and _channel is not None:
+        with contextlib.suppress(OSError):
+            os.write(_channel, _ASK)
+            if os.read(_channel, 1):
+                return
+    # This is a fork that has restored the handler that it found, or the channel is gone.
+    signal.signal(number, signal.SIG_DFL)
+    signal.raise_signal(number)
+
+
+class SigtermCase:
+    """What a server knows of the signals of one worker. Times are monotonic.
+
+    Attributes:
+        channel: The server's end of the socket.
+        deadline: When the worker's SIGTERM counts as meant for it alone. It is infinite while there is none in doubt.
+    """
+
+    def __init__(self, channel: socket.socket, spared_until: float) -> None:
+        self.channel = channel
+        self.deadline = math.inf
+        self._spared_until = spared_until
+        self._unanswered = 0
+        self._expects_ask = False
+
+    def on_server_signal(self, now: float) -> None:
+        """Spare the worker the signal that is in doubt, or else its next one, which a suspension may delay."""
+        is_in_doubt = self.deadline < math.inf
+        self._spared_until = now + TOGETHER_SECONDS if is_in_doubt else math.inf
+        self.deadline = math.inf
+        self._answer()
+
+    def on_worker_signal(self, now: float) -> None:
+        """Take note that the worker has got a SIGTERM."""
+        if now < self._spared_until:
+            self._spared_until = min(self._spared_until, now + TOGETHER_SECONDS)
+        else:
+            self.deadline = min(self.deadline, now + TOGETHER_SECONDS)
+
+    def on_received(self, data: bytes, now: float) -> None:
+        """Take a part of a report. Its ask may come long after its traceback, or without one."""
+        has_traceback = bool(data.strip(_ASK))
+        if has_traceback or not self._expects_ask:
+            self.on_worker_signal(now)
+        self._expects_ask = not data.endswith(_ASK)
+        self._unanswered += data.count(_ASK)
+        if self.deadline == math.inf:
+            self._answer()
+
+    def _answer(self) -> None:
+        with contextlib.suppress(OSError):
+            self.channel.send(_ASK * self._unanswered)
+        self._unanswered = 0
