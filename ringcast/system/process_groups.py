@@ -67,6 +67,15 @@ def resident_bytes(pid: int) -> int | None:
         return None
 
 
+def has_pending_sigterm(pid: int) -> bool:
+    """Return whether a process has a SIGTERM that it could not take yet, as while it is suspended. Only Linux knows."""
+    with contextlib.suppress(OSError), open(f"/proc/{pid}/status", "rb") as file:
+        for line in file:
+            if line.startswith(b"ShdPnd:"):
+                return bool(int(line.split()[1], 16) & 1 << (signal.SIGTERM - 1))
+    return False
+
+
 def groups_below(worker: int) -> set[int]:
     """Return the process groups of a worker's living subprocesses, which may include its own.
 

@@ -28,6 +28,9 @@ from .signals import reset_sigterm_in_forks
 TOGETHER_SECONDS = 1.0
 """How long a worker's SIGTERM waits for that of its server. Signals within this time also count as one."""
 
+EXCUSE_SECONDS = 2.0
+"""How long a server's SIGTERM waits for that of a worker."""
+
 _ASK = b"\0"
 
 _channel: int | None = None
@@ -75,34 +78,48 @@ class SigtermCase:
     Attributes:
         channel: The server's end of the socket.
         deadline: When the worker's SIGTERM counts as meant for it alone. It is infinite while there is none in doubt.
+        excuse_ends_at: When to call `on_excuse_ended`, or infinity.
     """
 
     def __init__(self, channel: socket.socket, spared_until: float) -> None:
         self.channel = channel
         self.deadline = math.inf
+        self.excuse_ends_at = math.inf
         self._spared_until = spared_until
+        self._has_excuse = False
+        """Whether the server has got a SIGTERM that no signal of the worker has matched yet."""
+        self._is_excuse_old = False
         self._unanswered = 0
         self._expects_ask = False
 
     def on_server_signal(self, now: float) -> None:
-        """Spare the worker the signal that is in doubt, or else its next one, which a suspension may delay."""
-        is_in_doubt = self.deadline < math.inf
-        self._spared_until = now + TOGETHER_SECONDS if is_in_doubt else math.inf
-        self.deadline = math.inf
-        self._answer()
+        """Spare the worker the signal that is in doubt, or else the one that is about to come."""
+        self._has_excuse = True
+        self._is_excuse_old = False
+        self.excuse_ends_at = now + EXCUSE_SECONDS
+        if self.deadline < math.inf:
+            self.deadline = math.inf
+            self.on_worker_signal(now)
+            self._answer()
 
-    def on_worker_signal(self, now: float) -> None:
-        """Take note that the worker has got a SIGTERM."""
-        if now < self._spared_until:
-            self._spared_until = min(self._spared_until, now + TOGETHER_SECONDS)
-        else:
+    def on_excuse_ended(self, *, is_signal_pending: bool) -> None:
+        """Let a later signal count as the worker's alone, unless it has one that it could not take yet."""
+        self.excuse_ends_at = math.inf
+        self._is_excuse_old = not is_signal_pending
+
+    def on_worker_signal(self, now: float, *, may_be_late: bool = False) -> None:
+        """Take note that the worker has got a SIGTERM: just now, or at an unknown time if it `may_be_late`."""
+        if self._has_excuse and (may_be_late or not self._is_excuse_old):
+            self._has_excuse = False
+            self._spared_until = now + TOGETHER_SECONDS
+        elif now >= self._spared_until:
             self.deadline = min(self.deadline, now + TOGETHER_SECONDS)
 
     def on_received(self, data: bytes, now: float) -> None:
         """Take a part of a report. Its ask may come long after its traceback, or without one."""
         has_traceback = bool(data.strip(_ASK))
         if has_traceback or not self._expects_ask:
-            self.on_worker_signal(now)
+            self.on_worker_signal(now, may_be_late=not has_traceback)
         self._expects_ask = not data.endswith(_ASK)
         self._unanswered += data.count(_ASK)
         if self.deadline == math.inf:

@@ -21,6 +21,12 @@ def limit_text(size: int) -> str:
     return f"NodeConfig(job_memory={size}), which is {size / (1 << 20):,.0f} MiB"
 
 
+def check_limit() -> None:
+    """Refuse an attempt if the limit was reached, and so lifted, by an earlier request such as a task's import."""
+    if _reached is not None:
+        raise _reached
+
+
 def explained(error: BaseException) -> BaseException:
     """Return the error to report for one that this process has raised. That is another if the limit was reached.
 

@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -198,7 +199,7 @@ class SmallContainer:
 
 @pytest.fixture
 def container(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> SmallContainer:
-    monkeypatch.setattr(os, "sched_getaffinity", lambda pid: set(range(16)))
+    monkeypatch.setattr(os, "sched_getaffinity", mock.Mock(return_value=set(range(16))))
     monkeypatch.setattr(pool_memory, "memory_limit", lambda: memory_limit(tmp_path))
     return SmallContainer(tmp_path)
 

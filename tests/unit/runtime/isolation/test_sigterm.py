@@ -204,6 +204,20 @@ async def test_a_timeout_afterwards_uses_no_try_either(tmp_path: Path, is_short:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows pending signals")
+async def test_a_suspended_job_goes_on_although_it_takes_its_signal_late(worker: Worker) -> None:
+    run = await worker.node.enqueue(worker.app.work, "plain")
+    server, pid = await worker.pids()
+    os.kill(pid, signal.SIGSTOP)
+    await asyncio.sleep(0.5)
+    await terminate([server, pid])
+    await asyncio.sleep(3)
+    os.kill(pid, signal.SIGCONT)
+    worker.end()
+    assert await run.result() == ("first", 1)
+
+
+@pytest.mark.slow
 async def test_an_isolated_object_goes_on_and_exits_in_the_drain(worker: Worker) -> None:
     station = worker.node.ref(worker.app.Station, 1)
     pid = await station.pid()
@@ -237,15 +251,16 @@ async def test_a_signal_for_the_process_alone_ends_it(worker: Worker, how: str) 
 
 
 @pytest.mark.slow
-async def test_a_later_signal_for_the_process_alone_still_ends_it(worker: Worker) -> None:
-    await worker.node.enqueue(worker.app.work, "plain")
+@pytest.mark.parametrize("earlier", [1, 2], ids=["server", "both"])
+async def test_a_later_signal_for_the_process_alone_still_ends_it(worker: Worker, earlier: int) -> None:
+    run = await worker.node.enqueue(worker.app.work, "plain")
     server, pid = await worker.pids()
-    await terminate([server, pid])
-    await asyncio.sleep(2)
+    await terminate([server, pid][:earlier])
+    await asyncio.sleep(4)
     assert is_running(pid)
     await terminate([pid])
-    await until(lambda: not is_running(pid))
-    worker.end()
+    with pytest.raises(WorkerLost, match="SIGTERM"):
+        await run.result()
 
 
 @pytest.mark.slow
@@ -303,3 +318,13 @@ def test_an_ask_that_comes_long_after_its_traceback_is_no_second_signal() -> Non
         assert theirs.recv(10) == b"\0"
         case.on_received(b"\0", now=200)
         assert case.deadline == 201
+
+
+def test_an_ask_without_a_traceback_may_come_long_after_the_servers_signal() -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        case = SigtermCase(ours, spared_until=0)
+        case.on_server_signal(now=10)
+        case.on_excuse_ended(is_signal_pending=False)
+        case.on_received(b"\0", now=100)
+        assert theirs.recv(10) == b"\0"
