@@ -55,3 +55,36 @@ def test_under_tests_the_forks_have_the_test_database_and_send_no_mail(project: 
     project.append("shop/jobs.py", JOB)
     project.append("test_shop.py", LOOK_TWICE + TEST)
     project.manage("test")
+
+
+LARGE_TASK = """
+from django_tasks import task
+
+@task()
+def export():
+    bytearray(600 << 20)
+"""
+
+RUN_TASK = """
+import asyncio
+from ringcast import Node, NodeConfig
+
+result = tasks.export.enqueue()
+
+async def work():
+    async with Node(config=NodeConfig(preload_jobs=True, job_memory=200 << 20)):
+        while not result.is_finished:
+            await asyncio.sleep(0.1)
+            await asyncio.to_thread(result.refresh)
+
+asyncio.run(work())
+[error] = result.errors
+assert error.exception_class is MemoryError and "job_memory" in error.traceback, error
+"""
+
+
+def test_the_result_of_a_preloaded_task_names_the_memory_limit(project: Project) -> None:
+    project.append("shop/settings.py", "TASKS = {'default': {'BACKEND': 'ringcast.django.TaskBackend'}}\n")
+    project.append("shop/tasks.py", LARGE_TASK)
+    project.migrate()
+    project.script(RUN_TASK)

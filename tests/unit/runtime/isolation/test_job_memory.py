@@ -14,7 +14,7 @@ from unittest import mock
 
 import pytest
 
-from ringcast import ConfigError, NodeConfig, WorkerLost, job
+from ringcast import ConfigError, Node, NodeConfig, Seeds, WorkerLost, job
 from ringcast.runtime.isolation import job_workers, pool_memory, service
 from ringcast.runtime.node.config_variable import config_from_environment
 from ringcast.system.hardware import memory_limit
@@ -22,6 +22,7 @@ from ringcast.testing import cluster, simulated
 from tests.job_paths import short_jobs
 from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, times_warned, until
 from tests.unit.runtime.isolation.devices import is_running
+from tests.unit.runtime.places import new_cluster
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these limits")
 
@@ -225,6 +226,21 @@ async def test_the_default_pool_grows_only_while_a_tenth_stays_free(
         assert times_warned(node, HELD_BACK) == 1
         assert times_warned(node, LARGEST) == 0
     assert [record.levelname for record in caplog.records if HELD_BACK in record.message] == ["WARNING"]
+
+
+@pytest.mark.slow
+async def test_jobs_move_only_to_processes_that_fit(app: Any, container: SmallContainer) -> None:
+    container.use(458)
+    options: dict[str, Any] = {"cluster": new_cluster(), "hosts": [app], "store": f"sqlite:///{app.FOLDER}/store.db"}
+    async with Node(discovery=[], config=NodeConfig(profile="wan", job_workers=1), **options) as giver:
+        seeds = Seeds([giver.address])
+        async with Node(discovery=[seeds], bootstrap="join", config=NodeConfig(profile="wan"), **options):
+            await giver.wait_for_members(2, 60)
+            runs = [await giver.enqueue(app.hold, 0) for _ in range(14)]
+            await container.settle_at(1 + 4)
+            container.use(100)
+            await container.settle_at(14)
+            await container.end(runs)
 
 
 @pytest.mark.slow
