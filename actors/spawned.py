@@ -14,3 +14,8 @@ def is_spawned(key: object) -> bool:
         return False
     parts = cast("tuple[object, ...]", key)
     return len(parts) == 2 and parts[0] == SPAWNED and isinstance(parts[1], str)
+
+
+def key_under_root(name: str) -> tuple[str, str]:
+    """Return the key of the actor that application code has spawned with a name."""
+    return SPAWNED, f"/{name}"

@@ -161,3 +161,14 @@ def specs_of(supervisor: Supervisor, names: set[str]) -> Iterator[ChildSpec]:
             raise TypeError(f"{where} has two children named {spec.name!r}; give each a name=… of its own")
         names.add(spec.name)
         yield spec
+
+
+def name_to_look_up(cls: object, name: object) -> str:
+    """Return the name for the arguments of ``lookup``, or raise `TypeError`. The default is that of ``supervise``."""
+    if name is None and isinstance(cls, type) and issubclass(cls, Supervisor):
+        return cls.__name__
+    if name is None:
+        raise TypeError(f"lookup({cls!r}) needs the actor's name: only a Supervisor has one by default")
+    if not isinstance(name, str) or not 0 < len(name) <= 200:
+        raise TypeError(f"name={name!r:.220}: a spawned actor's name is a string of 1 to 200 characters")
+    return name

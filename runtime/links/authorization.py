@@ -39,6 +39,9 @@ if TYPE_CHECKING:
 QUERY = "ringcast:find"
 """Begins the key of a client's `find`, `count` or `read`. The hook gets the rest: an actor's key, or else this text."""
 
+LOOKUP = "ringcast:lookup"
+"""The method of a client's `lookup`, which is judged by the handlers that it may call; see `clients.lookups`."""
+
 
 @dataclass(frozen=True, slots=True)
 class ActorName:

@@ -30,6 +30,11 @@ class Located:
 
 
 @dataclass(frozen=True, slots=True)
+class BetweenHosts:
+    """Reply: the actor lives, but is starting, moving, or waiting for a host. Only ``lookup`` gets this."""
+
+
+@dataclass(frozen=True, slots=True)
 class Gone:
     """Reply: the actor has ended or never had a row. `reason` is None if the actor is unknown."""
 
@@ -53,7 +58,7 @@ class Moved:
     """Reply: look up the leader and retry, for example because this member does not lead the row."""
 
 
-Reply = SpawnReply | Located | Gone | Unplaced | Noted | Moved
+Reply = SpawnReply | Located | BetweenHosts | Gone | Unplaced | Noted | Moved
 
 
 class AwaitedNodes(NamedTuple):

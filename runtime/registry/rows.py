@@ -203,6 +203,9 @@ def partition_of_path(path: str) -> int:
     return _partition_of_tree(path.removeprefix("/").partition("/")[0])
 
 
-@lru_cache(maxsize=1 << 16)
-def _partition_of_tree(step: str) -> int:
-    return partition_of(key_hash("", step))
+def partition_of_root(name: str) -> int:
+    """Return the partition of the tree whose top has this name. It caches nothing, so any text may be tried."""
+    return partition_of(key_hash("", name))
+
+
+_partition_of_tree = lru_cache(maxsize=1 << 16)(partition_of_root)

@@ -27,7 +27,7 @@ from dataclasses import replace
 
 from ....actors.supervision import Restart
 from ....discovery.member import Identity
-from ..decisions import Effect, Gone, Located, Moved, ReplyEffect
+from ..decisions import BetweenHosts, Effect, Gone, Located, Moved, ReplyEffect
 from ..move_marks import MoveMark
 from ..replicas import Replicas
 from ..rows import Notes, RegistryRow, RowId
@@ -102,6 +102,16 @@ class RowRequestRules:
         if or_end and self._is_stranded(row):
             return self._lifecycle.end_without_host(row)
         return []
+
+    def look_up_named(self, token: int, row_id: RowId) -> list[Effect]:
+        """Reply whether the root has a living actor of this name, without waiting for it to get a host."""
+        row = self._replicas.row(row_id)
+        # A name with a slash can equal the path of a child, and any name the random one of an unnamed actor.
+        if row is None or row.parent is not None or not row.is_named:
+            return [ReplyEffect(token, Gone(None))]
+        if row.ended is None and not self._pending.is_running(row_id):
+            return [ReplyEffect(token, BetweenHosts())]
+        return self.look_up(token, row_id)  # An end counts only once all replicas have it.
 
     def _is_stranded(self, row: RegistryRow) -> bool:
         """Return whether an actor waits for a host that may never come, so that only the leader can stop it.

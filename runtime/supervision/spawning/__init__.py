@@ -3,5 +3,5 @@
 A spawned actor's registry row says where it runs, and how to restart it if that node leaves or is lost. The member that
 leads the row keeps names unique, and chooses the node. Only an unnamed, node-local actor has no row.
 
-`spawner` and `stopping` run on the caller's node, and `hosting` and `departures` on the actor's.
+`spawner`, `lookups` and `stopping` run on the caller's node, and `hosting` and `departures` on the actor's.
 """

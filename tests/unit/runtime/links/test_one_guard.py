@@ -129,6 +129,7 @@ METHODS = {
     **each("spawn supervise stop", MEMBERS),
     **each("submit map put executor tasks", TASKS),
     "send": DATABASE_ROLE,
+    "lookup": "only what a client may call: see supervision/spawning/test_lookup.py",
     **each("enqueue job_handle", "the start and the handle of a run: see jobs/test_callers.py"),
 }
 HANDLER_OPTIONS = {"background": "background", "resumable": "run"} | each(
@@ -147,6 +148,7 @@ RUN_COMMANDS = {
 RPC_METHODS = {
     "query_for": "find",
     "query": "it names no caller: see durable/test_queries_of_clients.py",
+    "open_handlers": "a client's lookup: see supervision/spawning/test_lookup.py",
     "erase": "erase",
     "deliver": "a sent message: see durable/test_send.py",
     "date": NO_DATA,
