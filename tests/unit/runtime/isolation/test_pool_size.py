@@ -103,25 +103,31 @@ def test_a_held_back_process_is_not_free_but_another_function_gets_an_extra_one(
     assert list(iter(lambda: turns.start_next(0), None)) == ["b1"]
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_a_burst_ends_with_as_many_processes_as_fit(seed: int) -> None:
-    """Each process starts small, and reaches its size a little after it is ready."""
+@pytest.mark.parametrize("slowness", [1, 20])
+@pytest.mark.parametrize("seed", range(10))
+def test_a_burst_ends_with_as_many_processes_as_fit(seed: int, slowness: int) -> None:
+    """Each process starts small, and grows to its size once it is ready. Without CPU time, both take longer."""
     rng = random.Random(seed)
     maximum = rng.choice([8, 32])
     others = rng.randint(50, 300)
     final = rng.randint(15, 90)
-    start_seconds = rng.uniform(0.02, 2)
+    start_seconds = slowness * rng.uniform(0.1, 1)
+    growth_seconds = slowness * rng.uniform(0.02, 0.5)
     size = PoolSize(maximum, LIMIT)
     processes: list[SizedProcess] = []
-    for tick in range(4000):
-        now = tick * 0.02
+
+    def mib_of(process: SizedProcess, now: float) -> int:
+        grown = min(max((now - process.ready_at) / growth_seconds, 0), 1)
+        return round(14 + grown * (final - 14))
+
+    for tick in range(2500):
+        now = tick * 0.02 * slowness
         while len(processes) < size.allowed:
             processes.append(SizedProcess(now, ready_at=now + start_seconds))
             size.on_running(len(processes))
             size.on_started(processes[-1])
         if size.is_in_use(len(processes)) and size.is_settled(len(processes), now):
-            sizes = {process: final if now > process.ready_at + 0.15 else 14 for process in processes}
+            sizes = {process: mib_of(process, now) for process in processes}
             measure(size, others + sum(sizes.values()), sizes, now, waiting=100)
     fitting = int((0.9 * 512 - others) // final)
-    # The fifth is chosen before any process has its size.
-    assert len(processes) == min(max(fitting, 5), maximum)
+    assert len(processes) == min(max(fitting, 4), maximum)
