@@ -22,6 +22,7 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from benchmarks.calls.peers import DURABLE_PEERS, PAGE_PEERS, PEERS, QUIX, ROOT, Peer
+from benchmarks.footprint.environment import DJANGO
 from benchmarks.harness import page
 from benchmarks.harness.machine import machine
 from benchmarks.jobs.command import PEERS as JOB_PEERS
@@ -46,12 +47,14 @@ class Table(NamedTuple):
             node hosts all imported actor classes.
         software: What else affects the results, and has its version printed.
         runs: How often it is measured, each time in new processes. It must be odd.
+        seconds: The time limit of one run.
     """
 
     function: str
     peers: tuple[Peer, ...] = ()
     software: tuple[str, ...] = ("PostgreSQL", "asyncpg")
     runs: int = 1
+    seconds: int = TABLE_SECONDS
 
 
 TABLES = {
@@ -65,6 +68,7 @@ TABLES = {
     "restate": Table("staged:restate", (DURABLE_PEERS["restate"],)),
     "jobs": Table("stored_work:jobs", tuple(dict.fromkeys(JOB_PEERS.values())), runs=5),
     "fleet": Table("fleet:table", (JOB_PEERS["celery"],)),
+    "footprint": Table("footprint:table", (DJANGO,), seconds=2 * TABLE_SECONDS),
     "streams": Table("streams:table", (QUIX,), ("PostgreSQL", "asyncpg", "confluent-kafka")),
     "tasks": Table("tasks:table", software=("dask",)),
     "nested": Table("nested:table", (PEERS["casty"],), ("PostgreSQL", "asyncpg", "pydantic"), runs=3),
@@ -128,11 +132,11 @@ def _measure(table: Table, is_quick: bool) -> str:
     with TemporaryDirectory() as folder:
         result = Path(folder, "result")
         command = [sys.executable, "-m", __name__, table.function, str(result), "quick" if is_quick else "full"]
-        code = namespaces.run_apart(["timeout", "--foreground", "--signal=KILL", str(TABLE_SECONDS), *command])
+        code = namespaces.run_apart(["timeout", "--foreground", "--signal=KILL", str(table.seconds), *command])
         if code is None:
             raise RuntimeError("no network namespace can be created; this needs Linux, `unshare` and `ip`")
         if code:
-            raise RuntimeError(f"its process ended with code {code}, after an error or the limit of {TABLE_SECONDS} s")
+            raise RuntimeError(f"its process ended with code {code}, after an error or the limit of {table.seconds} s")
         return result.read_text(encoding="utf-8")
 
 
