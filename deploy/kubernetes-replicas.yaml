@@ -61,6 +61,9 @@ spec:
             # - {name: DATABASE_URL, valueFrom: {secretKeyRef: {name: shop, key: database}}}
             # The probes' port, which both Containerfiles set. Any other image needs this line, and ringcast[http].
             # - {name: RINGCAST_HTTP, value: "0.0.0.0:7480"}
+            # With this, a job that needs too much memory fails alone, instead of getting the pod killed. It fits the
+            # limit below: see "What a node needs" in docs/operations/production.md. Images up to 0.9 refuse job_memory.
+            # - {name: RINGCAST_CONFIG, value: "job_workers=1,job_memory=180MiB"}
           ports:
             - {name: ringcast-tcp, containerPort: 7400, protocol: TCP}
             - {name: ringcast-udp, containerPort: 7400, protocol: UDP}
@@ -113,7 +116,7 @@ metadata:
 spec:
   scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: shop}
   minReplicas: 2
-  # Each node opens up to 9 connections to PostgreSQL, which allows 100 by default.
+  # A node needs 2 connections to PostgreSQL, and uses up to 9. Add your own pools: a server allows 100 by default.
   maxReplicas: 8
   metrics:
     - type: Resource

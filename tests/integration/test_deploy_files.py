@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
+from ringcast import NodeConfig
 from ringcast.runtime.http.extras import HTTP
 from tests import servers
 from tests.project.test_docs import DOCS, blocks
@@ -161,3 +162,18 @@ def test_the_production_guide_names_no_commit() -> None:
     page = DOCS / "operations/production.md"
     assert any("archive/COMMIT.tar.gz" in block.text for block in blocks(page))
     assert re.findall(r"\b[0-9a-f]{8,40}\b", page.read_text()) == []
+
+
+def test_the_advised_job_processes_fit_their_container_even_if_all_reach_their_limit() -> None:
+    page = (DOCS / "operations/production.md").read_text()
+    [(small, large)] = re.findall(r"\| Settings \| `(.+?)` \| `(.+?)` \|", page)
+    node_and_server = 135  # MiB, as that page says
+    for settings, limit in ((small, 512), (large, 2048)):
+        [(workers, memory)] = re.findall(r"^job_workers=(\d+),job_memory=(\d+)MiB$", settings)
+        NodeConfig(job_workers=int(workers), job_memory=int(memory) << 20)
+        assert node_and_server + 2 * int(workers) * int(memory) <= limit
+
+    assert f"RINGCAST_CONFIG=pace_tells=true,{small}\n" in page
+    for manifest in ("kubernetes.yaml", "kubernetes-replicas.yaml"):
+        assert container_in(manifest)["resources"]["limits"] == {"memory": "512Mi"}
+        assert f'# - {{name: RINGCAST_CONFIG, value: "{small}"}}' in (DEPLOY / manifest).read_text()
