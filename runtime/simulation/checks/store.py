@@ -150,6 +150,8 @@ class SimulatedStore(MemoryStore):
         await self._reach()
         return await super().read_rows(ids, item)
 
+    read_row_starts = MemoryStore.read_row_starts  # It calls `read_rows`, and so meets the same faults.
+
     async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
         """See `IndexStore`."""
         await self._reach()

@@ -250,13 +250,17 @@ for at = 2, #KEYS - 1, 2 do
   local row = redis.call('HMGET', KEYS[at], 'ver', 'owner', 'op_id', 'schema', 'payload')
   if row[1] then
     row[6] = redis.call('ZSCORE', KEYS[#KEYS], KEYS[at]:sub({len(STATE) + 1}))
+    if row[5] and ARGV[4] then row[5] = row[5]:sub(1, tonumber(ARGV[4])) end
     row[7], row[8] = redis.call('HMGET', KEYS[at + 1], ARGV[3])[1], KEYS[at]
     found[#found + 1] = row
   end
 end
 return found
 """
-"""Read rows. `KEYS`: id, each row and its items, reminder index. `ARGV`: store id, highest count seen, item key."""
+"""Read rows. `KEYS`: id, each row and its items, reminder index. `ARGV`: store id, highest count seen, item key.
+
+A further argument is the number of bytes after which each payload is cut.
+"""
 
 HEADS = f"""{_SAME}
 local found = {{}}

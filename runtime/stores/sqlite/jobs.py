@@ -55,6 +55,7 @@ __all__ = [
     "items",
     "leftovers",
     "prune",
+    "read_row_starts",
     "read_rows",
     "remove_items",
     "remove_rows",
@@ -129,6 +130,7 @@ _PRUNE = """DELETE FROM ringcast_reply WHERE (id, key) IN (
 _READ_ROWS = """SELECT s.id, s.ver, s.owner, s.op_id, s.schema, s.payload, s.due, i.value
     FROM (VALUES {}) AS asked CROSS JOIN ringcast_state AS s ON s.id = asked.column1
     LEFT JOIN ringcast_item AS i ON i.id = s.id AND i.key = asked.column2"""
+_READ_ROW_STARTS = _READ_ROWS.replace("s.payload", "substr(s.payload, 1, asked.column3)")
 _IS_IN_RANGE = "id = asked.column2 AND key >= asked.column3 AND key < asked.column4"
 _SMALL_RANGES = f"""SELECT asked.column1 FROM (VALUES {{}}) AS asked WHERE (
     SELECT count(*) <= {RANGE_ITEMS_MAX} AND total(size) <= {RANGE_BYTES_MAX}
@@ -259,6 +261,12 @@ def ids(first: str, limit: int, connection: sqlite3.Connection) -> list[tuple[st
 def read_rows(ids: Sequence[str], item: str, connection: sqlite3.Connection) -> list[Row]:
     """Return the rows that exist, each with one of its items."""
     cursors = _in_bulk(connection, _READ_ROWS, "(?,?)", [(id, item) for id in ids])
+    return [Row(*row) for cursor in cursors for row in cursor]
+
+
+def read_row_starts(ids: Sequence[str], item: str, size: int, connection: sqlite3.Connection) -> list[Row]:
+    """Return what `read_rows` does, with each payload cut after `size` bytes."""
+    cursors = _in_bulk(connection, _READ_ROW_STARTS, "(?,?,?)", [(id, item, size) for id in ids])
     return [Row(*row) for cursor in cursors for row in cursor]
 
 

@@ -54,6 +54,14 @@ async def test_rows_are_read_and_walked_without_a_claim(store: Store) -> None:
     assert heads == {("c*1", 2, "me", op_id, 3), ("c*2", 1, "other", None, 0)}
 
 
+async def test_the_starts_of_rows_are_read_without_the_rest(store: Any) -> None:
+    await asyncio.gather(written(store, "a"), written(store, "long"))
+    await store.claim(Claim("claimed", "lineage", 1, "other"))
+    names = ["a", "claimed", "long", "missing"]
+    short, claimed, long = sorted(await store.read_rows(names, "^"))
+    assert sorted(await store.read_row_starts(names, "^", 3)) == [short, claimed, long._replace(payload=b"lon")]
+
+
 async def test_a_server_tells_its_date(store: Any) -> None:
     assert hasattr(store, "date") == store.name.startswith(("postgresql", "redis"))
     if hasattr(store, "date"):
