@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ....actors.topics import TOPIC_ENDPOINT
-from ....discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, ENQUEUE_GROUP, RUN_QUEUE_GROUP
+from ....discovery.partitions.groups import BUILT_IN, BUILT_IN_DURABLE, ENQUEUE_GROUP, PRESENCE_GROUP, RUN_QUEUE_GROUP
 
 
 class ClassTraits(NamedTuple):
@@ -63,4 +63,6 @@ def traits_of(class_name: str, *, is_durable: bool = True) -> ClassTraits:
         return _STORED_BUILT_IN._replace(group=None)
     if class_name in (ENQUEUE_GROUP, RUN_QUEUE_GROUP):  # each is alone in a group of its own name
         return _STORED_BUILT_IN._replace(group=class_name)
+    if class_name == PRESENCE_GROUP:
+        return _IN_MEMORY_BUILT_IN._replace(group=class_name)
     return _STORED_BUILT_IN if is_durable else _IN_MEMORY_BUILT_IN
