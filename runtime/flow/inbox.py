@@ -96,19 +96,13 @@ class BufferedInbox(Inbox[T]):
 
     def miss(self, count: int) -> None:
         """Count messages that the reader will not get."""
-        self.missed += count
-        if count and self.on_missed is not None:
-            try:
-                self.on_missed(count)
-            except Exception as error:
-                get_logger("ringcast").error("on_missed failed", topic=self.topic.name, exc_info=error)
+        count_missed(self, count, self.topic.name)
 
     def skip(self, error: Exception) -> None:
         """Count a message that cannot be read, and log the first of them."""
         if not self._has_warned:
             self._has_warned = True
-            what = "a subscriber skips messages that it cannot read"
-            get_logger("ringcast").warning(what, topic=self.topic.name, error=str(error))
+            warn_of_unreadable(self.topic.name, error)
         self.miss(1)
 
     async def __anext__(self) -> T:
@@ -133,6 +127,21 @@ class BufferedInbox(Inbox[T]):
                 raise self._error or StopAsyncIteration
             self.is_slow = False
             await self.arrived.wait()
+
+
+def count_missed(inbox: Inbox[Any], count: int, source: str) -> None:
+    """Add to an inbox's `missed`, and call its `on_missed`. `source` names what the inbox reads, for the log."""
+    inbox.missed += count
+    if count and inbox.on_missed is not None:
+        try:
+            inbox.on_missed(count)
+        except Exception as error:
+            get_logger("ringcast").error("on_missed failed", topic=source, exc_info=error)
+
+
+def warn_of_unreadable(source: str, error: Exception) -> None:
+    """Log that a subscriber of `source` skips a value that does not decode, or has the wrong type."""
+    get_logger("ringcast").warning("a subscriber skips messages that it cannot read", topic=source, error=str(error))
 
 
 def room_in(inboxes: Collection[BufferedInbox[Any]]) -> int:

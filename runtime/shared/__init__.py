@@ -12,6 +12,7 @@ Read these first:
 Objects whose state is in the members' memory, of which the owner has only a copy:
 
 * `locks` has locks, semaphores and rate limiters. `topics` has the topics whose messages are not stored.
+* `presence` has the sets of entries that last as long as a block of code.
 * `roll_call` is the protocol by which a new owner collects that state and keeps it current. `owner` runs it.
 
 Objects whose state is with the owner:
@@ -22,5 +23,6 @@ Objects whose state is with the owner:
 Others:
 
 * `pools` spreads the calls to one ref over many spawned actors. Each caller chooses the actor itself.
+* `followed` reads an actor's stored list on any node, and learns of new items through a topic.
 * `finder` gives a node the queries of `durable.indexes`.
 """

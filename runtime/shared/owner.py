@@ -29,7 +29,7 @@ from .shared import Shared, SharedObjectService, shared_of
 
 if TYPE_CHECKING:
     from ...actors.ref import ActorRef
-    from ...discovery.member import View
+    from ...discovery.member import Member, View
 
 R = TypeVar("R", bound=Rules)
 S = TypeVar("S", bound=MemberState)
@@ -81,13 +81,13 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
             return None
         rules.notified.pop(node, None)
         self._act()
-        return rules.channels[node].packet(rules.epoch)
+        return rules.packet_for(node)
 
     def _follow_view(self) -> None:
         number = self._cell.host.view_number
         if self._cell.life.is_ending or number < self._rules.epoch >> 32:
             return  # an activation can begin just before the event loop has installed its view
-        members = {member.id: member.incarnation for member in self._shared.members}
+        members = {member.id: member.incarnation for member in self._service.members}
         for node, incarnation in self._rules.members.items():
             if members.get(node) != incarnation and (task := self._tasks.pop((node, incarnation), None)) is not None:
                 task.cancel()
@@ -128,7 +128,7 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
             self._act()
         while node in rules.notified:
             del rules.notified[node]
-            packet = rules.channels[node].packet(rules.epoch)
+            packet = rules.packet_for(node)
             reply = await self._call(node, rpc.NOTIFY(incarnation, self._cell.key, packet))
             rules.receive(node, incarnation, reply, monotonic())
             self._act()
@@ -138,7 +138,7 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
             with contextlib.suppress(RingcastError):
                 if (reply := await self._shared.call(node, type(self._service), request)) is not None:
                     return reply
-            if all(member.id != node for member in self._shared.members):  # the node turned out to be limited
+            if all(member.id != node for member in self._service.members):  # the node turned out to be limited
                 self._follow_view()
             return TryAgain()
 
@@ -267,6 +267,11 @@ class OwnedService(SharedObjectService, Generic[S]):
         self._new_state = state
         self.serve(rpc.ROLL_CALL, self._roll_call)
         self.serve(rpc.NOTIFY, self._notify)
+
+    @property
+    def members(self) -> list[Member]:
+        """The members that an owner includes in its roll call."""
+        return self.shared.members
 
     def link(self, shard: int) -> OwnerLink[S]:
         """Return the link to the owner of a shard."""

@@ -1,4 +1,4 @@
-"""Keeps the owner of locks, limiters or topics in sync with the members, also when the owner changes. No I/O.
+"""Keeps the owner of locks, limiters, topics or presences in sync with the members, also when it changes. No I/O.
 
 Members hold the truth: which locks they have, which topics they read. The owner only has a copy in memory. A new owner
 therefore starts with a *roll call*, in which every member of the view reports its state, and decides nothing until all
@@ -7,7 +7,7 @@ have answered. A member that has answered ignores owners of lower epochs.
 After that, members send *requests* and the owner sends *notices*. Both are numbered and repeated until acknowledged, so
 each is applied once and in order. A report replaces all requests made before it.
 
-`Rules` and `MemberState` are subclassed for locks, limiters and topics. `owner` moves the messages.
+`Rules` and `MemberState` are subclassed for each kind of object. `owner` moves the messages.
 """
 
 from __future__ import annotations
@@ -115,6 +115,10 @@ class Rules(ABC):
         for request in channel.take(packet):
             self._apply(node, request, now)
         return True
+
+    def packet_for(self, node: str) -> list[Any]:
+        """Return what to send to a member now. A subclass may hold notices back until then, in order to merge them."""
+        return self.channels[node].packet(self.epoch)
 
     def tick(self, now: float) -> None:
         """Do what was due at `deadline`."""

@@ -39,6 +39,9 @@ WAKE_MAX = 128
 FLUSH = 5.0
 """Seconds for which a leaving node waits for a subscribing node to acknowledge its messages."""
 
+LIST_TOPICS = "ringcast:list/"
+"""The prefix of the topics that carry the announcements of followed lists. Reports leave them out."""
+
 
 class TopicOwner(Owner[TopicRules], name="ringcast:Topics"):
     """The owner of one shard of topics."""
@@ -265,6 +268,8 @@ class Topics(OwnedService[TopicState]):
         """Return this node's counts for each topic that it uses."""
         rows: list[dict[str, Any]] = []
         for name in {**self.publishers, **self.hubs}:
+            if name.startswith(LIST_TOPICS):
+                continue
             publisher = self.publishers.get(name)
             hub = self.hubs.get(name) or Hub()
             rows.append(

@@ -252,3 +252,14 @@ class Photographer(Actor):
         lens.stream(Lens.frames)  # error: a stream's missing argument
         await self.context.tasks().submit(port_of, 1)  # error: a task's argument
         return await lens.call(port_of)  # error: an isolated call's result
+
+
+class Lounge(DurableActor[None]):
+    lines = stored_list(str, followed=True)
+    seats = stored_dict(str, int)
+
+    async def look_around(self, node: Node) -> int:
+        node.follow(self.context.me, Lounge.seats)  # error: only a list is followed
+        async with node.presence("users", str).enter("ann") as me:
+            me.set(1)  # error: an entry's value
+        return await anext(node.follow(self.context.me, Lounge.lines))  # error: a followed item

@@ -58,6 +58,7 @@ from ringcast import (
     watching,
 )
 from ringcast.django import send as send_with_django
+from ringcast.types import Presence, Present
 
 
 class Total(DurableActor[dict[str, int]], name="t.Total"):
@@ -377,3 +378,18 @@ class Photographer(Actor):
             assert_type(frame, bytes)
         assert_type(await self.context.tasks(slots=2).submit(port_of, Lens("usb")), str)
         assert_type(await self.context.tasks().map(port_of, [Lens("usb")]), list[str])
+
+
+class Lounge(DurableActor[None], name="t.Lounge"):
+    lines = stored_list(str, followed=True)
+
+    async def look_around(self, node: Node) -> None:
+        async with node.follow(self.context.me, Lounge.lines, after="", last=5) as lines:
+            assert_type(await anext(lines), str)
+            assert_type(lines.position, str)
+        online = self.context.presence("lounges", Lounge)
+        assert_type(online, Presence[Lounge])
+        assert_type(await self.context.enter(online.enter(node.ref(Lounge, 1))), Present[Lounge])
+        async with node.presence("users", str).enter("ann") as me, online.subscribe() as inbox:
+            me.set("bob")
+            assert_type(await anext(inbox), dict[str, Lounge | None])

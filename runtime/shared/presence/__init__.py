@@ -1,0 +1,13 @@
+"""`Node.presence`: named sets of entries that last as long as a block of code on a member. Nothing is stored.
+
+It runs on the protocol of `roll_call`. Each member holds its own entries, and the owner of a name has a copy of all of
+them. A member with subscribers *watches* the name: the owner sends it all entries, and then their changes. A new owner
+sends all entries again after its roll call, and the member passes on only the differences. So nobody sees a move.
+
+Changes are merged wherever they wait: for the owner, for a watching member, and for a reader. So a slow or unreachable
+party costs memory for each entry, and not for each change.
+
+* `messages` has the requests, the notices and the limits.
+* `owner_rules` and `member_rules` are the two state machines. `roster` is a member's copy of a name, with its readers.
+* `service` connects them to a node, and `handles` has what the application holds.
+"""
