@@ -72,6 +72,10 @@ METRICS = {
     "topic_events_missed": "Events that present subscribers have missed, because they fell too far behind.",
     "locks_held": "Locks and places of semaphores that are held.",
     "lock_waiters": "Callers that wait for a lock or a semaphore.",
+    "list_followers": "Readers on this node that follow a stored list.",
+    "presence_entries": "Entries that this node has in presences.",
+    "presence_subscribers": "Subscribers of presences on this node.",
+    "presence_changes_unsent": "Changes to this node's entries that the owners of their presences have not taken yet.",
     "gateway_responses_total": "Responses of the HTTP gateway, by status. An event stream counts as 200.",
     "scrape_missing": "Workers on this port that gave no fresh report for this scrape.",
 }

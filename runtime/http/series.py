@@ -120,6 +120,10 @@ def usage_series(report: NodeReport) -> Iterator[Series]:
         ("topic_events_missed", "topics", "missed"),
         ("locks_held", "locks", "held"),
         ("lock_waiters", "locks", "waiting"),
+        ("list_followers", "followed_lists", "readers"),
+        ("presence_entries", "presences", "entries"),
+        ("presence_subscribers", "presences", "subscribers"),
+        ("presence_changes_unsent", "presences", "unsent"),
     ):
         yield series(metric, sum(one["counts"].get(count, 0) for one in usage.get(kind, ())))
 

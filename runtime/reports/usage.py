@@ -14,6 +14,8 @@ COUNTS: Final = {
     "queues": ("waiting", "taken", "failed"),
     "topics": ("buffered", "missed", "published", "received", "subscribers"),
     "locks": ("waiting", "held"),
+    "followed_lists": ("readers",),
+    "presences": ("unsent", "entries", "subscribers"),
 }
 """The counts of each kind. Rows are ranked by them in this order."""
 
