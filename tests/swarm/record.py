@@ -432,6 +432,22 @@ class Erasure(Operation):
     target: Name
 
 
+@dataclass(eq=False)
+class Follower:
+    """A reader of the followed list."""
+
+    process: str
+    lines: list[int] = field(default_factory=list[int])
+
+
+@dataclass(eq=False)
+class Onlooker:
+    """A subscriber of the presence, with the process of each entry that it has been told of."""
+
+    process: str
+    entries: dict[str, str] = field(default_factory=dict[str, str])
+
+
 class Fault(NamedTuple):
     at: float
     kind: str
@@ -457,6 +473,8 @@ class Survey:
     registers: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
     copies: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     """The ids of the transfers in the queue and in the topic."""
+    lines: list[int] | None = None
+    """The followed list, as its actor reads it."""
     has_marks: bool = False
     """Whether the marks of the runs were read."""
     tallies: dict[str, list[int]] = field(default_factory=dict[str, list[int]])
@@ -542,6 +560,10 @@ class Record:
         self.listeners: list[Listener] = []
         self.ticks_sent: defaultdict[str, list[float]] = defaultdict(list)
         """By publisher: when each of its messages was published on the topic that keeps nothing."""
+        self.followers: list[Follower] = []
+        self.onlookers: list[Onlooker] = []
+        self.present: dict[str, str] = {}
+        """The process of each entry of the presence whose block is running, by id."""
         self.predictions: dict[int, Computation] = {}
         self.scans: dict[int, Scan] = {}
         self.isolated: list[IsolatedProcess] = []

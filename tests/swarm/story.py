@@ -35,6 +35,7 @@ from .workload import (
     jobs,
     long_work,
     pools,
+    rooms,
     runs,
     supervision,
     surges,
@@ -110,6 +111,7 @@ def _hosts() -> list[str]:
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
     hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet"} else hosts
     hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
+    hosts = [*hosts, rooms.__name__] if "follow" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 
 

@@ -53,6 +53,8 @@ FEATURES = {
     "tables": 0.3,  # turns write the application's tables
     "enqueue": 0.3,  # the application's transactions send
     "collections": 0.3,  # stored_list and stored_dict
+    "follow": 0.3,  # a stored list, from every node
+    "presence": 0.3,
     "runs": 0.35,  # resumable handlers
     "jobs": 0.3,  # concurrency=
     "pauses": 0.4,  # of the queue of "jobs"

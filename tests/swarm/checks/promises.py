@@ -87,6 +87,8 @@ PROMISES = {
     "tick-order": "One publisher's messages arrive in order, and at most once.",
     "tick-lost": "What is published after a subscription has begun is sent to it.",
     "gap-not-counted": "The gaps in a topic's messages are counted in `missed`.",
+    "follow-differs": "A reader gets each item of a followed list once and in order.",
+    "presence-differs": "A subscriber sees exactly the entries whose blocks are running on members.",
     "update-count": "A dict applies an answered update once, and a refused one never.",
     "stale-lookup": "A dict's reader sees every update that was answered before.",
     "too-many-holders": "A lock has one holder and a semaphore its places, unless a holder is frozen.",

@@ -22,6 +22,7 @@ from . import (
     jobs,
     long_work,
     pools,
+    rooms,
     runs,
     shared,
     supervision,
@@ -54,6 +55,8 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("tables", tables.book, 1.5),
     ("enqueue", enqueued.transact, 1.0),
     ("collections", accounts.edit, 2.0),
+    ("follow", rooms.say, 2.0),
+    ("presence", rooms.visit, 1.0),
     ("checkpoints", checkpoints.take_ticket, 2.0),
     ("long", long_work.long_work, 0.4),
     ("background", chats.chat, 1.0),
@@ -77,6 +80,8 @@ STANDING: list[tuple[str, Activity]] = [
     ("topics", shared.subscribe),
     ("ticker", shared.tick),
     ("ticker", shared.listen),
+    ("follow", rooms.follow),
+    ("presence", rooms.stay_and_watch),
 ]
 """Activities that a node starts once. They have to end by themselves when it leaves."""
 

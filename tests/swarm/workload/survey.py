@@ -10,7 +10,7 @@ from ringcast import Client, Node, tell
 from ringcast.testing import Cluster, Quality
 
 from ..record import record
-from . import accounts, chats, ends, enqueued, runs, shared, tables, tallies
+from . import accounts, chats, ends, enqueued, rooms, runs, shared, tables, tallies
 from .calls import ref_of
 from .operations import ERRORS
 from .supervision import find_tree
@@ -118,6 +118,9 @@ async def _read(node: Node) -> None:
     if "enqueue" in record.on:
         with _asking("the registers"):
             await enqueued.read_registers(node)
+    if "follow" in record.on:
+        with _asking("the followed list"):
+            found.lines = await node.ref(rooms.Lounge, 0).all_lines()
     if "runs" in record.on:
         with _asking("the runs"):
             await runs.read_marks(node)
