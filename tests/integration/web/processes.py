@@ -51,10 +51,19 @@ class Commands(ExitStack):
 
 
 @contextmanager
-def browser_page() -> Iterator[Page]:
+def browser_pages(count: int) -> Iterator[list[Page]]:
+    """Yield some pages, each in a browser of its own."""
     chromium = program("chromium")
-    with sync_playwright() as playwright:
+    with sync_playwright() as playwright, ExitStack() as stack:
         flags = [*OFFLINE, "--disable-gpu", "--no-first-run", "--no-proxy-server"]
         flags.append("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")
-        with playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
-            yield browser.new_page(viewport={"width": 1240, "height": 900})
+        browsers = [
+            stack.enter_context(playwright.chromium.launch(executable_path=chromium, args=flags)) for _ in range(count)
+        ]
+        yield [browser.new_page(viewport={"width": 1240, "height": 900}) for browser in browsers]
+
+
+@contextmanager
+def browser_page() -> Iterator[Page]:
+    with browser_pages(1) as [page]:
+        yield page

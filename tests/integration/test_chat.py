@@ -1,0 +1,116 @@
+"""The chat in examples/chat, in two browsers on three workers, of which one is killed in mid-conversation."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+from playwright.sync_api import Page, expect
+from websockets.exceptions import ConnectionClosedError, InvalidStatus
+from websockets.sync.client import connect
+
+from tests.integration.test_assistant import LIMIT, processes
+from tests.integration.web.processes import browser_pages
+from tests.servers import free_port
+
+pytestmark = pytest.mark.slow
+
+ANN = "<i>ann</i>"
+BOB = "bob"
+
+
+def wait_for_three_nodes(url: str) -> int:
+    """Return the process id of the lobby's worker."""
+    end = time.monotonic() + LIMIT
+    while time.monotonic() < end:
+        with contextlib.suppress(httpx.TransportError):
+            response = httpx.get(f"{url}/status/lobby", trust_env=False, timeout=LIMIT)
+            if response.is_success and response.json()["nodes"] == 3:
+                return int(response.json()["room_pid"])
+        time.sleep(0.1)
+    raise AssertionError("the cluster has not reached three nodes")
+
+
+@pytest.fixture
+def url(tmp_path: Path) -> Iterator[str]:
+    """The address of the example on three workers. Uvicorn replaces one that is killed."""
+    port = free_port()
+    options = "--workers", "3", "--timeout-worker-healthcheck", "90", "--port", str(port), "--log-level", "error"
+    with processes(RINGCAST_STORE=f"sqlite:///{tmp_path}/chat.db") as start:
+        start("uvicorn", "chat.web:app", *options)
+        wait_for_three_nodes(f"http://127.0.0.1:{port}")
+        yield f"http://127.0.0.1:{port}"
+
+
+class Conversation:
+    """Ann's and Bob's pages, and all that they have said."""
+
+    def __init__(self, url: str, ann: Page, bob: Page) -> None:
+        self.pages = {ANN: ann, BOB: bob}
+        self.said: list[str] = []
+        self.problems: list[object] = []
+        for name, page in self.pages.items():
+            page.on("pageerror", lambda error: self.problems.append(error))
+            page.goto(url)
+            page.get_by_label("Name").fill(name)
+            page.get_by_role("button", name="Join").click()
+
+    def chat(self, rounds: int) -> None:
+        """Have both say some lines, without waiting for any to arrive."""
+        for _ in range(rounds):
+            for name, page in self.pages.items():
+                text = f"<b>{len(self.said)}</b> & more"
+                page.get_by_label("Message").fill(text)
+                page.get_by_label("Message").press("Enter")
+                self.said.append(f"{name}: {text}")
+
+    def check(self) -> None:
+        """Both pages must come to show each line once, in one order, and exactly the two users."""
+        for page in self.pages.values():
+            expect(page.locator("#lines li")).to_have_count(len(self.said))
+            expect(page.locator("#online li")).to_have_text([ANN, BOB])
+            expect(page.get_by_role("status")).to_have_text("connected")
+            assert page.locator("li *").count() == 0
+        at_ann, at_bob = (page.locator("#lines li").all_inner_texts() for page in self.pages.values())
+        assert at_ann == at_bob
+        assert sorted(at_ann) == sorted(self.said)
+        assert self.problems == []
+
+
+def test_no_line_is_lost_or_repeated_and_no_ghost_stays(url: str) -> None:
+    expect.set_options(timeout=LIMIT * 1000)
+    with browser_pages(2) as (ann, bob):
+        conversation = Conversation(url, ann, bob)
+        conversation.chat(2)
+        conversation.check()
+        ann.get_by_label("Message").fill("not sent yet")
+        expect(bob.locator("#typing")).to_have_text(f"{ANN} is typing…")
+
+        for victim in ("the room's worker", "the socket's worker"):
+            room_pid = wait_for_three_nodes(url)
+            pid = room_pid if victim == "the room's worker" else int(ann.locator("#socket-pid").inner_text())
+            conversation.chat(3)
+            os.kill(pid, signal.SIGKILL)
+            conversation.chat(5)
+            conversation.check()
+            expect(ann.locator("#socket-pid")).not_to_have_text(str(pid))
+
+        expect(bob.locator("#typing")).to_have_text("")
+        ann.close()
+        expect(bob.locator("#online li")).to_have_text([BOB])
+
+
+def test_a_wrong_position_or_message_closes_the_socket(url: str) -> None:
+    address = url.replace("http", "ws") + "/rooms/lobby?user=ann"
+    with pytest.raises(InvalidStatus, match="403"), connect(address + "&after=nonsense", proxy=None):
+        pass
+    with connect(address, proxy=None) as socket:
+        socket.send('{"id": "x", "text": ""}')
+        with pytest.raises(ConnectionClosedError, match="1008"):
+            list(socket)
