@@ -59,7 +59,7 @@ class Audience:
         self._shape = shape
         self._workers = workers
         self._pids = [worker.pid for worker in workers]
-        if server is not None:
+        if server is not None and server.process is not None:
             self._pids.append(server.process.pid)
         self._tally = Tally()
         self._rooms: list[list[CountingClient]] = []

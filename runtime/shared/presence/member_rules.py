@@ -12,7 +12,7 @@ from typing import Any
 
 from ..roll_call import Entry, MemberState
 from .messages import ALL, CHANGE, UNWATCH, VERDICTS, WATCH, Changes
-from .roster import Roster, RosterReader
+from .roster import PresenceRoster, RosterReader
 
 
 class EntryPhase(enum.Enum):
@@ -26,7 +26,7 @@ class EntryPhase(enum.Enum):
     """It was refused, or its block has ended."""
 
 
-class OwnEntry:
+class LocalEntry:
     """An entry of this member.
 
     Attributes:
@@ -55,10 +55,10 @@ class PresenceState(MemberState):
 
     def __init__(self) -> None:
         super().__init__()
-        self.own: dict[str, dict[str, OwnEntry]] = {}
-        self.rosters: dict[str, Roster] = {}
+        self.own: dict[str, dict[str, LocalEntry]] = {}
+        self.rosters: dict[str, PresenceRoster] = {}
         self.names: set[str] = set()
-        self._changed_entries: dict[OwnEntry, None] = {}
+        self._changed_entries: dict[LocalEntry, None] = {}
         self._changed_watches: dict[str, None] = {}
         self._sent_watches: set[str] = set()
         """The names that an owner may believe to be watched."""
@@ -77,19 +77,19 @@ class PresenceState(MemberState):
 
     # ---- entries ---------------------------------------------------------------------------------
 
-    def add(self, entry: OwnEntry) -> None:
+    def add(self, entry: LocalEntry) -> None:
         """Apply for a new entry."""
         self.own.setdefault(entry.name, {})[entry.id] = entry
         self.names.add(entry.name)
         self._note_change(entry)
 
-    def set_value(self, entry: OwnEntry, packed: bytes) -> None:
+    def set_value(self, entry: LocalEntry, packed: bytes) -> None:
         """Change an entry's value, unless it has ended: a late timer must not bring it back."""
         if entry.phase is not EntryPhase.ENDED and packed != entry.packed:
             entry.packed = packed
             self._note_change(entry)
 
-    def remove(self, entry: OwnEntry) -> None:
+    def remove(self, entry: LocalEntry) -> None:
         """End an entry, unless it has ended already."""
         if entry.phase is EntryPhase.ENDED:
             return
@@ -103,11 +103,11 @@ class PresenceState(MemberState):
         else:
             del self._changed_entries[entry]
 
-    def _note_change(self, entry: OwnEntry) -> None:
+    def _note_change(self, entry: LocalEntry) -> None:
         self._changed_entries[entry] = None
         self._send_batch()
 
-    def _take_verdict(self, entry: OwnEntry, is_admitted: bool) -> None:
+    def _take_verdict(self, entry: LocalEntry, is_admitted: bool) -> None:
         """Apply the owner's answer to an entry's application."""
         if entry.phase is EntryPhase.APPLYING:
             if is_admitted:
@@ -121,11 +121,11 @@ class PresenceState(MemberState):
 
     # ---- readers ---------------------------------------------------------------------------------
 
-    def watch(self, name: str, reader: RosterReader) -> Roster:
+    def watch(self, name: str, reader: RosterReader) -> PresenceRoster:
         """Add a reader to a name's roster, and return that. For the first reader, ask the owner for the entries."""
         if name not in self.rosters:
             self._last_watch_number += 1
-            self.rosters[name] = Roster(self._last_watch_number)
+            self.rosters[name] = PresenceRoster(self._last_watch_number)
             self.names.add(name)
             self._changed_watches[name] = None
             self._send_batch()
@@ -161,7 +161,7 @@ class PresenceState(MemberState):
         """Turn the noted changes into requests, unless earlier requests are still unacknowledged."""
         if self.channel.unacknowledged:
             return
-        entries_by_name: dict[str, list[OwnEntry]] = {}
+        entries_by_name: dict[str, list[LocalEntry]] = {}
         for entry in self._changed_entries:
             entries_by_name.setdefault(entry.name, []).append(entry)
         for name, entries in entries_by_name.items():
@@ -210,7 +210,7 @@ class PresenceState(MemberState):
             roster.apply(changes)
 
 
-def _change_request(name: str, entries: list[OwnEntry]) -> Entry:
+def _change_request(name: str, entries: list[LocalEntry]) -> Entry:
     """Return the request with the current state of some entries of a name, and note that the owner may know them."""
     changes: Changes = {}
     for entry in entries:

@@ -35,5 +35,8 @@ ENTRIES_MAX = 20_000
 NAMES_MAX = 20_000
 """The names in which one node has entries or subscribers."""
 
-UNSENT_MAX = 20_000
-"""The changes that wait on one node for their owners, from which no further entry is accepted."""
+UNSENT_MAX = 50_000
+"""The changes that wait on one node for their owners, from which no further entry is accepted.
+
+It is well above `ENTRIES_MAX`, so that a full room whose users all leave at once does not reach it.
+"""

@@ -22,7 +22,7 @@ class RosterReader:
 
     @property
     def has_news(self) -> bool:
-        """Whether `Roster.take` has something for this reader. The first time it has, even if nobody is present."""
+        """Whether the reader has something to take. The first time it has, even if nobody is present."""
         return self.last_taken is None or bool(self.last_taken)
 
     def note_changes(self, old: Changes, new: Changes) -> None:
@@ -39,7 +39,7 @@ class RosterReader:
                 del last_taken[id]
 
 
-class Roster:
+class PresenceRoster:
     """The entries of one name, which all readers on a node share.
 
     Attributes:

@@ -206,13 +206,14 @@ async def _until_it_leaves(node: Node, work: Coroutine[Any, Any, None]) -> None:
         async for _ in node.events():
             pass
 
-    tasks = [asyncio.create_task(work), asyncio.create_task(wait_for_leave())]
-    try:
-        await next(asyncio.as_completed(tasks))
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+    # There is no `finally` that awaits, because the coroutines of a killed node are closed without a loop.
+    working = asyncio.create_task(work)
+    leaving = asyncio.create_task(wait_for_leave())
+    working.add_done_callback(lambda _: leaving.cancel())
+    leaving.add_done_callback(lambda _: working.cancel())
+    outcome, _ = await asyncio.gather(working, leaving, return_exceptions=True)
+    if isinstance(outcome, Exception):
+        raise outcome
 
 
 def play(seed: int) -> RoomStory:

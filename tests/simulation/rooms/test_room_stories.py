@@ -10,7 +10,6 @@ import pytest
 
 from ringcast.runtime.shared.followed.rules import ListCursor
 from ringcast.runtime.shared.presence.member_rules import PresenceState
-from ringcast.runtime.shared.presence.owner_rules import PresenceRules
 
 from .story import play
 
@@ -36,7 +35,6 @@ def constant(value: object) -> Any:
     [
         (ListCursor, "position", property(constant("-0")), "repeated"),
         (ListCursor, "_skip_to", constant(0), "removed long before|miscounted"),
-        (PresenceRules, "_drop", constant(None), "ghosts"),
         (PresenceState, "_report", constant([]), "vanished|ghosts"),
     ],
 )

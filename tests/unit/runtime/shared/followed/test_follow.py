@@ -25,6 +25,7 @@ from ringcast import (
     stored_dict,
     stored_list,
 )
+from ringcast.runtime.shared.followed import extents
 from ringcast.runtime.shared.followed.announcements import ListAnnouncer
 from ringcast.runtime.stores import Outcome, Row, Write, Written
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
@@ -360,7 +361,7 @@ async def test_reading_activates_nothing_and_passes_no_middleware() -> None:
         await reader.expect_nothing()
         assert (activations, calls) == ([], [])
 
-        waiting = asyncio.ensure_future(host.run(lambda node: anext(on_host.inbox, "ended")))  # type: ignore[arg-type]
+        waiting = asyncio.ensure_future(host.run(lambda node: anext(on_host.inbox, "ended")))
         began = c.now
         await c.leave(host)
         assert c.now - began < 3
@@ -438,6 +439,25 @@ async def test_quiet_lists_are_checked_in_batches_without_their_states(monkeypat
         usage = c.node(0).node._shared.snapshot()
         assert usage["followed_lists"] == [{"name": "follow.Room.history", "readers": 150}]
         assert usage["topics"] == []
+
+
+@simulated
+async def test_a_store_that_reads_only_whole_rows_is_followed_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(1, hosts=HOSTS) as c:
+        monkeypatch.delattr(type(c.sim.store), "read_row_starts")
+        reads = spy_on_reads(c, monkeypatch, "read_rows")
+        await c.ref(Room, "lobby").say(1)
+        await c.ref(Room, "lobby").describe("x" * 10_000)
+        assert await (await follow(c.node(0))).take(1) == [1]
+        assert len(reads[-1][0].payload) > 10_000
+
+
+@simulated
+async def test_a_head_that_is_longer_than_the_start_of_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(extents, "START_BYTES", 100)
+    async with cluster(1, hosts=HOSTS) as c:
+        await c.ref(Room, "lobby").say(1)
+        assert await (await follow(c.node(0))).take(1) == [1]
 
 
 @simulated

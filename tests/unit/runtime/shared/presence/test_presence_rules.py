@@ -9,13 +9,13 @@ from random import Random
 import pytest
 
 from ringcast.runtime.shared.presence import owner_rules
-from ringcast.runtime.shared.presence.member_rules import EntryPhase, OwnEntry, PresenceState
+from ringcast.runtime.shared.presence.member_rules import EntryPhase, LocalEntry, PresenceState
 from ringcast.runtime.shared.presence.messages import ALL
 from ringcast.runtime.shared.presence.owner_rules import PresenceRules
 from ringcast.runtime.shared.presence.roster import RosterReader
 
 NAMES = ("x", "y")
-NODES = ("a", "b", "c")
+NODES: tuple[str, ...] = ("a", "b", "c")
 
 
 def ignore() -> None:
@@ -49,7 +49,7 @@ class PresenceWorld:
     def __init__(self) -> None:
         self.states = {node: PresenceState() for node in NODES}
         self.incarnations = dict.fromkeys(NODES, 1)
-        self.entries: list[tuple[PresenceState, OwnEntry]] = []
+        self.entries: list[tuple[PresenceState, LocalEntry]] = []
         self.readers: list[ModelReader] = []
         self.packets: list[Callable[[], object]] = []
         self.owner = PresenceRules(0)
@@ -90,8 +90,8 @@ class PresenceWorld:
             while self.packets:
                 self.packets.pop(0)()
 
-    def enter(self, node: str, name: str) -> OwnEntry:
-        entry = OwnEntry(name, str(len(self.entries)), b"0", ignore)
+    def enter(self, node: str, name: str) -> LocalEntry:
+        entry = LocalEntry(name, str(len(self.entries)), b"0", ignore)
         self.entries.append((self.states[node], entry))
         self.states[node].add(entry)
         return entry
@@ -126,7 +126,7 @@ class PresenceWorld:
         elif action == "rejoin":
             self.rejoin(node)
 
-    def _use_entry(self, state: PresenceState, entry: OwnEntry, rng: Random) -> None:
+    def _use_entry(self, state: PresenceState, entry: LocalEntry, rng: Random) -> None:
         if rng.random() < 0.4:
             state.remove(entry)
         elif entry.phase is EntryPhase.APPLYING:
@@ -165,6 +165,6 @@ def test_a_member_that_is_far_behind_gets_all_entries_instead_of_the_changes(mon
     ModelReader(world.states["a"], "x")
     world.settle()
     for number in range(20):
-        change = ["change", "x", {str(number - 1): None, str(number): b"0"}, []]
+        change: list[object] = ["change", "x", {str(number - 1): None, str(number): b"0"}, []]
         world.owner.receive("b", 1, [world.owner.epoch, 0, number, [change]], 0)
     assert world.owner.packet_for("a")[-1] == [[ALL, "x", 1, {"19": b"0"}]]
