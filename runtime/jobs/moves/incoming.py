@@ -112,11 +112,12 @@ class IncomingMove(MoveRecord):
     async def start(self, job: YieldedJob) -> bool:
         """Start the job, whose activation on the giver has ended. On False, the giver takes it back."""
         host = self._host
-        me = host.pins.identity
+        me = host.pins.identity  # None if the cluster has declared this node lost, which has ended its pins.
         if me is None or self.apply(MoveEvent.START_REQUESTED) is not MoveAction.START_ON_TAKER:
             return False
         if job.is_awaited:
             await self._wait_for_handle()
+        # Starting a job that already has its slot usually counts as a crash of its last node. This is only a move.
         with self._handovers.without_crash(self._invitation.key, job, me):
             if not host.invitations.allow_start(self._invitation):
                 return False  # The pin was released during the wait, or this node has begun to leave.
@@ -125,6 +126,7 @@ class IncomingMove(MoveRecord):
                     if await self._handovers.start(self._actor_class, self._key, job):
                         return True
 
+        # The start has failed or timed out. An activation that it has left here would keep the job from other nodes.
         self.on_start_failed()
         if self.apply(MoveEvent.START_FAILED) is MoveAction.END_ACTIVATION:
             self._actor_class.cells[self._key].retire("moved")

@@ -2,6 +2,7 @@
 
 A *task queue* is one job that runs many functions, as for Django's tasks. Each job names its *task* by a dotted path.
 All hosts of the queue therefore count as knowing every task, and only an import in a worker process tells the truth.
+The job's ``_has_task`` is the function that makes this import. It is None for an ordinary job.
 
 Before a node's first attempt of a task, its process looks the task up. If that is missing, the node asks the queue's
 other hosts. While one of them has it or has not answered, the job is *stranded*: it waits without a process, and is
@@ -51,7 +52,7 @@ class MissingTasks:
     # ---- on the node that has the job ----
 
     async def check(self, reservation: Reservation, cell: Cell, task: str) -> bool:
-        """Decide whether a job's attempt may use the process that it has reserved. If not, release that.
+        """Return whether a job's attempt may use the process that it has reserved. If not, release that.
 
         For a stranded job this waits until the job's activation ends, or until no host has the task any more.
         """
@@ -120,7 +121,10 @@ class MissingTasks:
         return task in self._present
 
     async def _look_up(self, class_name: str, task: str) -> None:
-        """Note a task as present if a process finds it. A process that cannot start, or hangs, could not run it."""
+        """Answer another host's question: add a task to `_present` if one of this node's processes finds it.
+
+        A process that cannot start, or hangs, could not run the task either, so the task then counts as missing.
+        """
         job = function_of(self._host.classes.named(class_name))
         workers = cast("JobWorkers", self._host.isolation.job_workers)
         is_present = False
@@ -130,4 +134,5 @@ class MissingTasks:
                     is_present = await workers.run_aside(job, look_up_task, job._has_task, task)
         if is_present:
             self._present.add(task)
+        # Until then, further questions get the answer of this look-up, and start no other.
         self._host.loop.call_later(MISSING_FOR, self._lookups.pop, task)

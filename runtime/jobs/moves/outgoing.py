@@ -59,6 +59,7 @@ class OutgoingMove(MoveRecord):
     async def run(self) -> None:
         """Wait until the job's activation has ended. Then have it started on the taker, or else here again."""
         try:
+            # Starting a job that already has its slot usually counts as a crash. Taking it back must not.
             with self._handovers.without_crash(self._pin_key, self._job, self._taker):
                 has_left = await self._handovers.wait_until_ended(self._cell)
                 action = self.apply(MoveEvent.JOB_LEFT if has_left else MoveEvent.GIVER_FENCED)
