@@ -92,7 +92,9 @@ class MissingTasks:
         with self._giver.stranding(place):
             while True:
                 answers = await self._ask_other_hosts(cell.actor_class, task)
-                if all(answer is False for answer in answers.values()) and not place.has_left:
+                is_missing_everywhere = all(answer is False for answer in answers.values())
+                # `has_left` says that its move has begun, so it must not start here any more.
+                if is_missing_everywhere and not place.has_left:
                     return
                 self._giver.offer_to(place, tuple(node for node, answer in answers.items() if answer))
                 # Ask again now and then, because hosts may join, leave, or finish their look-ups.
