@@ -30,8 +30,10 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
-    from ...isolation.job_workers import JobWorkers, Reservation
+    from ...isolation.job_workers import Reservation
+    from ...isolation.service import IsolationService
     from ...routing.node_calls import NodeCalls
+    from ..definition import AnyJob
     from .giver import JobGiver
 
 
@@ -123,18 +125,28 @@ class MissingTasks:
         return task in self._present
 
     async def _look_up(self, class_name: str, task: str) -> None:
-        """Answer another host's question: add a task to `_present` if one of this node's processes finds it.
-
-        A process that cannot start, or hangs, could not run the task either, so the task then counts as missing.
-        """
+        """Answer another host's question: add a task to `_present` if one of this node's processes finds it."""
         job = function_of(self._host.classes.named(class_name))
-        workers = cast("JobWorkers", self._host.isolation.job_workers)
-        is_present = False
-        if job._has_task is not None:  # Here, the queue's name may belong to an ordinary job.
-            with contextlib.suppress(Exception):
-                async with asyncio.timeout(LOOKUP_TIMEOUT):
-                    is_present = await workers.run_aside(job, look_up_task, job._has_task, task)
-        if is_present:
+        is_task_queue = job._has_task is not None  # Here, the queue's name may belong to an ordinary job.
+        if is_task_queue and await self._is_found(job, task):
             self._present.add(task)
         # Until then, further questions get the answer of this look-up, and start no other.
         self._host.loop.call_later(MISSING_FOR, self._lookups.pop, task)
+
+    async def _is_found(self, job: AnyJob, task: str) -> bool:
+        """Return whether a process finds a task. One that cannot start, or hangs, could not run the task either.
+
+        A busy node may have no process for the look-up until a long job ends. So only a look-up that had a free process
+        counts as hanging when its time is up, and any other is repeated.
+        """
+        isolation = cast("IsolationService", self._host.isolation)
+        workers = isolation.job_workers
+        while True:
+            has_free_process = isolation.job_line.free > 0
+            time_limit = asyncio.timeout(LOOKUP_TIMEOUT)
+            try:
+                async with time_limit:
+                    return bool(await workers.run_aside(job, look_up_task, job._has_task, task))
+            except Exception:
+                if has_free_process or not time_limit.expired():
+                    return False
