@@ -9,7 +9,7 @@ from unittest import mock
 
 from ringcast import Node, NodeConfig
 from ringcast.testing import Cluster, Quality, cluster, run
-from tests.job_paths import short_jobs
+from tests.job_paths import early_starts, short_jobs
 
 from . import bare_lan, checks
 from .checks.promises import Violation
@@ -93,6 +93,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             class_keywords(),
             even_loads_for_few_hosts(),
             short_jobs("job_actors" not in on),
+            early_starts(saved_first=2),
         ):
             run(story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
     except Exception as error:
@@ -109,7 +110,7 @@ def _hosts() -> list[str]:
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
-    hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet"} else hosts
+    hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet", "early_starts"} else hosts
     hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
     hosts = [*hosts, rooms.__name__] if "follow" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
@@ -142,7 +143,7 @@ def _config(**options: Any) -> NodeConfig:
         "in_flight_bytes": record.random("limits").choice([few, 1 << 20]),
     }
     options |= limits if "limits" in record.on else {}
-    options |= {"job_workers": 1} if "fleet" in record.on else {}
+    options |= {"job_workers": 1} if record.on & {"fleet", "early_starts"} else {}
     options["tracing"] = "tracing" in record.on
     options["even_loads"] = "even_loads" in record.on
     options["pace_tells"] = "pace_tells" in record.on

@@ -60,6 +60,7 @@ FEATURES = {
     "pauses": 0.4,  # of the queue of "jobs"
     "functions": 0.3,  # @job
     "fleet": 0.35,  # bursts of plain functions on workers of one process, so that jobs move
+    "early_starts": 0.3,  # backlogs of brief plain functions, which pass their slots on
     "job_actors": 0.3,  # each @job gets an actor, also a short one
     "shares_commit": 0.4,  # for the durable actors
     "indexes": 0.3,

@@ -4,13 +4,14 @@ import sys
 
 from tests.seed_runs import run_seeds
 
-from . import fleet_story, function_story, story
+from . import backlog_story, fleet_story, function_story, story
 
 
 def play(seed: int) -> None:
     story.play(seed)
     function_story.play(seed)
     fleet_story.play(seed)
+    backlog_story.play(seed)
 
 
 if __name__ == "__main__":

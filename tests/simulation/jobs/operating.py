@@ -9,8 +9,9 @@ from typing import Any
 from ringcast import Actor, handler
 from ringcast.actors.actor import actor_type
 from ringcast.actors.signatures import why_not_bound
+from ringcast.runtime.durable.workflows.run_queue.rules import QueueName, QueueSummary
 from ringcast.runtime.reports.run_queues import run_queues_in
-from ringcast.testing import Cluster
+from ringcast.testing import Cluster, ClusterNode
 
 
 def deploy(cls: type[Actor], name: str, **options: Any) -> None:
@@ -49,6 +50,19 @@ def counts(c: Cluster) -> tuple[int, int]:
     """Return how many runs hold a slot, and how many wait for one, according to the active queues."""
     queues = [queue.summary for node in c.running for queue in node.node._parts.durable.runs.run_queues.keepers()]
     return sum(queue.running for queue in queues), sum(queue.queued for queue in queues)
+
+
+def queue_node(c: Cluster, function: Any) -> ClusterNode:
+    """Return the node that has the queue of a job function."""
+    owners = c.running[0].node._parts.durable.runs.run_queues.owners()
+    return next(node for node in c.running if node.id == owners[QueueName(function.name, "run")])
+
+
+async def set_paused(c: Cluster, function: Any, *, is_paused: bool) -> QueueSummary:
+    """Pause or resume the queue of a job function as ``ringcast runs`` does, and return the counts that it prints."""
+    return await queue_node(c, function).run(
+        lambda node: node._parts.durable.pause_run_queue(function.name, "run", is_paused=is_paused)
+    )
 
 
 def stored_entries(c: Cluster) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from . import fleet_story, function_story
+from . import backlog_story, fleet_story, function_story
 from .story import play
 
 
@@ -23,3 +23,9 @@ def test_functions_keep_their_promises(seed: int) -> None:
 @pytest.mark.parametrize("seed", [*range(10), 1017])
 def test_moved_jobs_end_as_on_their_own_nodes(seed: int) -> None:
     fleet_story.play(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(10))
+def test_no_fault_loses_a_job_that_starts_early(seed: int) -> None:
+    backlog_story.play(seed)

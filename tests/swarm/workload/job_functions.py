@@ -43,6 +43,15 @@ async def brief(id: int, seconds: float) -> None:
     await report(id, 1)
 
 
+@job(name="swarm.quick", concurrency=None)
+def quick(id: int) -> None:
+    """Succeed at once in a worker process, and so pass the slot on. Like `brief`, it is its own follow-up."""
+    running = current_job()
+    assert running is not None
+    time.sleep(0.02)
+    record.function_jobs[id].follow_ups[running.id] = running.attempt
+
+
 async def enqueue(node: Node, rng: Random) -> None:
     if rng.random() < 0.5:
         planned = FunctionJob(failures=0, delay=0)
@@ -63,6 +72,18 @@ async def enqueue_burst(node: Node, rng: Random) -> None:
         record.function_jobs[planned.id] = planned
         with attempt(planned):
             await node.enqueue(spread, planned.id, planned.failures)
+
+
+async def enqueue_backlog(node: Node, rng: Random) -> None:
+    """Enqueue more jobs at once than there are processes, so that the later ones start early."""
+
+    async def enqueue_one() -> None:
+        planned = FunctionJob(failures=0, delay=0)
+        record.function_jobs[planned.id] = planned
+        with attempt(planned):
+            await node.enqueue(quick, planned.id)
+
+    await asyncio.gather(*(enqueue_one() for _ in range(rng.choice([12, 24]))))
 
 
 async def wait_for_jobs() -> None:
