@@ -33,7 +33,8 @@ Modules, in reading order:
 * `attempt` calls the function. `emitted_items` and `early_context` serve the function until the actor is there.
 * `waking` starts the actor, `actor_handover` gives it the job, and `joining` is its step. `postponed_move` makes a move
   wait for all that.
-* `batches` lets the jobs of one function share requests, and `pacing` keeps them from computing all at once.
+* `batches` lets the jobs of one function share requests, and pass their slots on before their results are saved.
+* `pacing` keeps them from computing all at once.
 * `result_streams` answers the handles that wait for a result.
 * `storage` claims and writes the row, and `queued_row` has its stored form.
 
