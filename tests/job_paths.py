@@ -1,4 +1,4 @@
-"""Runs tests of ``@job`` on each of its paths: with short jobs or an actor for each, and with or without early starts."""
+"""Runs tests of ``@job`` on each of its paths: as short jobs or with actors, and with or without early starts."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def early_starts(is_enabled: bool = True, *, saved_first: int | None = None) -> 
     if saved_first is None:
         saved_first = early_start_rules.STARTS_SAVED_FIRST
     with (
-        nullcontext() if is_enabled else mock.patch.object(NodeRunQueues, "can_pass_slots", lambda *_: False),
+        nullcontext() if is_enabled else mock.patch.object(NodeRunQueues, "can_pass_slots", return_value=False),
         mock.patch.object(early_start_rules.EarlyStarts, "take", take),
         mock.patch.object(early_start_rules, "STARTS_SAVED_FIRST", saved_first),
     ):

@@ -1,4 +1,4 @@
-"""Early starts with real worker processes and PostgreSQL: a backlog's order, its counts, a pause and a stalled database."""
+"""Early starts with real worker processes and PostgreSQL: a backlog's order, a pause and a stalled database."""
 
 from __future__ import annotations
 
@@ -91,10 +91,9 @@ async def test_a_pause_counts_what_runs_and_gives_no_further_slot(tmp_path: Path
 
 
 async def test_a_stalled_database_soon_stops_the_early_starts(tmp_path: Path) -> None:
-    async with running_backlog(tmp_path) as backlog:
-        async with await psycopg.AsyncConnection.connect(backlog.database) as connection:
-            await connection.execute("LOCK TABLE ringcast_item IN EXCLUSIVE MODE")
-            before = len(backlog.begun)
-            await asyncio.sleep(2)
-            # Beside those of that time, one job may have had its slot already, and one may begin as the time ends.
-            assert len(backlog.begun) - before <= RESULT_OVERDUE_AFTER / SECONDS + 2
+    async with running_backlog(tmp_path) as backlog, await psycopg.AsyncConnection.connect(backlog.database) as other:
+        await other.execute("LOCK TABLE ringcast_item IN EXCLUSIVE MODE")
+        before = len(backlog.begun)
+        await asyncio.sleep(2)
+        # Beside those of that time, one job may have had its slot already, and one may begin as the time ends.
+        assert len(backlog.begun) - before <= RESULT_OVERDUE_AFTER / SECONDS + 2
