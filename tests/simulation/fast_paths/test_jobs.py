@@ -68,7 +68,7 @@ async def disturb(c: Cluster, handles: list[RunHandle[None]], disturbance: str, 
     return answers
 
 
-async def end_of(handle: RunHandle[None]) -> str:
+async def end_of(handle: RunHandle[Any]) -> str:
     status = await handle.status()
     try:
         await handle.result(timeout=1)

@@ -13,7 +13,6 @@ import contextlib
 import time
 from collections import Counter
 from dataclasses import dataclass
-from functools import partial
 from random import Random
 
 from ringcast import Backoff, Concurrency, NodeConfig, current_job, job
@@ -105,7 +104,7 @@ class BacklogStory:
 
         async def enqueue(number: int) -> None:
             keyed = brief.using(idempotency_key=str(number))
-            self.plans[number].id = (await _until_answered(partial(c.enqueue, keyed, number, ranks[number]))).id
+            self.plans[number].id = (await _until_answered(lambda: c.enqueue(keyed, number, ranks[number]))).id
 
         if rng.random() < 0.5:
             await asyncio.gather(*map(enqueue, ranks))

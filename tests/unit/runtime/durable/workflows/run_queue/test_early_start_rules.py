@@ -124,13 +124,13 @@ async def test_a_slot_passes_on_at_once_and_the_counts_follow() -> None:
 async def test_an_overdue_result_keeps_its_slot_until_it_is_saved_or_its_job_runs_again() -> None:
     queue = await backlog(2, 9)
     assert queue.returns(0) == [2]
-    queue.early.on_started_by_actor(*tickets(0), queue.now)  # The actor has only joined it.
+    queue.early.on_started_by_actor(entry(0).ticket, queue.now)  # The actor has only joined it.
     queue.now += LATE
     assert queue.returns(1, 2) == []
     assert not queue.early.is_write_urgent(queue.now)
     assert await queue.write() == []
 
-    queue.early.on_started_by_actor(*tickets(0), queue.now)
+    queue.early.on_started_by_actor(entry(0).ticket, queue.now)
     assert queue.returns() == [3]
 
 
