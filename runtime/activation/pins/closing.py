@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 def forward_mailbox(cell: Cell) -> None:
     """On the leaving node: send the callers' messages in a retiring actor's mailbox to its next owner.
 
-    The runtime's own messages stay until the activation ends, as in any move. The next owner gets them in other ways.
+    The runtime's own messages stay until the activation ends, as in any move. The next owner gets them in other ways:
+    for example, the sender repeats a `DeliveryAttempt`, and a call of `on_terminated` moves with its watch.
     """
     host = cell.host
     for envelope in cell.take_waiting():

@@ -20,6 +20,7 @@ def takes_arguments(message: Message, args: Sequence[Any], kwargs: dict[str, Any
     """Return whether this node has a message's handler, with parameters for these arguments."""
     if message.function is None:
         return False
+    # A `RunHandle` reaches a workflow through messages named like ``handler#status``. The suffix is the operation.
     _, operation = split_operation(message.name)
     if operation not in (None, "start"):
         return True  # The other operations of a run's handle do not take the handler's arguments.

@@ -38,8 +38,8 @@ class YieldedJob(NamedTuple):
     Attributes:
         entry: The job's entry in its queue, if it got its slot without an actor. Its row may then not show the slot.
         is_short: Whether the job still had no actor; see `jobs.short`.
-        has_crashes: Whether a crash counts against it. The end of its activation takes one back, and its next start
-            must count that again.
+        has_crashes: Whether its count of suspected node crashes is above zero. The end of its activation subtracts one,
+            and its next start must add that again.
         is_awaited: Whether a handle waits for its result, and so is about to ask the next activation.
     """
 
