@@ -45,14 +45,15 @@ class ListFollowing(DurableFeature):
 
     def __init__(self) -> None:
         self._followed_names: dict[ActorType, list[str]] = {}
+        """The followed lists of each class, so that not every activation has to search its class for them."""
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed | None:
-        """Join the activation's turns, unless nobody can follow it."""
+        """Add a `ListChanges` to a starting activation if it needs one, and pass its `claimed` row on unchanged."""
         actor = cell.actor_class.actor
         if actor not in self._followed_names:
             self._followed_names[actor] = followed_in(actor.cls)
         names = self._followed_names[actor]
-        is_keyed = cell.spawn_state is None
+        is_keyed = cell.spawn_state is None  # `follow` refuses spawned actors, so those have no readers.
         if names and is_keyed:
             cell.join(ListChanges(cell, names))
         return claimed
@@ -106,8 +107,11 @@ class ListChanges(TurnParticipant):
         """Return nothing, because this participant has no changes of its own."""
 
     def restore(self, draft: Any) -> None:
-        """When a turn is undone because its write got no answer, have the readers look into the store."""
-        if self._cell.row.is_stale:
+        """Have the readers look into the store if a turn is being undone although its write may have been committed.
+
+        The cell calls this whenever it undoes changes. `draft` is always None; see the method of that name.
+        """
+        if self._cell.row.is_stale:  # The write got no answer, or another node has claimed the row.
             for name in self._extents_before:
                 self._announcer.unanswered(self._row, name)
             self._forget_write()

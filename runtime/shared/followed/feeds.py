@@ -125,7 +125,8 @@ class ListFeeds(SharedObjectService):
             with contextlib.suppress(RingcastError):  # The topic's owner is unavailable.
                 async with AnnouncementInbox(self, feed):
                     self.request_check(feed)  # for the commits before the subscription
-                    await asyncio.Event().wait()
+                    await asyncio.Event().wait()  # Nobody sets it: the inbox applies announcements as they arrive.
+            # Without a subscription, only checks find new items, so there is one for each failed attempt.
             self.request_check(feed)
             await asyncio.sleep(RETRY)
 

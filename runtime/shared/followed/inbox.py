@@ -162,7 +162,10 @@ class ListInbox(Inbox[T]):
             self._is_waiting = False
 
     async def _wait_for_check(self, deadline: float = math.inf) -> bool:
-        """Wait for a check that begins after now. Return False if the monotonic `deadline` or the end comes first."""
+        """Request a new check of the list, and wait until it has succeeded. One in progress may be outdated already.
+
+        Return False if the inbox is closed, the node stops, or the monotonic `deadline` passes first.
+        """
         wanted = self._feeds.request_check(self._feed)
         while self._feed.last_check < wanted:
             if not self._is_reading or monotonic() >= deadline:
