@@ -21,8 +21,11 @@ import math
 import os
 import signal
 import socket
+import subprocess
 import sys
+import time
 
+from .pipes import POLL_SECONDS
 from .signals import reset_sigterm_in_forks
 
 TOGETHER_SECONDS = 1.0
@@ -33,8 +36,12 @@ EXCUSE_SECONDS = 2.0
 
 _ASK = b"\0"
 
+_CODES_OF_SIGTERM = (-signal.SIGTERM, 128 + signal.SIGTERM)
+"""The return code of a subprocess that SIGTERM has ended, and that of a shell which has run it."""
+
 _channel: int | None = None
 _guarded_pid = 0
+_was_spared = False
 
 
 def guard_against_sigterm(channel: int) -> None:
@@ -43,7 +50,7 @@ def guard_against_sigterm(channel: int) -> None:
     if sys.platform != "win32":
         _channel = channel
         _guarded_pid = os.getpid()
-        own_handler = signal.signal(signal.SIGTERM, _wait_for_verdict)
+        own_handler = signal.signal(signal.SIGTERM, wait_for_verdict)
         reset_sigterm_in_forks()
         signal.signal(signal.SIGTERM, own_handler)  # a preloaded module may have set one
         renew_sigterm_guard()
@@ -51,21 +58,49 @@ def guard_against_sigterm(channel: int) -> None:
 
 
 def renew_sigterm_guard() -> None:
-    """Guard this worker again, if the application has had a handler of its own, and has removed it."""
+    """Install both parts of the report, unless the application has a handler of its own.
+
+    Call this again after the application's code has run. Any `signal.signal` removes the part of `faulthandler`, even
+    one that restores the previous handler, and asyncio leaves the default action behind.
+    """
     if sys.platform != "win32" and _channel is not None:
-        if signal.getsignal(signal.SIGTERM) not in (signal.SIG_DFL, _wait_for_verdict):
+        if signal.getsignal(signal.SIGTERM) not in (signal.SIG_DFL, wait_for_verdict):
             return
         faulthandler.unregister(signal.SIGTERM)  # or `register` would assume that its handler is still in place
-        signal.signal(signal.SIGTERM, _wait_for_verdict)
+        signal.signal(signal.SIGTERM, wait_for_verdict)
         faulthandler.register(signal.SIGTERM, _channel, all_threads=False, chain=True)
 
 
-def _wait_for_verdict(number: int, _frame: object) -> None:
-    """Return if the server has got the signal too."""
+def seconds_until_sigterm_is_known(error: BaseException | None) -> float:
+    """Return how long after a worker's error a SIGTERM to every process may still turn out to be its cause.
+
+    The signals come one by one, and that of a subprocess may be the first.
+    """
+    is_suspicious = isinstance(error, subprocess.CalledProcessError) and error.returncode in _CODES_OF_SIGTERM
+    return TOGETHER_SECONDS if is_suspicious else 0
+
+
+def is_failure_after_sigterm(error: BaseException) -> bool:
+    """In a worker that has just met an error, return whether it has outlasted a SIGTERM to every process.
+
+    It cannot tell if the application has replaced the handler, without calling the previous one.
+    """
+    if _channel is None:
+        return False
+    deadline = time.monotonic() + seconds_until_sigterm_is_known(error)
+    while not _was_spared and time.monotonic() < deadline:
+        time.sleep(POLL_SECONDS)
+    return _was_spared
+
+
+def wait_for_verdict(number: int, _frame: object) -> None:
+    """Handle SIGTERM: return if this is a worker whose server has got it too, and otherwise end the process."""
+    global _was_spared
     if os.getpid() == _guarded_pid and _channel is not None:
         with contextlib.suppress(OSError):
             os.write(_channel, _ASK)
             if os.read(_channel, 1):
+                _was_spared = True
                 return
     # This is a fork that has restored the handler that it found, or the channel is gone.
     signal.signal(number, signal.SIG_DFL)
@@ -74,6 +109,9 @@ def _wait_for_verdict(number: int, _frame: object) -> None:
 
 class SigtermCase:
     """What a server knows of the signals of one worker. Times are monotonic.
+
+    Each SIGTERM of the server is an *excuse* for one of the worker, which is then spared. A signal without an excuse is
+    *in doubt* until `deadline`, because the server's may still come.
 
     Attributes:
         channel: The server's end of the socket.
@@ -86,9 +124,11 @@ class SigtermCase:
         self.deadline = math.inf
         self.excuse_ends_at = math.inf
         self._spared_until = spared_until
+        """Until then, a further signal is taken for a repetition of the one that was excused."""
         self._has_excuse = False
         """Whether the server has got a SIGTERM that no signal of the worker has matched yet."""
         self._is_excuse_old = False
+        """Whether the excuse has waited `EXCUSE_SECONDS`, and so covers only a signal that may be reported late."""
         self._unanswered = 0
         self._expects_ask = False
 
@@ -108,7 +148,10 @@ class SigtermCase:
         self._is_excuse_old = not is_signal_pending
 
     def on_worker_signal(self, now: float, *, may_be_late: bool = False) -> None:
-        """Take note that the worker has got a SIGTERM: just now, or at an unknown time if it `may_be_late`."""
+        """Excuse a SIGTERM of the worker, or else set the `deadline` at which the worker is killed.
+
+        The signal has come just now, unless it `may_be_late`: Python's handler cannot run during a long call into C.
+        """
         if self._has_excuse and (may_be_late or not self._is_excuse_old):
             self._has_excuse = False
             self._spared_until = now + TOGETHER_SECONDS

@@ -11,6 +11,7 @@ from typing import Any
 from django.db import Error as DatabaseError
 
 from ringcast.errors import RingcastError
+from ringcast.system.sigterm_guard import is_failure_after_sigterm
 
 from ...actors.supervision import Fatal
 from ...actors.task_calls import TaskCall
@@ -55,7 +56,8 @@ def attempt_task(backend: Any, queue: str, job_name: str, call: TaskCall) -> Any
     except BaseException as error:
         failure = StoredFailure(type_name_of(error), text_of(error), "".join(format_exception(error)))
         is_final = isinstance(error, Fatal) or (isinstance(error, Exception) and not may_retry(error))
-        if current.attempt < current.tries and not is_final:
+        # After a SIGTERM to every process, the node repeats even the last attempt.
+        if (current.attempt < current.tries and not is_final) or is_failure_after_sigterm(error):
             failed = running._replace(status=RunStatus.WAITING, failure=failure)
         else:
             failed = running._replace(status=RunStatus.FAILED, failure=failure, ended=time.time())

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import sys
 from collections.abc import Generator
 
 import pytest
@@ -489,3 +490,42 @@ def test_an_old_worker_hands_a_new_task_to_a_new_one(site: Project) -> None:
         with worker(site):
             site.variables = of_new_release
             site.script(START + STATUS + HANDED_ON)
+
+
+INTERRUPTED = """
+import signal, subprocess, threading
+
+@task
+def convert(is_signalled_first):
+    if Note.objects.exists():
+        raise KeyError("of the task itself")
+
+    def terminate_server_and_worker():
+        for pid in (os.getppid(), os.getpid()):
+            os.kill(pid, signal.SIGTERM)
+
+    if is_signalled_first:
+        terminate_server_and_worker()
+    else:
+        threading.Timer(0.1, terminate_server_and_worker).start()
+    raise subprocess.CalledProcessError(-signal.SIGTERM, "ffmpeg")
+
+def note_the_end(task_result, **_):
+    undecorated(task_result.status)
+
+signals.task_finished.connect(note_the_end)
+"""
+
+RUN_INTERRUPTED = """
+for is_signalled_first in (True, False):
+    Note.objects.all().delete()
+    assert error_of(convert.enqueue(is_signalled_first)) == "KeyError"
+    assert notes() == ["READY", "FAILED"], notes()
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such signal")
+def test_a_task_that_runs_again_after_a_sigterm_to_all_is_not_announced_as_failed(site: Project) -> None:
+    site.append("shop/work.py", INTERRUPTED)
+    with worker(site):
+        site.script(START + RUN_INTERRUPTED)
