@@ -69,6 +69,24 @@ async def test_processes_are_forked_after_the_imports_and_initialized_each(tmp_p
 
 
 @pytest.mark.slow
+async def test_sigterm_still_ends_a_process_whose_handler_calls_the_one_that_its_import_found(tmp_path: Path) -> None:
+    source = application(
+        "import multiprocessing",
+        "previous = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))",
+        "def terminate_fork():",
+        "    child = multiprocessing.get_context('fork').Process(target=signal.raise_signal, args=[signal.SIGTERM])",
+        "    child.start()",
+        "    child.join()",
+        "    return child.exitcode",
+    )
+    with imported(tmp_path, source) as app:
+        async with node_for(app, preload_jobs=True) as node:
+            assert await result_of(node, app.evaluate, f"{IS_PRELOADED}, terminate_fork()") == (True, -signal.SIGTERM)
+            with pytest.raises(WorkerLost, match="SIGTERM"):
+                await result_of(node, app.evaluate, "signal.raise_signal(signal.SIGTERM)")
+
+
+@pytest.mark.slow
 async def test_what_imports_set_up_is_as_without_the_option(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     (tmp_path / "lines").write_text("one\ntwo\n")
     source = application(
