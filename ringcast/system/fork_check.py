@@ -32,7 +32,10 @@ class ForkCheck:
         self._files_to_reopen: list[int] = []
 
     def obstacle(self) -> str | None:
-        """Return what the code has done that forbids a fork, as the end of a sentence, or None."""
+        """Return what the code has done that forbids a fork, as the end of a sentence, or None.
+
+        This also notes the ordinary files that it has opened, for `reopen_files`.
+        """
         collect_garbage()  # which closes what is no longer in use
         deadline = time.monotonic() + THREAD_SECONDS
         while len(os.listdir("/proc/self/task")) > 1:
