@@ -1,6 +1,7 @@
 """Reports each commit that changes a list with ``followed=True``, so that its readers need not poll the store.
 
 A report is only a hint, and may be lost. `runtime.shared.followed` sends it, and has the readers.
+It carries the list's *extent*: the prefix of its items' keys, and the range of their numbers.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ class ListAnnouncing(Protocol):
 
 
 def _announcer_of(host: Host) -> ListAnnouncing:
+    """Return the node's announcer. It is looked up by name, because the durable layer may not import it."""
     return cast(ListAnnouncing, host.shared.open("list_announcer"))
 
 
@@ -80,7 +82,7 @@ class ListChanges(TurnParticipant):
         """The items of that write, by key."""
 
     def add_to(self, write: Write, state: bytes) -> Write:
-        """Note which lists the write changes."""
+        """Note which lists the write changes, for `commit` or `restore` to announce. Return the write unchanged."""
         items = self._cell.items
         if items is not None:
             changed = [name for name in self._names if items.extents.get(name) != items.committed.get(name)]

@@ -48,6 +48,7 @@ class ExtentReader:
         store = self._store.index_store()
         names = list(dict.fromkeys(name for address in addresses for name in address.rows))
         rows: list[Row]
+        # Each row is read with its `SPAN` item, the lifetime from which its time of expiry was computed.
         with self._store.failures:
             if not_own(store, ["read_row_starts"]):  # A custom store need not have this method.
                 rows = await store.read_rows(names, SPAN)
@@ -80,7 +81,7 @@ class ExtentReader:
         return KnownExtent(*extent) if extent is not None and extent.is_list else KnownExtent()
 
     def _needs_whole_payload(self, row: Row, actor: ActorType) -> bool:
-        """Return whether the row's payload may have been cut, and what remains is not enough."""
+        """Return whether `read_rows` may have cut off a part of the payload that `extent_in` needs."""
         if row.payload is None or len(row.payload) != START_BYTES:
             return False
         after_head, _ = split_head(row.payload)

@@ -46,6 +46,7 @@ class ListFeed:
     Attributes:
         topic: The name of the topic of its announcements.
         row: The name of the row in which the last check has found the list.
+        copy: What this node knows of the list: its extent, its recent items, and for how long it trusts them.
         checks_begun: The number of checks that have begun.
         last_check: The number of the last one that has succeeded.
         error: Why the last one has failed, if it has.
@@ -132,7 +133,7 @@ class ListFeeds(SharedObjectService):
 
     def take_announcement(self, feed: ListFeed, announcement: ListAnnouncement) -> None:
         """Apply an announcement to its feed, and request the checks that it calls for."""
-        if announcement.extent is None:
+        if announcement.extent is None:  # A save got no answer, so it may have been committed, or may still be.
             feed.copy.doubt()
             if feed.rechecking is not None:
                 feed.rechecking.cancel()
@@ -200,6 +201,7 @@ class ListFeeds(SharedObjectService):
             feed.changed()
 
     def _retry_check(self, feed: ListFeed, error: StoreError) -> None:
+        """Repeat a failed check after a pause, and keep its error for a reader that times out while starting."""
         feed.error = error
         self.host.loop.call_later(RETRY, self.request_check, feed)
 
@@ -237,7 +239,10 @@ class ListFeeds(SharedObjectService):
     # ---- the node --------------------------------------------------------------------------------
 
     def view_changed(self, view: View) -> None:
-        """Look for commits that a lost node has not announced, or that this node has missed while it was lost."""
+        """Check all feeds when the cluster's membership changes.
+
+        A lost node may not have announced its last commits, and this node may have missed some while it was lost.
+        """
         if self._rechecking_all is not None:
             self._rechecking_all.cancel()
         self._rechecking_all = self.host.background(self._check_repeatedly(self._feeds.values()))
@@ -248,7 +253,10 @@ class ListFeeds(SharedObjectService):
             feed.changed()
 
     def snapshot(self) -> list[dict[str, Any]]:
-        """Return the number of readers for each declared list. Keys are left out, because they may be personal."""
+        """Return the number of readers of each list, such as ``Room.history``, for the node's usage report.
+
+        The actors of one class are counted together, because their keys may be personal data.
+        """
         readers = Counter[str]()
         for feed in self._feeds.values():
             readers[f"{feed.address.actor.name}.{feed.address.name}"] += feed.readers

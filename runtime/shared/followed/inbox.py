@@ -135,7 +135,7 @@ class ListInbox(Inbox[T]):
             self._catch_up()
             if not cursor.has_unread:
                 await self._wait_for_change()
-            elif monotonic() >= feed.copy.trusted_until:  # The item may have been erased since the last news.
+            elif monotonic() >= feed.copy.trusted_until:  # The item may be erased, and the announcement lost.
                 await self._wait_for_check()
             elif (packed := cursor.take(feed.copy)) is not None:
                 self.position = cursor.position

@@ -2,6 +2,7 @@
 
 A removed item must not be delivered from memory, even if the announcement of its removal is lost. So a node's copy of a
 list is *trusted* only for a short time after the last news of it. After that, a reader has to wait for a check.
+A *doubt* ends the trust at once. It is any sign that the copy may be wrong, such as a save that got no answer.
 """
 
 from __future__ import annotations
@@ -97,7 +98,7 @@ class ListCopy:
 
     def finish_check(self, check: BegunCheck, stored: KnownExtent, now: float) -> None:
         """Apply the extent that a check has found in the store."""
-        if stored.prefix != self.extent.prefix:
+        if stored.prefix != self.extent.prefix:  # The store has another list than the copy, or none.
             self.extent = stored
         elif stored.end < check.end:
             # The store has lost commits, as after a restore from a backup. Their numbers will be used for other items.
@@ -106,12 +107,13 @@ class ListCopy:
         else:
             self.extent.merge(stored)  # Announcements may have come during the check.
 
-        if check.doubts == self._doubts:
+        if check.doubts == self._doubts:  # Otherwise the row may have been read before what caused the latest doubt.
             self._checked_at = check.at
             self._renew_trust(now)
         self._drop_removed_items()
 
     def _renew_trust(self, now: float) -> None:
+        """Trust the copy a little longer, unless the last check is too old, or there has been a doubt since."""
         self.trusted_until = min(now + TRUST_AFTER_NEWS, self._checked_at + TRUST_AFTER_CHECK)
 
     def _drop_removed_items(self) -> None:

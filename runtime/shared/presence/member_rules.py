@@ -100,7 +100,7 @@ class PresenceState(MemberState):
         self._forget_if_unused(entry.name)
         if entry.was_sent:
             self._note_change(entry)
-        else:
+        else:  # No owner knows of it, so it is enough to withdraw the unsent application.
             del self._changed_entries[entry]
 
     def _note_change(self, entry: LocalEntry) -> None:
@@ -142,7 +142,7 @@ class PresenceState(MemberState):
         if name in self._sent_watches:
             self._changed_watches[name] = None
             self._send_batch()
-        else:
+        else:  # No owner knows of the watch, so it is enough to withdraw the unsent request.
             del self._changed_watches[name]
 
     def _forget_if_unused(self, name: str) -> None:
@@ -182,7 +182,7 @@ class PresenceState(MemberState):
         return [WATCH, name, roster.number]
 
     def _report(self, now: float) -> Any:
-        """Return requests that recreate this member's entries and watches.
+        """Answer a roll call with requests that recreate this member's entries and watches.
 
         The noted changes are still sent afterwards, because this answer may be to a repeated roll call that the owner
         no longer waits for. Applying them twice does no harm.
@@ -192,6 +192,10 @@ class PresenceState(MemberState):
         return changes + watches
 
     def _apply(self, notice: Entry, now: float) -> None:
+        """Apply an owner's notice: verdicts on this member's new entries, or the entries or changes of a watched name.
+
+        The last two carry the number of the `WATCH` request that they answer.
+        """
         word, name, *values = notice
         if word == VERDICTS:
             for id, is_admitted in values[0].items():

@@ -77,13 +77,14 @@ class PresenceRules(Rules):
     # ---- requests --------------------------------------------------------------------------------
 
     def _apply(self, node: str, request: Entry, now: float) -> None:
+        """Apply a member's request to change its entries in a name, to watch the name, or to stop watching it."""
         word, name, *values = request
         if word == CHANGE:
             changes, applicants = values
             self._change(node, name, changes, set(applicants))
         elif word == WATCH:
             self.watchers.setdefault(name, {})[node] = values[0]
-            self._unsent_to(node).changes[name] = None
+            self._unsent_to(node).changes[name] = None  # A new watcher needs all entries.
         else:
             self._unwatch(node, name)
 

@@ -12,8 +12,8 @@ class RosterReader:
 
     Attributes:
         wake: Called when there may be something to take.
-        last_taken: For each entry that has changed since the reader's last turn, the value that the reader still has,
-            or None if it has never seen the entry. The whole attribute is None before its first turn.
+        last_taken: For each entry that has changed since the reader's last `take`, the value that it still has, or
+            None if it has never seen the entry. The whole attribute is None before its first `take`.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
