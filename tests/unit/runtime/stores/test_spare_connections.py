@@ -165,6 +165,17 @@ async def test_a_blocked_statement_does_not_stop_the_others(of_application: int,
     await pool.close()
 
 
+@simulated
+async def test_the_waits_behind_several_blocked_statements_do_not_add_up() -> None:
+    server = ModelServer(limit=20, nodes=1)
+    server.of_application = 10
+    pool = server.pool()
+    await pool.acquire()
+    async with asyncio.timeout(2 * BLOCKED_AFTER):
+        await asyncio.gather(*(pool.acquire() for _ in range(5)), statement(pool, 0))
+    await pool.close()
+
+
 # ---- on PostgreSQL ----
 
 
