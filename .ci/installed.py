@@ -35,6 +35,8 @@ def main() -> None:
         assert (package / part / "__init__.py").is_file(), f"{part} is missing in the wheel"
         assert not (package / part).is_symlink(), f"{part} is a link in the wheel"
     assert (package / "py.typed").is_file()
+    assert (package / "docs/README.md").is_file(), "the manual is missing in the wheel"
+    assert (package / ".agents/skills/ringcast/SKILL.md").is_file(), "the entry page is missing in the wheel"
 
     command = shutil.which("ringcast", path=str(Path(sys.executable).parent))
     assert command, "the wheel installs no command"

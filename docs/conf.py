@@ -7,6 +7,7 @@ from textwrap import indent
 from sphinx.application import Sphinx
 
 import ringcast
+from docs.signatures import INTERNAL
 
 project = html_title = "ringcast"
 release = ringcast.__version__
@@ -32,8 +33,6 @@ html_css_files = ["manual.css"]
 html_js_files = ["sidebar.js", "log_search.js"]
 html_search_scorer = str(Path(__file__).parent / "theme/search_scorer.js")  # Sphinx does not resolve a relative path
 html_show_copyright = html_copy_source = False
-
-INTERNAL = {"forked"}
 
 
 def _is_internal(app: Sphinx, what: str, name: str, member: object, *rest: object) -> bool | None:

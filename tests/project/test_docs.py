@@ -20,7 +20,7 @@ import click
 import pytest
 
 import ringcast
-from docs import reference_pages
+from docs import generate, reference_pages, signatures
 from ringcast import Actor, Certificates, Client, Node, NodeConfig, Seeds
 from ringcast.discovery.messages.codec import Rejected
 from ringcast.discovery.transport.seal import Unopened
@@ -32,7 +32,8 @@ from tests.postgresql_pair import pgbouncer
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
-PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted(DOCS.rglob("*.md"))]
+ENTRY_PAGE = ROOT / ".agents/skills/ringcast/SKILL.md"
+PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", ENTRY_PAGE, *sorted(DOCS.rglob("*.md"))]
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 LIMIT = 60.0
 SERVED_ELSEWHERE = {"production": ["web.py"], "models": ["tensors.py"], "streams": ["kafka_log.py"]}
@@ -233,6 +234,33 @@ def test_the_names_in_the_package_docstring_are_exported() -> None:
     named = set(re.findall(r"`(\w+)`", ringcast.__doc__ or ""))
     assert "Node" in named
     assert named <= set(ringcast.__all__)
+
+
+def test_the_generated_pages_are_current() -> None:
+    stale = [file.name for file, text in generate.pages().items() if file.read_text("utf-8") != text]
+    assert stale == [], "run `python -m docs.generate`"
+
+
+@pytest.mark.parametrize("cls", [Node, Client, ringcast.Context, ringcast.BlockingClient, ringcast.RunHandle])
+def test_the_signatures_have_every_method_of_the_main_classes(cls: type[object]) -> None:
+    entries = (DOCS / "reference/signatures.md").read_text("utf-8").split("\n\n")
+    [entry] = [entry for entry in entries if re.match(rf"class {cls.__name__}\b", entry)]
+    methods = {name for name, _ in inspect.getmembers(cls, inspect.isfunction) if not name.startswith("_")}
+    assert methods - signatures.INTERNAL <= set(re.findall(r"def (\w+)", entry))
+
+
+def test_the_entry_page_has_the_main_names_of_the_package_docstring() -> None:
+    main_names = (ringcast.__doc__ or "").partition("twelve names")[2].partition("Further names")[0]
+    table = ENTRY_PAGE.read_text().partition("## The twelve names")[2].partition("```")[0]
+    first_column = "".join(re.findall(r"^\| (`.*?) \|", table, re.MULTILINE))
+    assert set(re.findall(r"`(\w+)`", first_column)) == set(re.findall(r"`(\w+)`", main_names))
+
+
+def test_the_methods_that_the_entry_page_names_exist() -> None:
+    for name, cls in {"node": Node, "context": ringcast.Context}.items():
+        named = set(re.findall(rf"\b{name}\.(\w+)", ENTRY_PAGE.read_text()))
+        assert named
+        assert named <= set(dir(cls))
 
 
 def test_commands_in_the_pages_exist_with_their_options() -> None:

@@ -1,6 +1,7 @@
 """Each way to install gives a whole, working package, even if git made plain files of the links."""
 
 import os
+import re
 import subprocess
 import sys
 import sysconfig
@@ -29,6 +30,15 @@ asyncio.run(main())
 """
 
 
+def manual_files() -> list[str]:
+    """Return the files other than code that an installed package has, by their paths in the checkout."""
+    folders = (".agents", "deploy", "docs/guides", "docs/operations", "docs/reference", "docs/pictures")
+    files = [file for folder in folders for file in (checkout.ROOT / folder).rglob("*") if file.is_file()]
+    files += checkout.ROOT.glob("docs/log_events/*.toml")
+    single = ["README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE", "docs/README.md", "docs/llms.txt"]
+    return single + [file.relative_to(checkout.ROOT).as_posix() for file in files]
+
+
 class Environment:
     """A virtual environment that has this one's libraries, but not its ringcast."""
 
@@ -55,6 +65,31 @@ class Environment:
         assert "ringcast" in self.run("ringcast", "--version")
         assert "ringcast" in self.run("python", "-m", "ringcast", "--version")
 
+    def check_manual(self, root: Path) -> None:
+        """Check that the help names the manual under `root`, and that this has the pages which the code names."""
+        places = [str(root / "docs"), str(root / ".agents/skills/ringcast/SKILL.md")]
+        for text in (
+            self.run("ringcast", "--help"),
+            self.run("python", "-c", "import ringcast; print(ringcast.__doc__)"),
+        ):
+            assert [line.strip() for line in text.splitlines() if str(root) in line] == places
+        assert Path(places[1]).is_file()
+        code = "".join(file.read_text() for part in PARTS for file in (checkout.ROOT / part).rglob("*.py"))
+        named = set(re.findall(r"docs/(?!internals/)[\w/-]+\.md", code))
+        assert named
+        assert [page for page in named if not (root / page).is_file()] == []
+
+    def check_links(self) -> None:
+        """Check that only links to the examples and the internals lead nowhere in the installed package."""
+        package = self.packages / "ringcast"
+        targets: set[Path] = set()
+        for page in [*package.rglob("*.md"), package / "docs/llms.txt"]:
+            prose = re.sub(r"```.*?```|`[^`\n]+`", "", page.read_text(), flags=re.DOTALL)
+            targets |= {(page.parent / link).resolve() for link in re.findall(r"\]\(([^)#:\s]+)[)#]", prose)}
+        dead = [target.relative_to(package).as_posix() for target in targets if not target.exists()]
+        assert package / "docs/guides/actors.md" in targets
+        assert [name for name in dead if not name.startswith(("examples/", "docs/internals/"))] == []
+
     def check_copy(self) -> None:
         """Check that the installed package has its command and exactly the files of the source, unchanged."""
         package = self.packages / "ringcast"
@@ -65,6 +100,7 @@ class Environment:
             for file in (checkout.ROOT / part).rglob("*.*")
             if file.suffix in {".py", ".typed", ".html", ".css", ".js"}
         }
+        source |= {Path(name): (checkout.ROOT / name).read_bytes() for name in manual_files()}
         installed = [file for file in package.rglob("*") if file.is_file() and file.parent.name != "__pycache__"]
         assert {file.relative_to(package) for file in installed} == set(source)
         others = {path.name for path in self.packages.iterdir() if path.suffix != ".dist-info"}
@@ -101,6 +137,8 @@ def test_from_a_wheel(source: Path, environment: Environment, tmp_path: Path) ->
     assert "ringcast" in environment.run("python", "-B", "-m", "django", "ringcast", "--version", "--settings=settings")
     environment.check_copy()
     environment.check(environment.packages / "ringcast")  # the other ways install the same bytes
+    environment.check_manual(environment.packages / "ringcast")
+    environment.check_links()
 
 
 def test_from_an_sdist(source: Path, environment: Environment, tmp_path: Path) -> None:
@@ -129,6 +167,8 @@ def test_from_a_checkout(source: Path, environment: Environment) -> None:
 def test_from_a_checkout_that_stays_editable_and_runs_its_tests(source: Path, environment: Environment) -> None:
     environment.install("--editable", source)
     environment.check(source / "ringcast")
+    environment.check_manual(source)
+    assert not (environment.packages / "ringcast").exists()
     tests = (
         "tests/unit/ringcast/test_exports.py",
         "tests/project/test_house.py::test_checkout_shows_the_same_names_as_the_wheel",
