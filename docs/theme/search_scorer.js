@@ -4,7 +4,6 @@ var Scorer = {
     if (/^docs\/(guides|operations)\//.test(page)) return score + 1;
     if (/^(docs\/internals\/|tests\/|benchmarks\/|\.ci\/|CHANGELOG|CONTRIBUTING)/.test(page)) return score / 2;
     if (page === "reference/log-events") return score / 2; // its many headings would precede the guides too
-    if (page === "docs/reference/signatures") return score / 2; // it has every name
     return score;
   },
 

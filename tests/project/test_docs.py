@@ -38,6 +38,8 @@ MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 LIMIT = 60.0
 SERVED_ELSEWHERE = {"production": ["web.py"], "models": ["tensors.py"], "streams": ["kafka_log.py"]}
 """The programs that need a web server, PyTorch or Kafka, by their page. Tests in integration/ run them."""
+SILENT = {"agents": ["ag_ui_route.py", "support.py"], "gateway": ["litestar_carts.py"]}
+"""The programs that only define something, by their page. The page shows no command for them, but they must run."""
 
 
 @dataclass(frozen=True)
@@ -178,6 +180,9 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
                 for command, expected in steps(block):
                     commands.append(command)
                     reader.run(command, expected)
+        for name in SILENT.get(Path(page).stem, ()):
+            commands.append(f"python {name}")
+            reader.run(commands[-1], "")
     assert programs
     imported = {f"{name}.py" for text in programs.values() for name in re.findall(r"^from (\w+) import", text, re.M)}
     imported.add("conftest.py")
