@@ -1,4 +1,4 @@
-"""Pastes log lines into the search of a built site: ``python -m tests.project.site_search build/site``.
+"""Checks the search and the code blocks of a built site: ``python -m tests.project.site_search build/site``.
 
 The stage `docs` of .ci/full runs it, because building the site takes too long for a test.
 """
@@ -34,6 +34,26 @@ def check_search(site: Path) -> None:
         page.goto(f"{search}?q=sql+view")  # "view" is an event too
         expect(links).to_have_count(0)
 
+    index = (site / "searchindex.js").read_text("utf-8")
+    assert '"Upgrade steps by version"' in index
+    assert '"From 0.1.0"' not in index, "the oldest upgrade steps should be outside the search"
+
+
+def check_code_blocks(site: Path) -> None:
+    """Check that no line of a guide's Python programs is wrapped or cut off in a laptop's window."""
+    count_misfits = """blocks => blocks.filter(block => {
+        const height = block.offsetHeight;
+        block.style.whiteSpace = "pre";
+        return block.scrollWidth > block.clientWidth || block.offsetHeight !== height;
+    }).length"""
+    with browser_page() as page:
+        for guide in ("jobs", "lan", "agents"):
+            page.goto((site / f"docs/guides/{guide}.html").resolve().as_uri())
+            blocks = page.locator(".highlight-python pre")
+            assert blocks.count() > 0
+            assert blocks.evaluate_all(count_misfits) == 0, guide
+
 
 if __name__ == "__main__":
     check_search(Path(sys.argv[1]))
+    check_code_blocks(Path(sys.argv[1]))
