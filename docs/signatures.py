@@ -6,6 +6,7 @@ they were written, and is the same under every version of Python.
 
 import ast
 import functools
+import re
 import textwrap
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -13,8 +14,9 @@ from importlib.util import resolve_name
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-SUBMODULES = ("testing", "django", "http", "stores", "tracing", "dask", "joblib")
-SUBMODULES += ("pydantic_ai", "langgraph", "openai_agents", "ag_ui", "types")
+MODULES = ["ringcast", "ringcast.testing", "ringcast.django", "ringcast.http", "ringcast.stores", "ringcast.tracing"]
+MODULES += ["ringcast.dask", "ringcast.joblib", "ringcast.pydantic_ai", "ringcast.langgraph", "ringcast.openai_agents"]
+MODULES += ["ringcast.ag_ui", "ringcast.types"]
 WIDTH = 120
 INDENT = "    "
 
@@ -50,7 +52,7 @@ def page() -> str:
     """Return the page, which has a section for each public module."""
     parts = [INTRODUCTION]
     shown: dict[ast.stmt, str] = {}
-    for module in ("ringcast", *(f"ringcast.{name}" for name in SUBMODULES)):
+    for module in MODULES:
         entries: list[str] = []
         for name in exported(module):
             definition = _find(module, name)
@@ -223,5 +225,6 @@ def _parameters(function: Function) -> Iterator[str]:
 
 def _summary(node: Function | ast.ClassDef, indent: str) -> list[str]:
     paragraph = (ast.get_docstring(node) or "").partition("\n\n")[0].replace("``", "`")
+    paragraph = re.sub(r"`([A-Z]\w*\.[^`]+)`", r"\1", paragraph)  # Node.spawn reads as code without backticks
     prefix = f"{indent}# "
     return textwrap.wrap(paragraph, WIDTH, initial_indent=prefix, subsequent_indent=prefix, break_on_hyphens=False)

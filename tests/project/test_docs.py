@@ -249,7 +249,7 @@ def test_the_generated_pages_are_current() -> None:
 @pytest.mark.parametrize("cls", [Node, Client, ringcast.Context, ringcast.BlockingClient, ringcast.RunHandle])
 def test_the_signatures_have_every_method_of_the_main_classes(cls: type[object]) -> None:
     entries = (DOCS / "reference/signatures.md").read_text("utf-8").split("\n\n")
-    [entry] = [entry for entry in entries if re.match(rf"class {cls.__name__}\b", entry)]
+    [entry] = [entry for entry in entries if re.search(rf"^class {cls.__name__}\b", entry, re.MULTILINE)]
     methods = {name for name, _ in inspect.getmembers(cls, inspect.isfunction) if not name.startswith("_")}
     assert methods - signatures.INTERNAL <= set(re.findall(r"def (\w+)", entry))
 
