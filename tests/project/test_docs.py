@@ -38,7 +38,11 @@ MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 LIMIT = 60.0
 SERVED_ELSEWHERE = {"production": ["web.py"], "models": ["tensors.py"], "streams": ["kafka_log.py"]}
 """The programs that need a web server, PyTorch or Kafka, by their page. Tests in integration/ run them."""
-SILENT = {"agents": ["ag_ui_route.py", "support.py"], "gateway": ["litestar_carts.py"]}
+SILENT = {
+    "agents": ["ag_ui_route.py", "support.py"],
+    "gateway": ["litestar_carts.py"],
+    "jobs": ["invoices.py", "thumbnails.py"],
+}
 """The programs that only define something, by their page. The page shows no command for them, but they must run."""
 
 
