@@ -50,7 +50,8 @@ class NextInLine:
 
     def refill(self, items: Iterable[Item], processes: Mapping[str | None, int]) -> None:
         """Replace the line with these stored items. `processes` has the number of worker processes of each node."""
-        known = self._waiting
+        # After a change of workers, jobs have other nodes. One whose node is gone would be overtaken for ever.
+        known = self._waiting if processes == self._processes else {}
         self._waiting = {key: known.get(key) or self._decode(key, value) for key, value in items}
         self._processes = processes
         self._nodes_of_running.clear()  # Some of them may have moved.
