@@ -35,7 +35,7 @@ BURST_SECONDS = 300
 """A burst that takes longer has failed."""
 WARM_UP_TASKS = 300
 SPARE_SLOTS = 64
-"""A ``concurrency`` with which a process does not wait for the writes between two tasks."""
+"""A declared ``concurrency`` with which a process does not wait for the writes between two tasks."""
 
 SETTINGS = """
 DATABASES = dict(default={database})
