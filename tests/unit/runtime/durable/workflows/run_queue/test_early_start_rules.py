@@ -163,6 +163,16 @@ async def test_nothing_starts_early_during_a_pause_or_after_a_failed_write() -> 
     assert queue.returns(2) == [4]
 
 
+async def test_nothing_starts_early_while_a_failed_write_is_repeated() -> None:
+    queue = await backlog(2, 9)
+    await queue.begin()
+    queue.fail()
+    await queue.begin()
+    assert queue.returns(0) == []
+    queue.end()
+    assert queue.returns() == [2]
+
+
 async def test_a_failed_write_does_not_skip_the_jobs_that_it_would_have_started() -> None:
     queue = await backlog(1, 2)
     await queue.write([entry(number) for number in range(2, 2 * LOOK_AHEAD)])
@@ -215,6 +225,17 @@ def test_which_job_gets_the_free_process_of_the_second_node(waiting: list[Queued
     line = NextInLine(node_of)
     line.refill([(run.ticket, encode(run)) for run in waiting], PROCESSES)
     assert numbers([job.run for job in line.take(1, running=[entry(0, "a")])]) == [chosen]
+
+
+def test_a_job_whose_node_has_left_is_not_overtaken() -> None:
+    successors: dict[str, str] = {}
+    line = NextInLine(lambda run: successors.get(run.row, run.row))
+    items = [(run.ticket, encode(run)) for run in (entry(1, "c", sent_at=SENT), entry(2, "b", sent_at=SENT))]
+    line.refill(items, {**PROCESSES, "c": 1})
+
+    successors["c"] = "a"
+    line.refill(items, PROCESSES)
+    assert numbers([job.run for job in line.take(1, running=[])]) == [1]
 
 
 def test_one_node_takes_its_jobs_in_order() -> None:
