@@ -17,6 +17,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+from ringcast.discovery import member
 from ringcast.discovery.storage.cluster_row import ClusterRowContents
 
 COMMIT = "973eae86"
@@ -50,7 +51,14 @@ def _use_todays_paths(folder: Path) -> None:
         source = file.read_text("utf-8")
         for old, new in _MOVED.items():
             source = source.replace(f"from ..{old} import", f"from ..{new} import")
+        source = re.sub(r"^from \.\.member import (\([^)]*\)|.*)", _import_features_apart, source, flags=re.MULTILINE)
         file.write_text(source, "utf-8")
+
+
+def _import_features_apart(statement: re.Match[str]) -> str:
+    """Return one import for each name, because the names of features were once in the module `member`."""
+    names = re.findall(r"\w+", statement[1])
+    return "\n".join(f"from ..{'member' if hasattr(member, name) else 'features'} import {name}" for name in names)
 
 
 def _use_todays_names(folder: Path) -> None:

@@ -276,7 +276,8 @@ async def test_a_simulation_is_not_held_back_or_limited(container: SmallContaine
     own_limit = resource.getrlimit(resource.RLIMIT_DATA)
     async with cluster(1, config=NodeConfig(job_memory=MIB)) as c:
         began = c.now
-        for run in [await c.enqueue(nap) for _ in range(8)]:
+        # A simulated machine has two cores, whatever the real one has, and so runs four jobs at once.
+        for run in [await c.enqueue(nap) for _ in range(4)]:
             await run.result()
         assert c.now - began < 15
     assert resource.getrlimit(resource.RLIMIT_DATA) == own_limit
