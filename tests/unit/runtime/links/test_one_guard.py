@@ -34,6 +34,7 @@ from ringcast import (
     handler,
     index,
     start,
+    stored_list,
     submit,
     tell,
     using,
@@ -129,6 +130,7 @@ METHODS = {
     **each("spawn supervise stop", MEMBERS),
     **each("submit map put executor tasks", TASKS),
     "send": DATABASE_ROLE,
+    **each("follow presence", "for full members only: see test_a_limited_node_follows_no_list_and_sees_no_presence"),
     "lookup": "only what a client may call: see supervision/spawning/test_lookup.py",
     **each("enqueue job_handle", "the start and the handle of a run: see jobs/test_callers.py"),
 }
@@ -156,7 +158,9 @@ RPC_METHODS = {
     "senders": NO_DATA,
     "indexes": NO_DATA,
     "wake_parent": NO_DATA,
-    **each("update_run_queue start_queued_run run_limits", "for full members only: see integration/test_jobs.py"),
+    **each(
+        "update_run_queue start_queued_run run_limits pass_slots", "for full members only: see integration/test_jobs.py"
+    ),
 }
 
 
@@ -569,6 +573,21 @@ async def test_a_limited_node_with_the_store_lists_only_exposed_approvals(tmp_pa
         await asking(site.owner.ref(Vault, "k"))
         assert [one.name async for one in limited.approvals(Vault)] == ["open"]
         assert {one.name async for one in site.owner.approvals(Vault)} == {"open", "closed"}
+
+
+class Diary(DurableActor[None], name="guard.Diary", expose=True):
+    lines = stored_list(str, followed=True)
+
+
+async def test_a_limited_node_follows_no_list_and_sees_no_presence(tmp_path: Path) -> None:
+    async with a_site(tmp_path) as site:
+        limited = await site.joined(secret=site.credential("node", "edge", "*"), store=site.store)
+        with pytest.raises(NotAllowed, match="limited"):
+            await limited.follow(limited.ref(Diary, "k"), Diary.lines).__aenter__()
+        with pytest.raises(NotAllowed, match="limited"):
+            await limited.presence("users", str).subscribe().__aenter__()
+        with pytest.raises(NotAllowed, match="limited"):
+            await limited.presence("users", str).enter("eve").__aenter__()
 
 
 async def test_no_operation_is_missing_from_the_table(tmp_path: Path) -> None:
