@@ -36,7 +36,7 @@ class PostponedMove:
         """Begin to wait. `reason` is the argument of the postponed `Cell.retire`."""
         self.is_waiting = True
         self._cell = cell
-        self._reason = reason
+        self._reason: EndReason = reason
         # No actor can start during an outage of the store. A leaving node may use its whole drain to wait that out.
         seconds = cell.host.supervision.stop_timeout if reason == "leaving" else JOIN_TIMEOUT
         self._timer = cell.host.loop.call_later(seconds, self._proceed, context=Context())
