@@ -434,3 +434,9 @@ def test_status_warns_of_an_upgrade_that_does_not_end() -> None:
     assert result.exit_code == 0
     assert "version 1.2.3: one\nversion 2.0.0: two\n" in result.stdout
     assert "Protocol versions 1 and 2 have been in use together" in result.stdout
+
+
+def test_status_lists_versions_by_their_numbers() -> None:
+    with pair(lambda status: status | {"versions": {"ringcast": "1.10.0", "protocol": [1, 1]}}) as (one, _):
+        result = ringcast_("status", "--node", one.at, "--timeout", "30")
+    assert "version 1.2.3: one\nversion 1.10.0: two\n" in result.stdout
