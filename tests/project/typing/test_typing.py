@@ -40,7 +40,7 @@ def test_mypy() -> None:
 
 
 def test_pyright() -> None:
-    # With a configuration of its own, for the project's leaves `fails.py` out.
+    # With a configuration of its own, for the project's leaves the tests out.
     command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, "-p", str(HERE)]
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     errors: dict[str, set[int]] = {PASSES.name: set(), FAILS.name: set()}
