@@ -5,6 +5,9 @@ the messages, so that they are not lost if the leaving node is killed; see `hold
 
 Senders switch to the next owner as soon as they hear of the leave. What they have sent before may still be on the
 leaving node, and so arrives there later than what they have sent since. The next owner therefore reorders the mailbox.
+
+If all hosts leave, the next owner's drain may end before the steps do. It then returns the waiting tells to the holder,
+which handles them as the last node.
 """
 
 from __future__ import annotations
