@@ -16,6 +16,9 @@ from .rules import Item, QueuedRun, time_of
 LOOK_AHEAD = 256
 """How many waiting jobs are kept ready. Sent jobs are delivered in pages of this size."""
 
+DELIVERED_TOGETHER = 3.0
+"""The most seconds between the deliveries of two jobs that may start in either order."""
+
 
 class WaitingJob(NamedTuple):
     """A waiting job with the key and the value of its stored item, and the node that had it when that was read."""
@@ -29,11 +32,16 @@ class WaitingJob(NamedTuple):
 def may_overtake(run: QueuedRun, first: QueuedRun) -> bool:
     """Return whether a job may start before the first in line, because it could as well have arrived before that.
 
-    That is so if it was sent before the first was delivered. A job from ``enqueue`` has a promised place, and so has no
-    time of sending.
+    That is so if it was sent before the first was delivered, and was itself delivered at about that time. One that
+    arrives much later, as after a long transaction, waits for its turn. So does a job from ``enqueue``, whose place is
+    promised.
     """
-    delivered_at = time_of(first.ticket)
-    return run.priority == first.priority and 0 < run.sent_at <= delivered_at
+    is_sent = run.sent_at > 0
+    if not is_sent or run.priority != first.priority:
+        return False
+    first_delivered_at = time_of(first.ticket)
+    was_under_way = run.sent_at <= first_delivered_at
+    return was_under_way and time_of(run.ticket) - first_delivered_at <= DELIVERED_TOGETHER
 
 
 class NextInLine:

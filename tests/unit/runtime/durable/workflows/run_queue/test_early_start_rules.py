@@ -209,12 +209,19 @@ async def test_nothing_starts_early_while_a_waiting_run_has_a_group(per_group: i
 SENT = DELIVERED - 1
 
 
+def delivered_later(seconds: float) -> QueuedRun:
+    """Return a job of the second node that was sent with the others, but was committed later."""
+    return entry(2, "b", sent_at=SENT)._replace(ticket=new_ticket(DELIVERED + seconds, bytes(4)))
+
+
 @pytest.mark.parametrize(
     ("waiting", "chosen"),
     [
         pytest.param([entry(1, sent_at=SENT), entry(2, "b", sent_at=SENT)], 2, id="sent together"),
         pytest.param([entry(1, sent_at=SENT), entry(2, sent_at=SENT)], 1, id="no free process"),
         pytest.param([entry(1, sent_at=SENT), entry(2, "b", sent_at=DELIVERED + 1)], 1, id="sent after the delivery"),
+        pytest.param([entry(1, sent_at=SENT), delivered_later(1)], 2, id="delivered with the next page"),
+        pytest.param([entry(1, sent_at=SENT), delivered_later(10)], 1, id="committed much later"),
         pytest.param([entry(1, sent_at=SENT, priority=1), entry(2, "b", sent_at=SENT)], 1, id="lower priority"),
         pytest.param([entry(1), entry(2, "b")], 1, id="both enqueued"),
         pytest.param([entry(1), entry(2, "b", sent_at=SENT)], 1, id="behind an enqueued job"),
