@@ -72,16 +72,23 @@ class MissingTasks:
                 return True
             reservation.release()
             return False
-        if is_present:
-            self._present.add(task)
-            return True
-        reservation.release()
-        await self._wait_for_move(cell, job.name, task)
-        return False
+        if is_present is False:
+            reservation.release()
+            await self._wait_for_move(cell, job.name, task)
+            return False
+        self._present.add(task)
+        if is_present is None and reservation.lent is not None:
+            # The module has run halfway in this process. A second import there could fail with a misleading error.
+            reservation.process.retire()
+            reservation.release()
+            return False
+        return True
 
     def _other_hosts(self, actor_class: HostedClass) -> list[str]:
         """Return the other nodes that could take a queue's job, and can be asked. Those of release 0.9 cannot."""
         host = self._host
+        if not host.pins.is_honoured:
+            return []  # No job can move without a pin, so it would be stranded for ever.
         return [
             node
             for node in host.classes.hosts(actor_class)
@@ -146,7 +153,7 @@ class MissingTasks:
             time_limit = asyncio.timeout(LOOKUP_TIMEOUT)
             try:
                 async with time_limit:
-                    return bool(await workers.run_aside(job, look_up_task, job._has_task, task))
+                    return await workers.run_aside(job, look_up_task, job._has_task, task) is not False
             except Exception:
                 if has_free_process or not time_limit.expired():
                     return False

@@ -480,16 +480,58 @@ def status():
 """
 
 
+@contextlib.contextmanager
+def two_workers(site: Project, **variables_of_second: str) -> Generator[None]:
+    site.variables["RINGCAST_DISCOVERY"] = f"seeds:{site.variables['RINGCAST_LISTEN']}"
+    of_first = site.variables
+    with worker(site):
+        site.variables = of_first | variables_of_second | {"RINGCAST_LISTEN": f"127.0.0.1:{free_port()}"}
+        with worker(site):
+            site.variables = of_first
+            yield
+
+
 @pytest.mark.smoke
 def test_an_old_worker_hands_a_new_task_to_a_new_one(site: Project) -> None:
     site.append("shop/work.py", ONLY_IN_THE_NEW_RELEASE)
-    site.variables["RINGCAST_DISCOVERY"] = f"seeds:{site.variables['RINGCAST_LISTEN']}"
-    of_new_release = site.variables
-    with worker(site):
-        site.variables = of_new_release | {"RELEASE": "old", "RINGCAST_LISTEN": f"127.0.0.1:{free_port()}"}
-        with worker(site):
-            site.variables = of_new_release
-            site.script(START + STATUS + HANDED_ON)
+    with two_workers(site, RELEASE="old"):
+        site.script(START + STATUS + HANDED_ON)
+
+
+BROKEN_IN_WORKERS = """
+import os
+import shop
+from shop.work import task
+
+@task
+def convert(): ...
+
+if "IS_WEB" not in os.environ:
+    if hasattr(shop, __name__):
+        raise ValueError("a metric is registered twice")
+    setattr(shop, __name__, "registered")
+    raise {error}
+"""
+
+RUN_BROKEN = """
+os.environ["IS_WEB"] = ""
+from shop.broken import convert
+
+while len(json.loads(status())["nodes"]) < 2:
+    time.sleep(0.1)
+result = convert.enqueue()
+print(error_of(result), result.attempts)
+"""
+
+
+@pytest.mark.parametrize(
+    ("error", "reported"),
+    [("KeyError('API_KEY')", "KeyError"), ("type('Panic', (BaseException,), {})()", "RuntimeError")],
+)
+def test_a_task_whose_module_raises_fails_with_the_first_error(site: Project, error: str, reported: str) -> None:
+    site.append("shop/broken.py", BROKEN_IN_WORKERS.format(error=error))
+    with two_workers(site):
+        assert site.script(START + STATUS + RUN_BROKEN) == f"{reported} 1\n"
 
 
 INTERRUPTED = """
