@@ -17,7 +17,7 @@ from ...runtime.jobs.stored_job import StoredJob
 from .._eager import EagerJob
 from .._sending import find_sent_job, is_eager, send
 from .library import BaseTaskBackend, ResultDoesNotExist, signals
-from .queues import jobs_of_backend
+from .queues import check_queues, jobs_of_backend
 from .results import stored_task, task_result, through_json, update_result
 
 
@@ -35,8 +35,10 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         # A setting that is None counts as missing. Django would fail on it without naming the setting.
         params = {name: value for name, value in params.items() if value is not None}
-        self._jobs = jobs_of_backend(alias, params)
-        super().__init__(alias, params)
+        if "QUEUES" in params:
+            check_queues(alias, params["QUEUES"])
+        super().__init__(alias, params)  # A further base of a subclass may change `queues` and `options`.
+        self._jobs = jobs_of_backend(alias, params.get("QUEUES", self.queues), self.options)
 
     @property
     def supports_get_result(self) -> bool:

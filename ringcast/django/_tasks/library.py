@@ -42,6 +42,9 @@ RUNNING = _statuses.RUNNING
 SUCCESSFUL = _either(_statuses, "SUCCESSFUL", "SUCCEEDED")
 FAILED = _statuses.FAILED
 
+OLDER_TASK_FIELDS = {field.name: None for field in dataclasses.fields(base.Task) if field.name == "enqueue_on_commit"}
+"""What the backport 0.9 also requires of a ``Task``. Elsewhere, that name may be a field of the project's subclass."""
+
 
 class _WithoutMetadata(BaseTaskBackend):  # type: ignore[misc]  # Django has no annotations
     """The base of a backend for the backport 0.11, which alone has metadata, and requires this method."""

@@ -34,13 +34,18 @@ _queues: dict[str, _DefinedQueue] = {}
 _defining = threading.Lock()
 
 
-def jobs_of_backend(alias: str, params: Mapping[str, Any]) -> dict[str, AnyJob]:
-    """Return the job of each queue, given a backend's entry in ``TASKS``, or raise `ImproperlyConfigured`."""
-    setting = f"TASKS[{alias!r}]"
-    queues = params.get("QUEUES", ["default"])
-    options = params.get("OPTIONS", {})
+def check_queues(alias: str, queues: object) -> None:
+    """Raise `ImproperlyConfigured` unless a backend's ``QUEUES`` lists some queues."""
     if not queues or isinstance(queues, str) or not isinstance(queues, Iterable):
-        raise ImproperlyConfigured(f"{setting}['QUEUES'] must list the queues' names, because a worker must know them")
+        raise ImproperlyConfigured(
+            f"TASKS[{alias!r}]['QUEUES'] must list the queues' names, because a worker must know them"
+        )
+
+
+def jobs_of_backend(alias: str, queues: Any, options: Any) -> dict[str, AnyJob]:
+    """Return the job of each queue, given a backend's ``QUEUES`` and ``OPTIONS``, or raise `ImproperlyConfigured`."""
+    setting = f"TASKS[{alias!r}]"
+    check_queues(alias, queues)
     if not isinstance(options, Mapping):
         raise ImproperlyConfigured(f"{setting}['OPTIONS'] is {options!r}, but it must {_FORM_OF_OPTIONS}")
     for queue, of_queue in options.items():

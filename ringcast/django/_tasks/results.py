@@ -15,7 +15,7 @@ from ...actors.task_calls import TaskCall
 from ...runtime.durable.workflows.history.status import RunStatus
 from ...runtime.jobs.stored_job import StoredFailure, StoredJob
 from .functions import find_task_function
-from .library import FAILED, READY, RUNNING, SUCCESSFUL, base, instance_of, normalize_json
+from .library import FAILED, OLDER_TASK_FIELDS, READY, RUNNING, SUCCESSFUL, base, instance_of, normalize_json
 
 _STATUSES = {
     RunStatus.RUNNING: RUNNING,
@@ -42,7 +42,7 @@ def stored_task(backend: Any, queue: str, call: TaskCall) -> Any:
         queue_name=queue,
         priority=call.priority,
         run_after=_as_datetime(call.run_after),
-        enqueue_on_commit=None,  # The backport 0.9 requires it.
+        **OLDER_TASK_FIELDS,
     )
 
 

@@ -4,6 +4,7 @@ import contextlib
 import json
 import sys
 from collections.abc import Generator
+from importlib.util import find_spec
 
 import pytest
 
@@ -432,11 +433,50 @@ def test_the_backend_is_imported_on_demand_and_refuses_wrong_settings(project: P
 
 def test_a_subclass_of_the_backend_runs_tasks(site: Project) -> None:
     site.append("shop/backend.py", "from ringcast.django import TaskBackend\nclass Own(TaskBackend): ...\n")
-    site.append("shop/settings.py", "TASKS = {'default': {'BACKEND': 'shop.backend.Own'}}\n")
+    tasks = {"default": {"BACKEND": "shop.backend.Own", "QUEUES": ["default", "retried"]}}
+    site.append("shop/settings.py", f"TASKS = {tasks}\n")
     site.append("shop/tasks.py", "import shop.work\n")
     site.script(START + "write.enqueue('done')")
     with worker(site):
         site.wait_for_notes("done")
+
+
+EXTENDED_BACKEND = """
+import dataclasses
+from ringcast.django import TaskBackend
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class DeferredTask(TaskBackend.task_class):
+    enqueue_on_commit: bool = True
+
+class WithRegion(TaskBackend.__base__):
+    def __init__(self, alias, params):
+        super().__init__(alias, params)
+        self.options = dict(self.options)
+        self.region = self.options.pop("region", None)
+
+class Own(TaskBackend, WithRegion):
+    task_class = DeferredTask
+"""
+
+READ_EXTENDED = """
+from shop.own import noop
+task = noop.get_result(noop.enqueue().id).task
+print(task.get_backend().region, task.enqueue_on_commit)
+"""
+
+
+@pytest.mark.parametrize(("options", "region"), [({}, None), ({"region": "eu"}, "eu")])
+def test_a_subclass_of_the_backend_keeps_its_options_and_its_task_fields(
+    project: Project, options: dict[str, str], region: str | None
+) -> None:
+    library = "django.tasks" if find_spec("django.tasks") else "django_tasks"
+    tasks = {"default": {"BACKEND": "shop.backend.Own", "OPTIONS": options}}
+    project.append("shop/backend.py", EXTENDED_BACKEND)
+    project.append("shop/settings.py", f"TASKS = {tasks}\n")
+    project.append("shop/own.py", f"from {library} import task\n@task\ndef noop(): ...\n")
+    project.migrate()
+    assert project.script(READ_EXTENDED) == f"{region} True\n"
 
 
 ONLY_IN_THE_NEW_RELEASE = """
