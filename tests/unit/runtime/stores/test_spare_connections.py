@@ -176,6 +176,30 @@ async def test_the_waits_behind_several_blocked_statements_do_not_add_up() -> No
     await pool.close()
 
 
+@simulated
+async def test_nor_do_they_if_other_statements_end_between_them() -> None:
+    server = ModelServer(limit=20, nodes=1)
+    server.of_application = 10
+    pool = server.pool()
+    await pool.acquire()
+    async with asyncio.timeout(2 * BLOCKED_AFTER):
+        await asyncio.gather(*(call for _ in range(5) for call in (pool.acquire(), statement(pool, 0))))
+    await pool.close()
+
+
+@pytest.mark.parametrize(("statements", "connections"), [(60, 1), (1000, CONNECTIONS)])
+@simulated
+async def test_a_burst_takes_reserved_connections_only_if_it_waits_long(statements: int, connections: int) -> None:
+    server = ModelServer(limit=20, nodes=1, round_trip=0.02)
+    server.of_application = 10
+    pool = server.pool()
+    await statement(pool, 0)
+    async with asyncio.timeout(TIMEOUT):
+        await asyncio.gather(*(statement(pool, 0.02) for _ in range(statements)))
+    assert server.most_used == 11 + connections
+    await pool.close()
+
+
 # ---- on PostgreSQL ----
 
 
