@@ -10,7 +10,9 @@ A report has two parts:
 2. The handler in Python then sends `_ASK`, and waits for the answer. So a worker that is about to be killed does not
    finish its call meanwhile.
 
-The signal is neither ignored nor blocked, because subprocesses would inherit that. Windows has no such signal.
+The application sees `SIG_DFL` in place of that handler. Otherwise it might set none of its own, or call this one from
+its own and be killed. The signal is neither ignored nor blocked, because subprocesses would inherit that. Windows has
+no such signal.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ import subprocess
 import sys
 import time
 
+from ..interpreter.signal_handlers import has_default_action, set_hidden_handler
 from .pipes import POLL_SECONDS
 from .signals import reset_sigterm_in_forks
 
@@ -50,7 +53,7 @@ def guard_against_sigterm(channel: int) -> None:
     if sys.platform != "win32":
         _channel = channel
         _guarded_pid = os.getpid()
-        own_handler = signal.signal(signal.SIGTERM, wait_for_verdict)
+        own_handler = signal.signal(signal.SIGTERM, signal.SIG_DFL)
         reset_sigterm_in_forks()
         signal.signal(signal.SIGTERM, own_handler)  # a preloaded module may have set one
         renew_sigterm_guard()
@@ -58,16 +61,16 @@ def guard_against_sigterm(channel: int) -> None:
 
 
 def renew_sigterm_guard() -> None:
-    """Install both parts of the report, unless the application has a handler of its own.
+    """Install both parts of the report, if SIGTERM has the default action.
 
-    Call this again after the application's code has run. Any `signal.signal` removes the part of `faulthandler`, even
-    one that restores the previous handler, and asyncio leaves the default action behind.
+    Call this again after the application's code has run. If that has restored the handler that it found, or has used
+    asyncio's, it has left the default action behind.
     """
     if sys.platform != "win32" and _channel is not None:
-        if signal.getsignal(signal.SIGTERM) not in (signal.SIG_DFL, wait_for_verdict):
+        if not has_default_action(signal.SIGTERM) or os.getpid() != _guarded_pid:
             return
+        set_hidden_handler(signal.SIGTERM, wait_for_verdict)
         faulthandler.unregister(signal.SIGTERM)  # or `register` would assume that its handler is still in place
-        signal.signal(signal.SIGTERM, wait_for_verdict)
         faulthandler.register(signal.SIGTERM, _channel, all_threads=False, chain=True)
 
 
@@ -83,7 +86,7 @@ def seconds_until_sigterm_is_known(error: BaseException | None) -> float:
 def is_failure_after_sigterm(error: BaseException) -> bool:
     """In a worker that has just met an error, return whether it has outlasted a SIGTERM to every process.
 
-    It cannot tell if the application has replaced the handler, without calling the previous one.
+    It cannot tell if the application has replaced the handler.
     """
     if _channel is None:
         return False
@@ -102,7 +105,7 @@ def wait_for_verdict(number: int, _frame: object) -> None:
             if os.read(_channel, 1):
                 _was_spared = True
                 return
-    # This is a fork that has restored the handler that it found, or the channel is gone.
+    # This is a fork that has inherited the handler, or the channel is gone.
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
 

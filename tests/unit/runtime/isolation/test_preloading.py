@@ -69,10 +69,15 @@ async def test_processes_are_forked_after_the_imports_and_initialized_each(tmp_p
 
 
 @pytest.mark.slow
-async def test_sigterm_still_ends_a_process_whose_handler_calls_the_one_that_its_import_found(tmp_path: Path) -> None:
+async def test_sigterm_still_ends_a_process_whose_handler_restores_the_one_that_its_import_found(
+    tmp_path: Path,
+) -> None:
     source = application(
         "import multiprocessing",
-        "previous = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))",
+        "def pass_on(number, frame):",
+        "    signal.signal(number, previous)",
+        "    signal.raise_signal(number)",
+        "previous = signal.signal(signal.SIGTERM, pass_on)",
         "def terminate_fork():",
         "    child = multiprocessing.get_context('fork').Process(target=signal.raise_signal, args=[signal.SIGTERM])",
         "    child.start()",
@@ -96,7 +101,7 @@ async def test_what_imports_set_up_is_as_without_the_option(tmp_path: Path, capl
         "sys.path.insert(0, '/vendored')",
         "os.chdir(FOLDER)",
         "socket.setdefaulttimeout(0.01)",
-        "signal.signal(signal.SIGTERM, handler := lambda *_: None)",
+        "previous = signal.signal(signal.SIGTERM, handler := lambda *_: None)",
         "logging.getLogger('chosen').setLevel(5)",
         "logging.warning('at import')",
         "logging.getLogger('to_file').addHandler(logging.FileHandler(FOLDER / 'log'))",
@@ -108,7 +113,7 @@ async def test_what_imports_set_up_is_as_without_the_option(tmp_path: Path, capl
         os.environ['FROM_DOTENV'], 'REMOVED_AT_IMPORT' in os.environ, THREADS, sys.path[0], os.getcwd(), sys.argv,
         signal.getsignal(signal.SIGTERM) is handler, signal.getsignal(signal.SIGCHLD) == signal.SIG_DFL,
         list(signal.pthread_sigmask(signal.SIG_BLOCK, [])), logging.getLogger('chosen').level, lines.read(4),
-        time.sleep(0.1),
+        time.sleep(0.1), previous is signal.SIG_DFL,
         logging.getLogger('to_file').warning('a line'), logging.getLogger('to_node').warning('a record'),
     ]"""
     found: list[Any] = []

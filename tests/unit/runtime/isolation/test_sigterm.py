@@ -23,7 +23,7 @@ from tests.unit.runtime.isolation.devices import is_running
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such signal")
 
 APPLICATION = """
-import asyncio, ctypes, multiprocessing, os, pathlib, signal, subprocess, sys, time
+import asyncio, ctypes, faulthandler, multiprocessing, os, pathlib, signal, subprocess, sys, time
 from ringcast import Actor, current_job, job
 
 FOLDER = pathlib.Path(__file__).parent
@@ -49,6 +49,14 @@ def work(how):
         raise subprocess.CalledProcessError(child.wait(), "sleep")
     if how == "own handler":
         signal.signal(signal.SIGTERM, lambda *_: note("handled"))
+    if how == "polite handler" and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        signal.signal(signal.SIGTERM, lambda *_: note("handled"))
+    if how == "chaining handler":
+        def handle(*arguments):
+            note("handled")
+            if callable(previous):
+                previous(*arguments)
+        previous = signal.signal(signal.SIGTERM, handle)
     if how == "exiting handler":
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     if how == "default action":
@@ -74,6 +82,8 @@ def at_once(how):
     if how == "fail":
         note("failed")
         raise KeyError
+    if how == "faulthandler":
+        faulthandler.register(signal.SIGTERM, open(FOLDER / "stacks", "w"))
     if how == "asyncio":
         async def main():
             asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print)
@@ -103,12 +113,18 @@ class Driver:
         note("exited")
     def pid(self):
         return os.getpid()
+    def restore_handler(self):
+        previous = signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        signal.signal(signal.SIGTERM, previous)
+        return previous is signal.SIG_DFL
 
 class Station(Actor):
     async def on_start(self):
         self.driver = await self.context.isolate(Driver)
     async def pid(self) -> int:
         return await self.driver.call(Driver.pid)
+    async def restore_handler(self) -> bool:
+        return await self.driver.call(Driver.restore_handler)
 
 def task():
     begin()
@@ -157,7 +173,7 @@ async def terminate(pids: list[int], pause: float = 0.0) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("how", "order"), [("plain", 1), ("plain", -1), ("own handler", 1), ("restored handler", -1)])
+@pytest.mark.parametrize(("how", "order"), [("plain", 1), ("plain", -1), ("own handler", 1)])
 async def test_a_job_goes_on_if_its_server_gets_the_signal_too(worker: Worker, how: str, order: int) -> None:
     run = await worker.node.enqueue(worker.app.work, how)
     await terminate((await worker.pids())[::order], pause=0.1)
@@ -165,6 +181,7 @@ async def test_a_job_goes_on_if_its_server_gets_the_signal_too(worker: Worker, h
     worker.end()
     assert await run.result() == ("first", 1)
     assert ("handled" in worker.notes()) == (how == "own handler")
+    assert not times_warned(worker.node, RUNS_AGAIN)
 
 
 @pytest.mark.parametrize(
@@ -174,6 +191,7 @@ async def test_a_job_goes_on_if_its_server_gets_the_signal_too(worker: Worker, h
         pytest.param("subprocess", -1, marks=pytest.mark.slow),
         pytest.param("exiting handler", 1, marks=pytest.mark.slow),
         pytest.param("default action", -1, marks=pytest.mark.slow),
+        pytest.param("restored handler", -1, marks=pytest.mark.slow),
     ],
 )
 async def test_a_job_that_fails_afterwards_runs_again_without_using_a_try(worker: Worker, how: str, order: int) -> None:
@@ -229,6 +247,16 @@ async def test_an_isolated_object_goes_on_and_exits_in_the_drain(worker: Worker)
 
 
 @pytest.mark.slow
+async def test_an_isolated_object_finds_the_default_action_and_goes_on_after_restoring_it(worker: Worker) -> None:
+    station = worker.node.ref(worker.app.Station, 1)
+    pid = await station.pid()
+    assert await station.restore_handler()
+    await terminate(await worker.pids())
+    await asyncio.sleep(2.5)
+    assert await station.pid() == pid
+
+
+@pytest.mark.slow
 async def test_a_task_still_dies_at_once(worker: Worker) -> None:
     result = asyncio.ensure_future(worker.node.tasks(retries=0).submit(worker.app.task))
     await terminate(await worker.pids())
@@ -264,12 +292,23 @@ async def test_a_later_signal_for_the_process_alone_still_ends_it(worker: Worker
 
 
 @pytest.mark.slow
-async def test_a_jobs_own_handler_decides_by_itself(worker: Worker) -> None:
-    run = await worker.node.enqueue(worker.app.work, "own handler")
+@pytest.mark.parametrize("how", ["own handler", "polite handler", "chaining handler"])
+async def test_a_jobs_own_handler_decides_by_itself(worker: Worker, how: str) -> None:
+    run = await worker.node.enqueue(worker.app.work, how)
     await terminate((await worker.pids())[1:], pause=2)
     worker.end()
     assert await run.result() == ("first", 1)
     assert "handled" in worker.notes()
+
+
+@pytest.mark.slow
+async def test_a_handler_that_is_not_in_python_stays_for_later_jobs(worker: Worker) -> None:
+    await result_of(worker.node, worker.app.at_once, "faulthandler")
+    run = await worker.node.enqueue(worker.app.work, "plain")
+    await terminate((await worker.pids())[1:], pause=2)
+    worker.end()
+    assert await run.result() == ("first", 1)
+    assert "most recent call first" in (worker.app.FOLDER / "stacks").read_text()
 
 
 @pytest.mark.slow
