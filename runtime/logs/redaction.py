@@ -20,7 +20,7 @@ _CAUSE_FIELDS = ("error", "why", "reason")
 
 _ESCAPED_CHARACTER = re.compile(r"\\+(?:x([0-9a-f]{2})|u([0-9a-f]{4}))")
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
-_ESCAPED_SPACE_OR_PUNCTUATION = re.compile(r"\\+[nrt]|[\W_]")
+_ESCAPED_SPACE_OR_PUNCTUATION = re.compile(r"\\+[bfnrt]|[\W_]")
 
 
 class ProcessedError(logging.Filter):
@@ -40,7 +40,11 @@ class ProcessedError(logging.Filter):
     def intact_fields(
         self, event: str, error: BaseException | None, fields: Mapping[str, Any]
     ) -> dict[str, Any] | None:
-        """Return the fields that are intact, or None if the error was dropped or its own text was redacted."""
+        """Return the fields that are intact, or None if the error was dropped or its own text was redacted.
+
+        `error` is the exception that the field ``exc_info`` stands for. The result has it under that name, if the log
+        has all of its text.
+        """
         if self._record is None:
             return None
         lines = [_letters_and_digits(line) for line in self._logged_lines(self._record)]
@@ -50,14 +54,19 @@ class ProcessedError(logging.Filter):
             return all(wanted in line for line in lines)
 
         causes = [str(fields[name]) for name in _CAUSE_FIELDS if fields.get(name)]
-        if not all(is_intact(text) for text in (event, *causes, *_texts_of(error, set()))):
+        if not all(is_intact(text) for text in (event, *causes)):
             return None
         # A short value could be anywhere by chance, so it must follow its name. Renderers use `str` or `repr`.
-        return {
+        intact = {
             name: value
             for name, value in fields.items()
             if is_intact(f"{name} {value}") or is_intact(f"{name} {value!r}")
         }
+        if all(is_intact(text) for text in _texts_of(error, set())):
+            return intact | {"exc_info": error}
+        # If no processor renders tracebacks, `exc_info` is logged like any field. Nothing was redacted then, but the
+        # exception has text that no processor has seen.
+        return intact | {"exc_info": None} if "exc_info" in intact else None
 
     def _logged_lines(self, record: logging.LogRecord) -> list[str]:
         """Return the record's text behind each handler that has processors of its own, or else the record's own."""
@@ -78,7 +87,8 @@ def _texts_of(error: BaseException | None, seen: set[int]) -> Iterator[str]:
     if error is None or id(error) in seen:
         return
     seen.add(id(error))
-    yield str(error)
+    # A traceback shows the place of a syntax error apart from its message.
+    yield str(error.msg if isinstance(error, SyntaxError) and error.lineno else error)
     yield from map(str, getattr(error, "__notes__", ()))
     yield from _texts_of(error.__cause__ if error.__suppress_context__ else error.__context__, seen)
     if isinstance(error, BaseExceptionGroup):
@@ -89,5 +99,6 @@ def _texts_of(error: BaseException | None, seen: set[int]) -> Iterator[str]:
 def _letters_and_digits(text: str) -> str:
     """Return a text without all that a renderer may add or change."""
     text = _ESCAPED_CHARACTER.sub(lambda match: chr(int(match[1] or match[2], 16)), text)
+    text = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")  # JSON escapes some letters as pairs.
     text = _COLOUR.sub("", text)
     return _ESCAPED_SPACE_OR_PUNCTUATION.sub("", text).casefold()

@@ -61,14 +61,14 @@ def relay_past_handlers(
     # contain what its structlog processors have removed.
     if not _sentry_ignores_records() or active_sdk().VERSION.startswith("2."):
         return
-    values = dict(fields)
-    raised = _exc_info(values.pop("exc_info", method == "exception"))
+    values = {"exc_info": method == "exception", **fields}
+    raised = _exc_info(values["exc_info"])
     intact_fields = processed.intact_fields(event, None if raised is None else raised[1], values)
     if intact_fields is None:
         return
     logger = logging.getLogger(name)
     level = _LEVELS[method]
-    record = _record(logger, level, event, {"exc_info": raised, **intact_fields})
+    record = _record(logger, level, event, intact_fields)
     if level >= logging.ERROR and logger.isEnabledFor(level) and logger.filter(record):
         _make_sentry_event(record)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import logging
 import re
 from collections.abc import Iterator
@@ -210,6 +211,10 @@ def log_declined_card(processors: list[Any], *, is_in_formatter: bool) -> None:
     except KeyError as cause:
         error.__cause__ = cause
     error.add_note("a private note")
+    log_error(error, processors, is_in_formatter=is_in_formatter)
+
+
+def log_error(error: Exception, processors: list[Any], *, is_in_formatter: bool) -> None:
     handler = logging.StreamHandler(StringIO())
     if is_in_formatter:
         without_record = structlog.stdlib.ProcessorFormatter.remove_processors_meta
@@ -252,6 +257,41 @@ def test_sentry_3_gets_only_the_errors_and_fields_that_no_processor_has_redacted
 
         log_declined_card([*preparing, redacting], is_in_formatter=is_in_formatter)
         assert events == [], secret
+
+
+@pytest.mark.parametrize("renderer", RENDERERS)
+@pytest.mark.parametrize(
+    "error",
+    [SyntaxError("invalid syntax", ("rule.py", 1, 3, "a b")), ValueError("page\fbreak"), ValueError("\U00020bb7 pays")],
+    ids=["syntax", "control character", "surrogate pair"],
+)
+def test_sentry_3_gets_an_error_whose_text_a_renderer_only_writes_differently(
+    error: Exception, renderer: str, events: list[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sentry_sdk, "VERSION", "3.0.0")
+    log_error(copy.copy(error), RENDERERS[renderer], is_in_formatter=False)  # Sentry drops a repeated exception.
+    [event] = events
+    assert event["exception"]["values"][0]["type"] == type(error).__name__
+
+
+@pytest.mark.parametrize("is_in_formatter", [False, True])
+def test_sentry_3_gets_an_error_without_its_exception_if_the_log_has_no_tracebacks(
+    is_in_formatter: bool, events: list[Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sentry_sdk, "VERSION", "3.0.0")
+    render = structlog.processors.JSONRenderer()
+    log_declined_card([render], is_in_formatter=is_in_formatter)
+    [event] = events
+    assert event["logentry"]["message"] == "a payment has failed"
+    assert "exception" not in event
+    assert CARD not in str(event)
+
+    def redacting(*arguments: Any) -> str:
+        return str(render(*arguments)).replace("today", "*")
+
+    events.clear()
+    log_declined_card([redacting], is_in_formatter=is_in_formatter)
+    assert events == []
 
 
 def test_sentry_3_gets_no_error_that_a_processor_has_dropped(
