@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import socket
 from collections.abc import Mapping, Sequence
 
@@ -31,6 +32,8 @@ LAST_DELAY = 30.0
 """Maximum restart delay in seconds. The delay starts at `FIRST_DELAY` and doubles with each exit."""
 STEADY = 30.0
 """Seconds that a ready worker must have run for its restart delay to be reset."""
+REPEATED_SECONDS = 0.05
+"""Signals within this time are one request. A wrapper such as ``timeout`` signals its child, and then its group."""
 
 
 class WorkerProcesses:
@@ -45,6 +48,7 @@ class WorkerProcesses:
         self._systemd = systemd
         self._serving: set[asyncio.Task[bool]] = set()
         self._stopping = asyncio.Event()
+        self._stopped_at = -math.inf
         self._never_ready = 0
         self._gave_up = False
         self._log = get_logger("ringcast.workers")
@@ -60,6 +64,10 @@ class WorkerProcesses:
 
     def _stop(self) -> None:
         """Tell every worker to stop. The first call makes them leave gracefully; a second call kills them."""
+        now = asyncio.get_running_loop().time()
+        if now - self._stopped_at < REPEATED_SECONDS:
+            return
+        self._stopped_at = now
         self._stopping.set()
         self._systemd.notify("STOPPING=1")
         for worker in self._processes:

@@ -1,0 +1,50 @@
+"""What the supervisor of `ringcast up --workers` does at a second signal."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import signal
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from ringcast.runtime.cli import workers
+from ringcast.runtime.cli.systemd import Systemd
+from ringcast.system import signals
+from tests.unit.runtime.isolation.applications import until
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such signal")
+
+WORKER = """
+import pathlib, signal, sys, time
+folder = pathlib.Path(sys.argv[1])
+signal.signal(signal.SIGTERM, lambda *_: (folder / "draining").touch())
+(folder / "ready").touch()
+while not (folder / "end").exists():
+    time.sleep(0.01)
+(folder / "drained").touch()
+"""
+
+
+@pytest.mark.parametrize("is_repetition", [True, False])
+async def test_a_second_signal_kills_the_workers_unless_it_comes_with_the_first(
+    is_repetition: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(workers, "REPEATED_SECONDS", math.inf if is_repetition else 0)
+    handlers: dict[int, Callable[[], object]] = {}
+    monkeypatch.setattr(signals, "handle", handlers.__setitem__)
+    supervisor = workers.WorkerProcesses(["-c", WORKER, str(tmp_path)], 1, os.environ, Systemd({}))
+    running = asyncio.create_task(supervisor.run())
+    try:
+        await until((tmp_path / "ready").exists)
+        handlers[signal.SIGTERM]()
+        await until((tmp_path / "draining").exists)
+        handlers[signal.SIGTERM]()
+    finally:
+        (tmp_path / "end").touch()
+    assert await running == 0
+    assert (tmp_path / "drained").exists() == is_repetition
