@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import socket
+import subprocess
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -15,6 +16,7 @@ from typing import Any
 import pytest
 
 from ringcast import Node, WorkerLost
+from ringcast.system import sigterm_guard
 from ringcast.system.sigterm_guard import SigtermCase
 from tests.job_paths import short_jobs
 from tests.unit.runtime.isolation.applications import imported, node_for, result_of, times_warned, until
@@ -74,6 +76,10 @@ def hang_once():
     if not (FOLDER / "end").exists():
         begin()
         time.sleep(100)
+
+@job(timeout=30)
+def lose_subprocess():
+    subprocess.run("kill $$", shell=True, check=True)
 
 @job
 def at_once(how):
@@ -317,6 +323,18 @@ async def test_an_isolated_object_alone_is_ended(worker: Worker) -> None:
     await terminate([pid])
     await until(lambda: not is_running(pid))
     assert "exited" not in worker.notes()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_short", [True, False])
+async def test_the_wait_for_the_servers_signal_does_not_turn_an_error_into_a_timeout(
+    tmp_path: Path, is_short: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sigterm_guard, "TOGETHER_SECONDS", 40)
+    with imported(tmp_path, APPLICATION) as app, short_jobs(is_short):
+        async with node_for(app) as node:
+            with pytest.raises(subprocess.CalledProcessError):
+                await result_of(node, app.lose_subprocess)
 
 
 @pytest.mark.slow
