@@ -21,7 +21,7 @@ from ringcast.security.identity import HTTP_SIGNER
 
 from .....actors.job_target import is_job_class
 from .....actors.messages import Message, run_options
-from .....actors.run_handle import ID_MAX
+from .....actors.run_handle import DELIVERY_IS_SLOWED, ID_MAX
 from ....activation.context.activation_context import caller_of
 from ....activation.messages.envelope import Envelope
 from ....activation.messages.idempotency import IdempotentCall
@@ -238,7 +238,8 @@ def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
 
 def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseException:
     """Return the `UnknownRun` for an id that finds nothing. It is marked as final, so a handle does not ask again."""
-    if is_job_class(cell.actor_class.actor.cls):
+    is_job = is_job_class(cell.actor_class.actor.cls)
+    if is_job:
         what = (
             f"there is no job {cell.name}: it was not enqueued or committed, is still being delivered, or has ended "
             f"and is not kept any more. @job(keep=…) keeps jobs for longer"
@@ -248,7 +249,10 @@ def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseEx
             f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is "
             f"not kept any more. @handler(keep=…) keeps runs for longer"
         )
-    return mark_final(cell.error(UnknownRun, handler, what, NOT_SENT))
+    error = cell.error(UnknownRun, handler, what, NOT_SENT)
+    if is_job and cell.services.runs.run_queues.short_jobs.is_slowing_delivery:
+        vars(error)[DELIVERY_IS_SLOWED] = True
+    return mark_final(error)
 
 
 async def outcome_of(
