@@ -3,19 +3,23 @@
 import asyncio
 import copy
 import http
+import importlib
 import inspect
 import pickle
+import threading
 import typing
 import uuid
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import pydantic
 import pytest
 
 from ringcast import NOT_SENT, Actor, Node, NodeStopped, Ref, handler, props, submit, tell, using, watching
-from ringcast.actors.actor import ClassKeywords, ClassOptions
+from ringcast.actors.actor import ClassKeywords, ClassOptions, actor_type
 from ringcast.actors.keys import plain_key
+from ringcast.actors.ref import ref_class
 from ringcast.runtime.simulation import Simulation
 
 T = TypeVar("T")
@@ -142,3 +146,23 @@ def test_a_key_becomes_its_plain_form(key: Any, plain: Any) -> None:
 
 def test_type_checkers_know_every_class_keyword() -> None:
     assert tuple(ClassKeywords.__annotations__) == ClassOptions.__slots__
+
+
+@pytest.mark.parametrize(("module", "builder"), [("actor", "_read"), ("ref", "_ref_class")])
+def test_threads_that_first_use_a_class_together_get_the_same_ref_class(
+    module: str, builder: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    class Unused(Actor): ...
+
+    owner = importlib.import_module(f"ringcast.actors.{module}")
+    build = getattr(owner, builder)
+    both_are_building = threading.Barrier(2)
+
+    def build_together(source: object) -> object:
+        both_are_building.wait(60)
+        return build(source)
+
+    monkeypatch.setattr(owner, builder, build_together)
+    with ThreadPoolExecutor(2) as threads:
+        first, second = threads.map(lambda cls: ref_class(actor_type(cls)), [Unused, Unused])
+    assert first is second
