@@ -3,6 +3,8 @@
 msgpack writes a list's length, and then as many items as it finds. Packing a record among them runs Python code, during
 which another thread may add or remove items. The result is then shorter or longer than one value, and nothing could
 read it again. A message like that fails one call, but a stored state would be lost. So the store's codec checks.
+
+On free-threaded Python, the same can happen to a list of plain values, or to a dict.
 """
 
 from __future__ import annotations

@@ -3,12 +3,17 @@
 With a cache, a save encodes only the records that have changed; `codec.reuse` does that. The cache takes about as much
 memory as the state, and filling it takes about as long as encoding the state. So an actor that is seldom called gets
 none, and one that has fallen idle loses it.
+
+Without the GIL, no state gets a cache. There, Python stops all threads whenever it is asked what a record refers to.
+Beside a thread that computes, that takes many times as long as encoding the record.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextvars import Context
+
+from ringcast.interpreter.gil import is_gil_off
 
 from ...codec.reuse import KeptRecords
 
@@ -42,7 +47,7 @@ class EncodingCache:
             self._check_idleness()  # starts the timer
         if self._records is None:
             self._encodings += 1
-            if self._encodings >= CACHE_AFTER_ENCODINGS:
+            if self._encodings >= CACHE_AFTER_ENCODINGS and not is_gil_off():
                 self._records = KeptRecords()
         return self._records
 

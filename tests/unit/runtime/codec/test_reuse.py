@@ -6,6 +6,7 @@ import asyncio
 import enum
 import gc
 import random
+import sys
 import uuid
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -13,6 +14,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, NamedTuple, cast
+from unittest import mock
 
 import msgspec
 import numpy
@@ -20,9 +22,12 @@ import pydantic
 import pytest
 
 from ringcast import CodecError, DurableActor, register
+from ringcast.interpreter import memory
+from ringcast.runtime.codec import codec as codec_module
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.decoded_records import ReusingDecoder
 from ringcast.runtime.codec.reuse import KeptRecords, ReusingCodec
+from ringcast.runtime.durable.turn import encoding_cache
 from ringcast.testing import cluster, simulated
 
 
@@ -267,7 +272,8 @@ def count_kept() -> int:
 
 
 @simulated
-async def test_a_busy_actor_saves_each_change_and_an_idle_one_keeps_no_records() -> None:
+async def test_a_busy_actor_saves_each_change_and_an_idle_one_keeps_no_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(encoding_cache, "is_gil_off", lambda: False)
     async with cluster(1) as c:
         pad, edits = c.ref(Pad, 0), [7, *range(0, 50, 7)]
         before = count_kept()
@@ -285,6 +291,18 @@ async def test_a_busy_actor_saves_each_change_and_an_idle_one_keeps_no_records()
         saved = await c.read(pad)
         assert saved is not None
         assert [note.b[0].a for note in saved.notes] == [1 + 2 * edits.count(number) for number in range(50)]
+
+
+@simulated
+async def test_without_the_gil_a_save_does_not_stop_all_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "_is_gil_enabled", lambda: False, raising=False)
+    async with cluster(1) as c:
+        pad = c.ref(Pad, 0)
+        await pad.fill()
+        with mock.patch.object(memory, "referents", wraps=memory.referents) as stops_all_threads:
+            for number in range(10):
+                await pad.edit(number)
+        assert stops_all_threads.call_count == 0
 
 
 @dataclass
@@ -377,3 +395,26 @@ def test_a_container_that_is_resized_during_its_packing_can_be_read_again(
     interruptions.append(changes[resize])
     codec, state = new_codec(), Plain(fields) if is_nested else fields
     assert codec.pack(state) == codec.pack(state)
+
+
+@pytest.mark.parametrize("resize", ["append", "pop"])
+def test_without_the_gil_a_resized_list_of_plain_values_can_be_read_again(
+    resize: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(codec_module, "IS_FREE_THREADED", True)
+    codec, items = new_codec(), [1, 2, 3]
+    pack = codec._pack
+
+    def pack_beside_a_thread(frame: object) -> bytes:
+        """Do what msgpack does if a thread resizes the list just after its length was written."""
+        codec._pack = pack
+        length = pack(frame)[:1]
+        if resize == "append":
+            items.append(4)
+        else:
+            items.pop()
+        return length + pack(frame)[1:]
+
+    for _ in range(2):
+        codec._pack = pack_beside_a_thread
+        assert codec.unpack(codec.pack(items)) == items
