@@ -231,7 +231,9 @@ async def test_a_failed_save_ends_an_activation_only_if_its_turns_may_have_chang
 class Purse(DurableActor[int], name="test.AgreeingPurse"):
     async def add(self) -> None:
         self.state += 1
-        self.context.save()  # type: ignore[unused-coroutine]  # pyright: ignore[reportUnusedCoroutine]
+        # Free-threaded Python catches only the warnings of the same context, and a handler has its own.
+        with pytest.warns(RuntimeWarning, match="Context.save' was never awaited"):
+            self.context.save()  # type: ignore[unused-coroutine]  # pyright: ignore[reportUnusedCoroutine]
 
     async def total(self) -> int:
         return self.state
@@ -240,8 +242,7 @@ class Purse(DurableActor[int], name="test.AgreeingPurse"):
 @testing.simulated
 async def test_a_save_that_is_not_awaited_is_warned_of_and_its_turn_is_saved() -> None:
     async with testing.cluster(1) as cluster:
-        with pytest.warns(RuntimeWarning, match="Context.save' was never awaited"):
-            await cluster.ref(Purse, 0).add()
+        await cluster.ref(Purse, 0).add()
         await cluster.node(0).stop(cluster.ref(Purse, 0))
         assert await cluster.ref(Purse, 0).total() == 1
 
