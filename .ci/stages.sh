@@ -53,10 +53,12 @@ conda_forge() {
 }
 
 # Prints the path of a Python of version $1. A default build from source takes half as long again for the tests, so
-# conda-forge's build goes before it.
+# conda-forge's build goes before it. A version such as 3.14t is free-threaded, and comes only from there.
 fastest_python() {
   local python
-  if python=$(installed_python "$1") && "$python" -m sysconfig | grep -e --enable-optimizations >/dev/null; then
+  if [[ $1 == *t ]]; then
+    conda_forge ".venv-python-$1" "python-freethreading=${1%t}" pip && echo "$PWD/.venv-python-$1/bin/python"
+  elif python=$(installed_python "$1") && "$python" -m sysconfig | grep -e --enable-optimizations >/dev/null; then
     echo "$python"
   elif conda_forge ".venv-python-$1" "python=$1" pip; then
     echo "$PWD/.venv-python-$1/bin/python"

@@ -8,7 +8,9 @@ import importlib
 import os
 import re
 import sys
+import warnings
 from collections.abc import Generator, Iterator
+from contextvars import Context
 from pathlib import Path
 from typing import Any, cast
 from unittest import mock
@@ -43,6 +45,22 @@ _TEST_CODE = ("tests.", "benchmarks.")
 _IMPORT = re.compile(r"^ *(?:from ([\w.]+) )?import (\([^)]*|.*)", re.MULTILINE)
 
 
+class _WithoutGil:
+    """Makes a run on free-threaded Python as strict as any other, and checks that it is one."""
+
+    def pytest_collection_finish(self) -> None:
+        """Make warnings errors in handlers too. Here pytest's own filters hold only in the context of the test."""
+        Context().run(warnings.simplefilter, "error")
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_call(self) -> Generator[None, object, object]:
+        """Check after each test, because any import may switch the GIL on."""
+        result = yield
+        is_gil_on = getattr(sys, "_is_gil_enabled", lambda: True)()
+        assert not is_gil_on, "the GIL is on: use free-threaded Python, and set PYTHON_GIL=0"
+        return result
+
+
 class _OnUvloop:
     """Runs the async tests on uvloop, as uvicorn and `ringcast.run` do with a node if it is installed."""
 
@@ -64,12 +82,15 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     parser.addoption("--every-python", action="store_true", help="run only the tests that every Python version gets")
     parser.addoption("--half", type=int, choices=(1, 2), help="run about half of the tests; see tests/halves.py")
     parser.addoption("--uvloop", action="store_true", help="run only the async tests, on uvloop")
+    parser.addoption("--without-gil", action="store_true", help="fail if the GIL is on; see also tests/halves.py")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Choose the event loop, and silence a false alarm."""
+    """Apply ``--uvloop`` and ``--without-gil``, and silence a false alarm."""
     if config.getoption("--uvloop"):
         config.pluginmanager.register(_OnUvloop())
+    if config.getoption("--without-gil"):
+        config.pluginmanager.register(_WithoutGil())
     # Hypothesis looks for the owner of its own generator, and cannot see frozen objects.
     config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")
 
@@ -78,7 +99,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Apply ``--every-python``. In a quick run, skip wholly slow files, whose imports may be heavy or missing."""
     if not collection_path.match("test_*.py"):
         return None
-    if config.getoption("--every-python") and not runs_on_every_python(collection_path):
+    without_gil: bool = config.getoption("--without-gil")
+    if config.getoption("--every-python") and not runs_on_every_python(collection_path, without_gil=without_gil):
         return True
     if config.getoption("markexpr") != "not slow":
         return None

@@ -42,11 +42,39 @@ ON_EVERY_PYTHON = (
     "tests/unit/runtime/jobs/test_own_cancellations.py",  # task groups change in 3.13
 )
 
+SHARED_BY_THREADS = (
+    "tests/integration/test_full_executor.py",
+    "tests/integration/test_joblib.py",
+    "tests/unit/discovery/storage/test_recorder.py",
+    "tests/unit/discovery/test_lease_gate.py",
+    "tests/unit/ringcast/test_logger.py",
+    "tests/unit/ringcast/test_repeated_lines.py",
+    "tests/unit/runtime/cli/test_systemd.py",
+    "tests/unit/runtime/clients/test_blocking.py",
+    "tests/unit/runtime/clients/test_handshakes.py",
+    "tests/unit/runtime/durable/access/test_file_locks.py",
+    "tests/unit/runtime/durable/collections/test_loops_and_slips.py",
+    "tests/unit/runtime/durable/turn/",
+    "tests/unit/runtime/durable/workflows/steps/test_thread_timeouts.py",
+    "tests/unit/runtime/http/test_operations.py",
+    "tests/unit/runtime/isolation/",
+    "tests/unit/runtime/jobs/test_attempts.py",
+    "tests/unit/runtime/links/test_slow_handshakes.py",
+    "tests/unit/runtime/logs/",
+    "tests/unit/runtime/reports/test_stalls.py",
+    "tests/unit/runtime/stores/test_group_commit.py",
+    "tests/unit/runtime/stores/test_redis_pool.py",
+    "tests/unit/runtime/stores/test_registers.py",
+    "tests/unit/runtime/stores/test_sqlite.py",
+)
+"""Further tests for free-threaded Python: of code that threads share, or that reads reference counts."""
 
-def runs_on_every_python(file: Path) -> bool:
-    """Return whether ``pytest --every-python`` runs the tests of this file."""
+
+def runs_on_every_python(file: Path, *, without_gil: bool) -> bool:
+    """Return whether ``pytest --every-python`` runs the tests of this file. ``--without-gil`` adds some."""
     root = Path(__file__).parents[1]
-    return any(file.is_relative_to(root / path) for path in ON_EVERY_PYTHON)
+    paths = ON_EVERY_PYTHON + SHARED_BY_THREADS if without_gil else ON_EVERY_PYTHON
+    return any(file.is_relative_to(root / path) for path in paths)
 
 
 def is_in_half(test: str, half: int) -> bool:
