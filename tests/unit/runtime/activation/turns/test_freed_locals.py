@@ -12,6 +12,7 @@ from contextlib import suppress
 import pytest
 
 from ringcast import Actor, ActorStopped, DurableActor, Node, handler
+from ringcast.interpreter.gil import IS_FREE_THREADED
 
 
 class Tensor:
@@ -98,6 +99,8 @@ async def all_is_freed() -> bool:
         if not allocated:
             return True
         await asyncio.sleep(0.002)
+        if IS_FREE_THREADED:  # It leaves the freeing of an object to the thread that has made it, so that must wake up.
+            await asyncio.to_thread(int)
     return False
 
 
