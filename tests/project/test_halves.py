@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.halves import ON_EVERY_PYTHON
+from tests.halves import ON_EVERY_PYTHON, SHARED_BY_THREADS
 
 ROOT = Path(__file__).parents[2]
 
 
 def test_the_listed_paths_exist() -> None:
-    assert [path for path in ON_EVERY_PYTHON if not (ROOT / path).exists()] == []
+    assert [path for path in ON_EVERY_PYTHON + SHARED_BY_THREADS if not (ROOT / path).exists()] == []
 
 
 @pytest.mark.slow
