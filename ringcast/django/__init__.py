@@ -28,8 +28,15 @@ def _has_old_backport() -> bool:
     return version is not None and [int(number) for number in re.findall(r"\d+", version)] < [0, 7]
 
 
+def _has_usable_backport() -> bool:
+    """Return whether a version that the backend can use is installed, and no module of the project hides it."""
+    spec = find_spec("django_tasks")
+    is_package = spec is not None and spec.submodule_search_locations is not None
+    return is_package and _backport_version() is not None and not _has_old_backport()
+
+
 # `import *` must not fail in a project that cannot use the backend.
-if find_spec("django.tasks") or (find_spec("django_tasks") and _backport_version() and not _has_old_backport()):
+if find_spec("django.tasks") or _has_usable_backport():
     __all__ += ["TaskBackend"]
 
 if TYPE_CHECKING:
