@@ -238,8 +238,7 @@ def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
 
 def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseException:
     """Return the `UnknownRun` for an id that finds nothing. It is marked as final, so a handle does not ask again."""
-    is_job = is_job_class(cell.actor_class.actor.cls)
-    if is_job:
+    if is_job_class(cell.actor_class.actor.cls):
         what = (
             f"there is no job {cell.name}: it was not enqueued or committed, is still being delivered, or has ended "
             f"and is not kept any more. @job(keep=…) keeps jobs for longer"
@@ -249,10 +248,16 @@ def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseEx
             f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is "
             f"not kept any more. @handler(keep=…) keeps runs for longer"
         )
-    error = cell.error(UnknownRun, handler, what, NOT_SENT)
-    if is_job and cell.services.runs.run_queues.short_jobs.is_slowing_delivery:
+    return mark_final(cell.error(UnknownRun, handler, what, NOT_SENT))
+
+
+def run_not_found(runner: WorkflowRunner, handler: Message, id: object) -> BaseException:
+    """Return the error for an id that `find_run` has not found. It says whether a job may wait in a backlog."""
+    cell = runner.cell
+    error = unknown_run(cell, handler, id)
+    if is_job_class(cell.actor_class.actor.cls) and runner.node.run_queues.short_jobs.is_slowing_delivery:
         vars(error)[DELIVERY_IS_SLOWED] = True
-    return mark_final(error)
+    return error
 
 
 async def outcome_of(
