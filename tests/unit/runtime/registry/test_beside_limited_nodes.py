@@ -22,6 +22,8 @@ from tests.unit.runtime.registry_model import World, a_row
 
 SECRET = Secret((new_key(1_700_000_000),))
 COUNT = 8
+PAIRS = 72
+"""Node ids are random, so one pair in four is divided as a test needs. One run in a billion finds none."""
 
 
 class Job(Actor):
@@ -115,7 +117,7 @@ async def test_no_spawned_actor_is_placed_on_a_limited_node(tmp_path: Path) -> N
 async def test_watches_continue_where_a_limited_node_has_the_watcher_or_the_watched(tmp_path: Path) -> None:
     cluster = new_cluster()
     async with a_node(cluster) as member:
-        for number in range(24):
+        for number in range(PAIRS):
             await member.ref(Guest, f"t{number}").come()
             await member.ref(Guest, f"w{number}").look(f"t{number}")
         async with a_node(cluster, member, secret=limited(tmp_path, cluster)) as edge:
@@ -131,11 +133,11 @@ async def test_watches_continue_where_a_limited_node_has_the_watcher_or_the_watc
 
 async def a_pair(node: Node, watcher_at: Node, target_at: Node) -> int:
     """Return the keys of a watcher and its target, each owned by the given node."""
-    for number in range(24):
+    for number in range(PAIRS):
         at = [(await node.locate(node.ref(Guest, f"{role}{number}"))).id for role in "wt"]
         if at == [watcher_at.id, target_at.id]:
             return number
-    raise AssertionError("of 24 pairs none is divided like that")
+    raise AssertionError(f"of {PAIRS} pairs none is divided like that")
 
 
 async def test_members_with_the_secret_keep_all_rows(tmp_path: Path) -> None:
