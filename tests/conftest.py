@@ -68,8 +68,12 @@ class _OnUvloop:
         return {"uvloop": importlib.import_module("uvloop").new_event_loop}
 
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Keep only those, except the ones for the membership's thread, which always has asyncio's own loop."""
-        others = ("tests/unit/discovery/transport/", "tests/integration/test_multicast.py")
+        """Keep only those, except the ones for code that always has asyncio's own loop."""
+        others = (
+            "tests/unit/discovery/transport/",  # the membership's thread
+            "tests/integration/test_multicast.py",
+            "tests/unit/runtime/cli/test_worker_signals.py",  # the supervisor of `up --workers`
+        )
         items[:] = [item for item in items if is_async_test(item) and not item.nodeid.startswith(others)]
 
 

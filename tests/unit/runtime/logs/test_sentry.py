@@ -201,6 +201,7 @@ RENDERERS: dict[str, list[Any]] = {
     "key and value": [structlog.processors.format_exc_info, structlog.processors.KeyValueRenderer()],
     "console": [structlog.dev.ConsoleRenderer(colors=True, exception_formatter=structlog.dev.plain_traceback)],
 }
+DICT_TRACEBACKS_HAVE_NOTES = "exc_notes" in structlog.tracebacks.Stack.__dataclass_fields__  # from structlog 25.2 on
 
 
 def log_declined_card(processors: list[Any], *, is_in_formatter: bool) -> None:
@@ -244,6 +245,9 @@ def test_sentry_3_gets_only_the_errors_and_fields_that_no_processor_has_redacted
         return event | {"pin": "**"}
 
     log_declined_card([*preparing, without_pin, render], is_in_formatter=is_in_formatter)
+    if renderer == "tracebacks as JSON" and not DICT_TRACEBACKS_HAVE_NOTES:
+        assert events == [], "a note that the log lacks may have been redacted"
+        return
     [event] = events
     assert [error["type"] for error in event["exception"]["values"]] == ["KeyError", "ValueError"]
     assert event["extra"]["ringcast"] == {"shop": "acme"}
