@@ -41,7 +41,8 @@ def wait_for_three_nodes(url: str) -> int:
 def url(tmp_path: Path) -> Iterator[str]:
     """The address of the example on three workers. Uvicorn replaces one that is killed."""
     port = free_port()
-    options = "--workers", "3", "--timeout-worker-healthcheck", "90", "--port", str(port), "--log-level", "error"
+    # If a worker dies during its health check, uvicorn waits out that timeout. So it must be well below `LIMIT`.
+    options = "--workers", "3", "--timeout-worker-healthcheck", "40", "--port", str(port), "--log-level", "error"
     with processes(RINGCAST_STORE=f"sqlite:///{tmp_path}/chat.db") as start:
         start("uvicorn", "chat.web:app", *options)
         wait_for_three_nodes(f"http://127.0.0.1:{port}")
