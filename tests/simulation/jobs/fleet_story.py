@@ -103,7 +103,7 @@ class FleetStory:
         if is_over_limit or len(set(ids)) < len(ids):
             self.violations.append(f"at {self.c.now}, {cell.name} begins among {ids}")
 
-    async def play(self) -> None:
+    async def play(self, probe: JobProbe) -> None:
         c = self.c
         for processes in (1, 1, 4):
             await self._add_worker(processes)
@@ -111,7 +111,10 @@ class FleetStory:
         delay = self.rng.choice([0.0005, 0.005, 0.02])
         c.sim.network.quality = Quality(delay, delay / 2)
         await c.degrade_store(delay=0.005)
-        for _ in range(BURSTS):
+        # In a rare history, the first bursts give no job a reason to move. That would test nothing, so it goes on.
+        for burst in range(2 * BURSTS):
+            if burst >= BURSTS and probe.moves:
+                break
             function = self.rng.choice([everywhere, limited])
             await asyncio.gather(self._fault(), *(self._submit(function) for _ in range(10)))
         await self._check_ends()
@@ -214,7 +217,7 @@ def play(seed: int) -> None:
     async def main() -> None:
         async with cluster(0, hosts=[__name__]) as c:
             stories[:] = [FleetStory(c, seed)]
-            await stories[0].play()
+            await stories[0].play(probe)
 
     try:
         with short_jobs(Random(f"{seed} path").random() < 0.8), probe.watching():
