@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import subprocess
 import sys
 import time
@@ -169,8 +170,9 @@ def test_a_real_limit_is_diagnosed(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert "this process did not run" not in native + threads
     stalls = [json.loads(line) for line in native.partition("native\n")[2].splitlines() if "the event loop" in line]
     assert [stall["cpu_limit"] for stall in stalls] == [0.25] * 5
-    # After about one stall in six, the operating system gives the GIL to the loop before the watchdog.
-    located = [stall for stall in stalls if "at an unknown place" not in stall["event"]]
+    # After about one stall in six, the operating system gives the GIL to the loop before the watchdog. The loop has
+    # then left the handler, and the log must not blame another one.
+    located = [stall for stall in stalls if not re.search("at an unknown place|in no handler now", stall["event"])]
     assert located
     assert all("a handler blocks it" in stall["event"] and "holds_the_gil" in stall["stack"] for stall in located)
     assert "other threads compute" in threads
