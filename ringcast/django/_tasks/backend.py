@@ -38,7 +38,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
         if "QUEUES" in params:
             check_queues(alias, params["QUEUES"])
         super().__init__(alias, params)  # A further base of a subclass may change `queues` and `options`.
-        self._jobs = jobs_of_backend(alias, params.get("QUEUES", self.queues), self.options)
+        options = getattr(self, "options", params.get("OPTIONS", {}))  # Old versions of django-tasks do not keep them.
+        self._jobs = jobs_of_backend(alias, params.get("QUEUES", self.queues), options)
 
     @property
     def supports_get_result(self) -> bool:
