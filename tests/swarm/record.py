@@ -542,7 +542,7 @@ class Record:
         self.lives: list[Life] = []
         self.ticks: dict[Name, float] = {}
         self.checkpoints: dict[int, list[tuple[int, float]]] = {}
-        """The numbers that each counter has saved, and when."""
+        """The numbers that each counter has saved, and when it began to read the one before."""
         self.beats: dict[tuple[str, int], float] = {}
         """By class and key: when the task of a beacon last ran."""
         self.victims: dict[str, Victim] = {}

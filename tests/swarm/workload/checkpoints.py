@@ -14,9 +14,10 @@ KEYS = range(4)
 
 class TicketCounter(Actor, name="swarm.TicketCounter", idle_after=0.5, supervision=TIRELESS):
     async def take(self) -> None:
+        began = record.now
         number = await self.context.last_checkpoint(0) + 1
         await self.context.checkpoint(number)
-        record.checkpoints.setdefault(self.context.key, []).append((number, record.now))
+        record.checkpoints.setdefault(self.context.key, []).append((number, began))
 
 
 async def take_ticket(node: Node, rng: Random) -> None:
