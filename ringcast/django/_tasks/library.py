@@ -43,7 +43,10 @@ SUCCESSFUL = _either(_statuses, "SUCCESSFUL", "SUCCEEDED")
 FAILED = _statuses.FAILED
 
 OLDER_TASK_FIELDS = {field.name: None for field in dataclasses.fields(base.Task) if field.name == "enqueue_on_commit"}
-"""What the backport 0.9 also requires of a ``Task``. Elsewhere, that name may be a field of the project's subclass."""
+"""The extra argument without which older versions of django-tasks, such as 0.9, cannot create a ``Task``.
+
+It is empty for versions whose ``Task`` lacks the field, because a project's subclass may use that name for its own.
+"""
 
 
 class _WithoutMetadata(BaseTaskBackend):  # type: ignore[misc]  # Django has no annotations

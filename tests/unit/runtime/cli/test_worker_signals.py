@@ -1,4 +1,4 @@
-"""What the supervisor of `ringcast up --workers` does at a second signal."""
+"""A second signal makes `ringcast up --workers` kill its workers, unless it comes together with the first."""
 
 from __future__ import annotations
 

@@ -258,7 +258,7 @@ async def test_an_isolated_object_finds_the_default_action_and_goes_on_after_res
     pid = await station.pid()
     assert await station.restore_handler()
     await terminate(await worker.pids())
-    await asyncio.sleep(2.5)
+    await asyncio.sleep(2.5)  # A process that is not spared is ended after about a second.
     assert await station.pid() == pid
 
 
