@@ -255,7 +255,7 @@ def run_not_found(runner: WorkflowRunner, handler: Message, id: object) -> BaseE
     """Return the error for an id that `find_run` has not found. It says whether a job may wait in a backlog."""
     cell = runner.cell
     error = unknown_run(cell, handler, id)
-    if is_job_class(cell.actor_class.actor.cls) and runner.node.run_queues.short_jobs.is_slowing_delivery:
+    if runner.node.run_queues.short_jobs.is_slowing_delivery(cell.actor_class):
         vars(error)[DELIVERY_IS_SLOWED] = True
     return error
 
