@@ -51,7 +51,18 @@ class VirtualLoopThread:
         self.loop.create_task(self._work(self.loop)).add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
+        """Cancel the loop's other tasks, as the real thread does, and close the loop once they have ended."""
         error = asyncio.CancelledError() if task.cancelled() else task.exception()
+        # A set's order differs between runs. Names such as "Task-9" and "Task-10" give the order of creation.
+        others = sorted(asyncio.all_tasks(self.loop), key=lambda other: (len(other.get_name()), other.get_name()))
+        if not others:
+            self._close(error)
+            return
+        for other in others:
+            other.cancel()
+        asyncio.gather(*others, return_exceptions=True).add_done_callback(lambda _: self._close(error))
+
+    def _close(self, error: BaseException | None) -> None:
         self._on_end(error)
         self.loop.close()
 

@@ -66,6 +66,8 @@ FOUND = [
     ("crowded", 903324845),
     # It did the same while a voter was about to remove a member, for a broken path that had just healed.
     ("crowded", 952448552),
+    # A node leaves while its membership thread is connecting to a member that cannot be reached.
+    ("minute", 555961672),
 ]
 
 BY_STORIES = {
