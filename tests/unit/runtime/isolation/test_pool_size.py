@@ -104,7 +104,7 @@ def test_a_held_back_process_is_not_free_but_another_function_gets_an_extra_one(
 
 
 @pytest.mark.parametrize("slowness", [1, 20])
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", [*range(10), 827331495])
 def test_a_burst_ends_with_as_many_processes_as_fit(seed: int, slowness: int) -> None:
     """Each process starts small, and grows to its size once it is ready. Without CPU time, both take longer."""
     rng = random.Random(seed)
