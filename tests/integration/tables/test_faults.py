@@ -164,7 +164,9 @@ async def kill_at_each_packet(setup: str, way: str, address: str) -> dict[str, t
         assert replies is not None
         try:
             earlier = "none"
-            for fault in each_fault():
+            # The number of packets can vary behind a pooler, so counting alone may miss the answer to the commit.
+            after_the_commit = Fault(1, is_passed_on=False, counts_from=b"COMMIT")
+            for fault in itertools.chain([after_the_commit], each_fault()):
                 key = f"order-{len(outcomes)}"
                 async with asyncio.timeout(WAIT_LIMIT):
                     commands.write(f"{key} {earlier}\n".encode())
