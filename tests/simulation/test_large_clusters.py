@@ -104,9 +104,8 @@ def test_a_voter_sends_at_most_3_mb_for_a_decided_view(nodes: int, jobs: int) ->
     assert sum(len(frame(members[0], send.message)) for send in sends) <= 3e6
 
 
-@pytest.mark.parametrize("views", [4, pytest.param(VIEWS_KEPT, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("is_whole", [False, True], ids=["amendments", "whole views from an earlier release"])
-def test_the_view_log_of_100_nodes_takes_at_most_10_mb(views: int, is_whole: bool) -> None:
+def memory_of_views(views: int, *, is_whole: bool) -> int:
+    """Return the bytes that a member keeps after it has received so many views of 100 nodes."""
     everyone = records(100 + views, 70)
     view = View(GENERATION, 1, tuple(everyone[:100]), 2000)
     node = admitted(everyone[0], view)
@@ -125,6 +124,14 @@ def test_the_view_log_of_100_nodes_takes_at_most_10_mb(views: int, is_whole: boo
     finally:
         tracemalloc.stop()
     assert node.view == view
+    return used
+
+
+@pytest.mark.parametrize("views", [4, pytest.param(VIEWS_KEPT, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_whole", [False, True], ids=["amendments", "whole views from an earlier release"])
+def test_the_view_log_of_100_nodes_takes_at_most_10_mb(views: int, is_whole: bool) -> None:
+    # Python's table of interned strings may be replaced during one measurement, which then counts the whole table.
+    used = min(memory_of_views(views, is_whole=is_whole) for _ in range(2))
     assert used * VIEWS_KEPT / views <= 10e6
 
 
