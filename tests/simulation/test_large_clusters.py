@@ -104,8 +104,9 @@ def test_a_voter_sends_at_most_3_mb_for_a_decided_view(nodes: int, jobs: int) ->
     assert sum(len(frame(members[0], send.message)) for send in sends) <= 3e6
 
 
-def memory_of_views(views: int, *, is_whole: bool) -> int:
-    """Return the bytes that a member keeps after it has received so many views of 100 nodes."""
+@pytest.mark.parametrize("views", [4, pytest.param(VIEWS_KEPT, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_whole", [False, True], ids=["amendments", "whole views from an earlier release"])
+def test_the_view_log_of_100_nodes_takes_at_most_10_mb(views: int, is_whole: bool) -> None:
     everyone = records(100 + views, 70)
     view = View(GENERATION, 1, tuple(everyone[:100]), 2000)
     node = admitted(everyone[0], view)
@@ -120,18 +121,12 @@ def memory_of_views(views: int, *, is_whole: bool) -> int:
         for data in frames:
             receive(node, data)
         gc.collect()
-        used, _ = tracemalloc.get_traced_memory()
+        blocks = [trace.size for trace in tracemalloc.take_snapshot().traces]
     finally:
         tracemalloc.stop()
     assert node.view == view
-    return used
-
-
-@pytest.mark.parametrize("views", [4, pytest.param(VIEWS_KEPT, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("is_whole", [False, True], ids=["amendments", "whole views from an earlier release"])
-def test_the_view_log_of_100_nodes_takes_at_most_10_mb(views: int, is_whole: bool) -> None:
-    # Python's table of interned strings may be replaced during one measurement, which then counts the whole table.
-    used = min(memory_of_views(views, is_whole=is_whole) for _ in range(2))
+    # Python may replace its table of interned strings meanwhile. That block is larger than any view.
+    used = sum(size for size in blocks if size < 900_000)
     assert used * VIEWS_KEPT / views <= 10e6
 
 
