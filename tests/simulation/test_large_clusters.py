@@ -121,12 +121,14 @@ def test_the_view_log_of_100_nodes_takes_at_most_10_mb(views: int, is_whole: boo
         for data in frames:
             receive(node, data)
         gc.collect()
-        blocks = [trace.size for trace in tracemalloc.take_snapshot().traces]
+        blocks = sorted(trace.size for trace in tracemalloc.take_snapshot().traces)
     finally:
         tracemalloc.stop()
     assert node.view == view
-    # Python may replace its table of interned strings meanwhile. That block is larger than any view.
-    used = sum(size for size in blocks if size < 900_000)
+    # Python may replace its table of interned strings meanwhile. That one block is larger than any view.
+    if blocks[-1] > 900_000:
+        blocks.pop()
+    used = sum(blocks)
     assert used * VIEWS_KEPT / views <= 10e6
 
 
