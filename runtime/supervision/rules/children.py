@@ -175,7 +175,10 @@ class SupervisedChildren(ChildRoster):
         for record in reversed(dropped):
             record.is_dropped = True
             if record.phase is ChildPhase.DOWN:
-                self._remove(record.key)
+                # Nothing waits for a removal, and the child's own children may still be stopping. A namesake would take
+                # them for its own, since they have its path. So the record then stays, and its final stop is awaited.
+                if not self._has_declared_namesake(record):
+                    self._remove(record.key)
                 yield RemoveChild(record.key)
         self._plan.stops = dropped
 
@@ -187,7 +190,7 @@ class SupervisedChildren(ChildRoster):
         for key in sorted(self._early_downs, key=self.rank_of):
             has_failed = self._early_downs.pop(key)
             directives += self._decide_about_down(key, now, has_failed=has_failed)
-        lost = [record for record in self._early_losses if record.phase is ChildPhase.DOWN]
+        lost = [record for record in self._early_losses if record.phase is ChildPhase.DOWN and not record.is_dropped]
         if lost:
             self._plan_start(first_in_start_order(lost), has_lost_memory=True)
         self._early_losses.clear()

@@ -88,7 +88,7 @@ class ChildRoster:
     def _has_declared_namesake(self, record: ChildRecord) -> bool:
         """Return whether a child's name is now that of a declared child, of another class."""
         namesake = record.key if self._name_of is None else self.by_name[self._name_of(record.key)]
-        return self._records[namesake].is_declared is True
+        return namesake != record.key and self._records[namesake].is_declared is True
 
     def _remove_name(self, child: Hashable) -> None:
         """Take a removed child out of `by_name`. If it had a namesake, that gets the name."""

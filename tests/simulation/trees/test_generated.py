@@ -10,7 +10,7 @@ from .story import check
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 
-@pytest.mark.parametrize("seed", [*range(10), 23, 38, 47, 146, 401, 324847115])
+@pytest.mark.parametrize("seed", [*range(10), 23, 38, 47, 146, 401, 324847115, 857428299])
 def test_a_tree_is_what_the_model_says_after_each_healing(seed: int) -> None:
     check(seed)
 

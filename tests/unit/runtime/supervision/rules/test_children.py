@@ -528,6 +528,18 @@ def test_what_is_no_longer_declared_stops_first_and_what_was_added_stays_in_orde
     assert one.rank_of("added") > 50
 
 
+def test_of_the_dropped_children_that_are_down_only_one_with_a_namesake_is_waited_for() -> None:
+    one = SupervisedChildren(OneForAll(restart_on_loss=True), random.Random(5), declares=True, name_of=str.lower)
+    for rank, child in enumerate(["A", "dropped", "b"]):
+        one.inherit(child, PERMANENT, is_declared=True, rank=rank)
+    one.halted("A")
+    one.halted("dropped")
+    assert one.declare(ABC[:2], 0.0) == [RemoveChild("dropped"), RemoveChild("A"), StopChild("A", True)]
+    assert one.gone("A") == [StartChild("a", 0.0, None, 0)], "b does not restart for the loss of a dropped sibling"
+    assert one.up("a", 0.0) == [Ready()]
+    assert list(one.by_name.values()) == ["a", "b"]
+
+
 def test_names_are_found_until_a_close_is_over() -> None:
     one = SupervisedChildren(OneForOne(), random.Random(5), name_of=str.lower)
     for child in "ab":
