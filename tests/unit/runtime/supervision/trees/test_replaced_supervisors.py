@@ -18,7 +18,7 @@ WORKERS = ["a", "b", "c"]
 
 events: list[str] = []
 declared: list[ChildSpec] = []
-"""What `Top` declares."""
+"""The children that the supervisor `Top` declares at its next start. A test changes them to imitate a deployment."""
 
 
 class Worker(Actor, placement=AWAY):
@@ -26,7 +26,7 @@ class Worker(Actor, placement=AWAY):
         events.append(f"start {self.context.key}")
 
     async def on_stop(self, reason: str) -> None:
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(0.5)  # a slow stop, so that a successor that did not wait would still find this worker
         events.append(f"stop {self.context.key}")
 
     async def ping(self) -> str:
@@ -88,7 +88,7 @@ async def replace_team(c: Cluster, top: Top, how: str) -> None:
         await c.settled()
         end = c.leave if how == "leave" else c.kill
         await end(c.node(0))
-    await asyncio.sleep(10)
+    await asyncio.sleep(10)  # in virtual time; long enough to see a late stop or a second notice as well
 
 
 @pytest.mark.parametrize("team_at", ["home", "away", "gone"])
