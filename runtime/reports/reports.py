@@ -25,7 +25,7 @@ from ringcast.errors import NodeStopped, Unreachable
 
 from ...actors.actor import imported_types
 from ...actors.job_target import has_schedule, is_job_class
-from ...actors.placement import Labels
+from ...actors.placement import rules_of
 from ...discovery.features import EVEN_LOADS
 from ..routing.node_calls import SYSTEM
 from ..transport import rpc
@@ -260,7 +260,7 @@ class Reports:
             return classes.named(wanted)
         names = {name for member in classes.members.values() for name in member.hosts} | classes.by_name.keys()
         if not any(is_named(name, wanted) for name in names):  # it may be imported, but need labels that nobody has
-            placed = (actor for actor in imported_types() if isinstance(actor.options.placement, Labels))
+            placed = (actor for actor in imported_types() if rules_of(actor.options.placement).labels)
             names |= {actor.name for actor in placed if is_named(actor.name, wanted)}
         return classes.named(full_name(wanted, names - {SYSTEM}))
 

@@ -30,6 +30,12 @@ def test_an_enum_label_becomes_a_plain_string() -> None:
     assert (type(value), value) == (str, "north")
 
 
+async def test_a_pool_takes_none_for_the_ring(here: Place) -> None:
+    no_placement: Any = None
+    pool = await here.node.pool(props(Placed), size=2, on=no_placement)
+    assert await pool.ping() == "pong"
+
+
 async def test_an_unreadable_placement_fails_only_its_own_spawn(here: Place) -> None:
     labels = Labels(zone="north")
     object.__setattr__(labels, "wanted", (("zone", Unreadable()),))  # release 0.1.0 sends an enum as it is
