@@ -75,6 +75,16 @@ def test_links_of_every_page_lead_somewhere() -> None:
     assert dead == []
 
 
+def test_a_heading_of_the_changelog_stays_true_once_it_is_installed() -> None:
+    """A wheel keeps its changelog for ever, so the newest heading may have only its number."""
+    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
+    newest, *earlier = re.findall(r"^## (.*)", changelog, re.MULTILINE)
+    version = r"\d+\.\d+\.\d+(\.dev\d+)?"
+    recorded = r" \(\d{4}-\d\d-\d\d, commit [0-9a-f]{8}\)"
+    assert re.fullmatch(f"{version}({recorded})?", newest)
+    assert [heading for heading in earlier if not re.fullmatch(version + recorded, heading)] == []
+
+
 def test_the_index_of_the_examples_names_each() -> None:
     index = (ROOT / "examples/README.md").read_text()
     names = {file.relative_to(ROOT / "examples").parts[0] for file in tracked("examples/*.py")}
