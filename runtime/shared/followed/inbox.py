@@ -182,7 +182,7 @@ class ListInbox(Inbox[T]):
         if page is None or cursor.extent is not extent:  # The store has failed, or the list was replaced meanwhile.
             return
         if number in page:
-            cursor.page = page
+            cursor.set_page(page)
             return
 
         # Almost always the item was removed, and the announcement of that has not arrived yet.

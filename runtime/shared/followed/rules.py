@@ -14,7 +14,10 @@ from typing import NamedTuple
 
 CACHE_ITEMS = 256
 CACHE_BYTES = 256 << 10
-"""The most that a node caches of one list, and the size of a reader's page. One larger item is still held."""
+"""The most that a node caches of one list, and the usual size of a reader's page. One larger item is still held."""
+
+PAGE_BYTES_MAX = 16 << 20
+"""The most that a page can have, when small items are followed by much larger ones."""
 
 TRUST_AFTER_NEWS = 1.0
 """Seconds for which a copy is trusted after an announcement or a check."""
@@ -166,6 +169,7 @@ class ListCursor:
         """Start at `after`, or else at the `last` newest items of a freshly checked list, or else at its oldest."""
         self.page: dict[int, bytes] = {}
         self.extent = extent
+        self._largest_in_last_page: int | None = None
         if after is not None:
             # `catch_up` moves on from here, and corrects a place that is outdated or made up.
             self.extent = KnownExtent(after.prefix)
@@ -188,6 +192,7 @@ class ListCursor:
 
         missed = 0
         self.page = {}
+        self._largest_in_last_page = None
         if current.prefix == self.extent.prefix:
             self.number = min(self.number, current.end)  # A position from outside may be beyond the end.
         else:
@@ -213,9 +218,21 @@ class ListCursor:
 
     @property
     def page_length(self) -> int:
-        """How many items to read from the store: as many of the unread ones as are certain to fit into a page."""
-        fitting = max(CACHE_BYTES // self.extent.largest, 1)
+        """How many of the unread items to read from the store.
+
+        The previous page predicts their size. The list's largest item would not, because it may be long gone, but it
+        limits what a wrong prediction can cost.
+        """
+        expected_bytes = self._largest_in_last_page or self.extent.largest
+        likely_to_fit = CACHE_BYTES // expected_bytes
+        certain_to_fit = PAGE_BYTES_MAX // self.extent.largest
+        fitting = max(min(likely_to_fit, certain_to_fit), 1)
         return min(self.extent.end - self.number, fitting, CACHE_ITEMS)
+
+    def set_page(self, page: dict[int, bytes]) -> None:
+        """Keep the items that were read from the store. There must be at least one."""
+        self.page = page
+        self._largest_in_last_page = max(map(len, page.values()))
 
     def take(self, copy: ListCopy) -> bytes | None:
         """Return the next item and move past it, or return None if it has to be read from the store."""

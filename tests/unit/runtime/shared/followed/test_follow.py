@@ -50,8 +50,8 @@ class Room(DurableActor[str], name="follow.Room", idle_after=5):
     async def say(self, *numbers: int) -> None:
         await self.history.extend(numbers)
 
-    async def upload(self, data: bytes) -> None:
-        await self.files.append(data)
+    async def upload(self, *files: bytes) -> None:
+        await self.files.extend(files)
 
     async def describe(self, text: str) -> None:
         self.state = text
@@ -398,6 +398,29 @@ async def test_large_items_are_read_a_few_at_a_time(monkeypatch: pytest.MonkeyPa
         pages = spy_on_reads(c, monkeypatch, "items")
         assert await reader.take(3) == files
         assert list(map(len, pages)) == [1, 1, 1]
+
+
+@simulated
+async def test_one_large_item_does_not_make_all_later_pages_short(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(1, hosts=HOSTS) as c:
+        files = [bytes(200_000), *(b"%d" % number for number in range(400))]
+        await c.ref(Room, "lobby").upload(*files)
+        pages = spy_on_reads(c, monkeypatch, "items")
+        reader = await follow(c.node(0), items=Room.files)
+        assert await reader.take(len(files)) == files
+        assert list(map(len, pages)) == [1, 1, 83, 83, 83, 83, 67]
+
+
+@simulated
+async def test_large_items_behind_small_ones_make_no_page_exceed_16_mib(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(1, hosts=HOSTS) as c:
+        files = [b"small", *(bytes([number]) * 3_000_000 for number in range(7))]
+        for data in files:
+            await c.ref(Room, "lobby").upload(data)
+        pages = spy_on_reads(c, monkeypatch, "items")
+        reader = await follow(c.node(0), items=Room.files)
+        assert await reader.take(len(files)) == files
+        assert list(map(len, pages)) == [1, 5, 1, 1]
 
 
 @simulated

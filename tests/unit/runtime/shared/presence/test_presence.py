@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import pickle
+import tracemalloc
 from dataclasses import dataclass
 from typing import Any
 
@@ -188,6 +190,56 @@ async def test_a_value_of_another_type_is_skipped() -> None:
         await stranger.close()
         ann = await open_tab(c.node(0), User("ann"))
         assert await take(c.node(0), inbox) == {ann.me.id: User("ann")}
+
+
+@pytest.mark.parametrize("values", list(itertools.product([User("ann"), 5], repeat=3)), ids=str)
+@pytest.mark.parametrize("subscribes_first", [False, True])
+@simulated
+async def test_a_reader_is_told_that_an_entry_has_left_if_it_has_got_any_of_its_values(
+    values: tuple[object, ...], subscribes_first: bool
+) -> None:
+    async def story(node: Node) -> list[object]:
+        received: list[object] = []
+
+        async def read() -> None:
+            async with node.presence(NAME, User).subscribe() as inbox:
+                async for changes in inbox:
+                    received.extend(changes.values())
+
+        reading = asyncio.create_task(read())
+        if subscribes_first:
+            await asyncio.sleep(1)
+        async with node.presence(NAME, User | int).enter(values[0]) as me:
+            for value in values:
+                me.set(value)
+                await asyncio.sleep(1)
+        await asyncio.sleep(1)
+        reading.cancel()
+        return received
+
+    readable = [value for value, _ in itertools.groupby(values) if isinstance(value, User)]
+    async with cluster(1, hosts=HOSTS) as c:
+        assert await c.node(0).run(story) == ([*readable, None] if readable else [])
+
+
+@simulated
+async def test_the_memory_of_a_subscription_does_not_grow_with_the_entries() -> None:
+    async def bytes_per_subscription(node: Node) -> float:
+        online = node.presence(NAME, int)
+        async with contextlib.AsyncExitStack() as blocks:
+            await asyncio.gather(*(blocks.enter_async_context(online.enter(number)) for number in range(500)))
+            await blocks.enter_async_context(online.subscribe())  # This one loads the copy that all readers share.
+            tracemalloc.start()
+            try:
+                for _ in range(20):
+                    inbox = await blocks.enter_async_context(online.subscribe())
+                    assert len(await anext(inbox)) == 500
+                return tracemalloc.get_traced_memory()[0] / 20
+            finally:
+                tracemalloc.stop()
+
+    async with cluster(1, hosts=HOSTS) as c:
+        assert await c.node(0).run(bytes_per_subscription) < 10_000  # A set of the ids would take 33,000.
 
 
 @simulated
