@@ -29,7 +29,7 @@ Endpoint = Callable[[Request], Awaitable[Response]]
 
 
 class DocumentSource(Protocol):
-    """Where the documents come from: an `ClusterObserver`, or a node's `LoopBridge`."""
+    """Where the documents come from: a `ClusterObserver`, or a node's `LoopBridge`."""
 
     async def overview(self) -> Mapping[str, object]:
         """See `ClusterObserver.overview`."""

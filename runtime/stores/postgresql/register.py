@@ -22,7 +22,7 @@ from ringcast.logger import get_logger
 from ..connections import ConnectionPool
 from ..registers import register_row
 from .address import PostgreSQLAddress
-from .server import FAILURES, TIMEOUT, PostgreSQLServer
+from .server import FAILURES, PREPARED_STATEMENT_LOST, TIMEOUT, PostgreSQLServer
 from .tables import DURABLY
 
 __all__ = ["PostgreSQLRegister"]
@@ -89,7 +89,7 @@ class PostgreSQLRegister:
             if getattr(error, "sqlstate", None) == _TOO_MANY_CONNECTIONS and not self._has_connected:
                 self._borrows_until = math.inf
                 return await self.swap(expected, new)
-            if getattr(error, "sqlstate", None) in ("26000", "42P05"):  # a pooler has lost a prepared statement
+            if getattr(error, "sqlstate", None) in PREPARED_STATEMENT_LOST:
                 self._server.disable_cache()
             raise StoreError(f"{self._name}: {str(error) or type(error).__name__}", certainty=NOT_SENT) from error
 

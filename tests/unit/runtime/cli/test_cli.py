@@ -84,6 +84,7 @@ def member(name: str, address: str, **more: Any) -> Answer:
 
 
 def status_of(name: str, address: str, members: list[Answer], number: int = 3, ready: bool = True) -> Answer:
+    """Return the answer of a node of the oldest release. Add no field: the commands must work beside such nodes."""
     return {
         "id": name,
         "address": address,
