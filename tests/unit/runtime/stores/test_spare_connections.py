@@ -200,6 +200,60 @@ async def test_a_burst_takes_reserved_connections_only_if_it_waits_long(statemen
     await pool.close()
 
 
+async def count_timeouts(pool: ConnectionPool, rate: int, each: float, deadline: float) -> int:
+    """Start `rate` statements a second for five seconds, and return how many have missed their deadline."""
+
+    async def request(number: int) -> None:
+        await asyncio.sleep(number / rate)
+        await asyncio.wait_for(statement(pool, each), deadline)
+
+    outcomes = await asyncio.gather(*map(request, range(5 * rate)), return_exceptions=True)
+    return sum(outcome is not None for outcome in outcomes)
+
+
+@pytest.mark.parametrize(("rate", "each"), [(150, 0.011), (100, 0.04), (15, 0.1)])
+@simulated
+async def test_callers_with_a_deadline_of_a_second_get_reserved_connections(rate: int, each: float) -> None:
+    server = ModelServer(limit=10, nodes=1, round_trip=0.01)
+    pool = server.pool()
+    await statement(pool, 0)
+    assert await count_timeouts(pool, rate, each, deadline=1) <= rate // 2
+    assert server.most_used > 2
+    await pool.close()
+
+
+@simulated
+async def test_a_load_that_one_connection_manages_takes_no_reserved_one() -> None:
+    server = ModelServer(limit=10, nodes=1, round_trip=0.01)
+    pool = server.pool()
+    await statement(pool, 0)
+    assert await count_timeouts(pool, rate=80, each=0.011, deadline=1) == 0
+    assert server.most_used == 2
+    await pool.close()
+
+
+@simulated
+async def test_a_queue_that_stands_still_gets_one_reserved_connection_at_a_time() -> None:
+    server = ModelServer(limit=10, nodes=1)
+    pool = server.pool()
+    await pool.acquire()
+    async with asyncio.timeout(0.5):
+        await asyncio.gather(*(statement(pool, 0.001) for _ in range(20)))
+    assert server.most_used == 3
+    await pool.close()
+
+
+@simulated
+async def test_eight_nodes_with_long_but_steady_queues_leave_the_last_connections_free() -> None:
+    server = ModelServer(limit=20, nodes=8, round_trip=0.02)
+    pools = [server.pool() for _ in range(8)]
+    for pool in pools:
+        await statement(pool, 0)
+    await asyncio.sleep(5)
+    await asyncio.gather(*(keep_busy(pool, 5, 0.05) for pool in pools))
+    assert server.most_used == 16
+
+
 # ---- on PostgreSQL ----
 
 
