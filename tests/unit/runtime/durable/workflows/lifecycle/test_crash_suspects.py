@@ -78,3 +78,23 @@ async def test_a_suspect_can_be_cancelled_while_it_waits(force: bool) -> None:
         await waiting.cancel(force=force)
         await asyncio.sleep(8)
         assert (await waiting.status(), acts) == ("cancelled", [running])
+
+
+@simulated
+async def test_a_suspect_that_is_stopped_while_it_waits_keeps_its_crashes() -> None:
+    """Each crash is followed by an orderly restart, which ends the activation before the run is resumed."""
+    use(endless_step)
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start_suspects(c, 1)
+        crashes = 3
+        while crashes < 10 and not [found async for found in c.runs(Trip, "failed")]:
+            await c.ref(Trip, 0).note("activated")
+            await c.leave(0)
+            await c.start(0)
+            acts.clear()
+            await asyncio.sleep(15)
+            if acts:
+                crashes += 1
+                await c.kill(0)
+                await c.start(0)
+        assert crashes == 6
