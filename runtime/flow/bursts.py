@@ -22,7 +22,7 @@ from ringcast._timing.clock import monotonic
 from ringcast._timing.yielding import call_after_pause
 
 STORE_SLICE_SECONDS: Final = 0.01
-"""The slice for pieces that go on to use the store. They share statements, so shorter slices cost them their rate."""
+"""The slice for deliveries of sent messages. They share statements, so shorter slices cost them their rate."""
 
 BLOCKED_SECONDS: Final = 0.002
 """The time between two checks while all lines are blocked."""
