@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from .wording import counted, percent
 
 if TYPE_CHECKING:
     from .planning import Plan, PlannedTasks
-    from .shapes import NodeReport
+    from .shapes import MemberRow, NodeReport
 
 NOTABLE_CHANGE = 0.02
 """A smaller change in the fraction of remote messages is ignored."""
@@ -17,12 +17,18 @@ NOTABLE_CHANGE = 0.02
 _REMOTE_PRICE = "A remote call costs several times as much as a local one"
 
 
-def caveats_of(plan: Plan, reports: Mapping[str, NodeReport]) -> Iterator[str]:
+def caveats_of(plan: Plan, reports: Mapping[str, NodeReport], members: Sequence[MemberRow]) -> Iterator[str]:
     """Yield the caveats of a plan. `reports` has the last report of each node, by its id."""
     if plan["moves"] is not None:
         yield from _about_remote_calls(plan)
     if plan["nodes_needed"] is not None:
         yield from _about_rate(plan)
+    is_prediction = plan["moves"] is not None or plan["nodes_needed"] is not None
+    if is_prediction and any(member.get("weight", 1) != 1 for member in members):
+        yield (
+            "Some nodes have a weight. The plan gives a new node the weight 1, and assumes that an actor takes as much "
+            "time on another machine as on its present one."
+        )
     if plan["tasks"] is not None:
         yield _about_tasks(plan["tasks"])
     limits = [limit for report in reports.values() if 0 < (limit := report.get("cpu_limit", 0.0)) < 1]

@@ -16,10 +16,11 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from statistics import fmean
-from typing import TypedDict
+from typing import NamedTuple, TypedDict
 
 from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.table import PARTITIONS
+from ...discovery.partitions.weights import Weights, applicable_weights, hundredths
 from .plan_caveats import NOTABLE_CHANGE, caveats_of
 from .rates import SPAN_LEAST, Load
 from .shapes import BusyActor, MemberRow, NodeReport
@@ -110,6 +111,23 @@ class Prediction:
     busy: defaultdict[str, float] = field(default_factory=lambda: defaultdict(float))
 
 
+class RingRule(NamedTuple):
+    """The settings by which some members divide the partitions; see `owners_of`."""
+
+    is_bounded: bool
+    weights: Weights
+
+    @classmethod
+    def among(cls, members: Sequence[MemberRow]) -> RingRule:
+        """Return the rule that holds while these are the members."""
+        announced = {one["id"]: hundredths(one["weight"]) if "weight" in one else None for one in members}
+        return cls(all(member.get("even_loads") for member in members), applicable_weights(announced))
+
+    def owners(self, hosts: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the owner of each partition of a class with these hosts."""
+        return owners_of(hosts, self.is_bounded, self.weights)
+
+
 def make_plan(
     observed: Observed, add: int, remove: Collection[str], rate: float | None, busy: float, add_ids: Sequence[str] = ()
 ) -> Plan:
@@ -162,7 +180,7 @@ def make_plan(
         "tasks": _planned_tasks(loads, add + len(add_ids), remove),
         "caveats": [],
     }
-    plan["caveats"] = list(caveats_of(plan, {node: load.report for node, load in loads.items()}))
+    plan["caveats"] = list(caveats_of(plan, {node: load.report for node, load in loads.items()}, members))
     return plan
 
 
@@ -247,10 +265,10 @@ def predict(
     total = sum(one["actors"] for load in loads.values() for one in load.report["classes"])
     staying = sorted((member for member in members if not member["leaving"]), key=lambda member: member["id"])
     everyone = tuple(member["id"] for member in staying if member["hosts"]) or tuple(one["id"] for one in staying)
-    # New nodes are taken to have the setting of those that remain.
+    # New nodes are taken to have the weight 1, and the `even_loads` of those that remain.
     remaining = [member for member in staying if member["id"] not in remove] or staying
-    is_bounded = all(member.get("even_loads") for member in staying)
-    is_bounded_after = all(member.get("even_loads") for member in remaining)
+    rule = RingRule.among(staying)
+    rule_after = RingRule.among(remaining)
 
     def changed(hosts: tuple[str, ...]) -> tuple[str, ...]:
         return tuple(sorted({*hosts, *add} - {*remove}))
@@ -268,7 +286,7 @@ def predict(
                 outcome.unhosted.add(name)
             overhead = (load.busy - load.handlers) * load.classes[name].rate / (load.rate or 1)
             each = (load.classes[name].loop + overhead) / found["actors"]
-            heirs = _heirs(hosts, is_bounded, changed(hosts), is_bounded_after)
+            heirs = _heirs(hosts, rule, changed(hosts), rule_after)
             for heir, part in heirs.get(node, {}).items():
                 moving = part * (found["actors"] if node in remove else keyed)
                 outcome.actors += moving / total
@@ -277,8 +295,8 @@ def predict(
     rings = +rings or Counter([everyone])
     for hosts, actors in rings.items():
         weight = actors / rings.total() / PARTITIONS
-        before = owners_of(hosts, is_bounded)
-        after = owners_of(changed(hosts), is_bounded_after)
+        before = rule.owners(hosts)
+        after = rule_after.owners(changed(hosts))
         outcome.keys += weight * sum(old != new for old, new in zip(before, after, strict=False))
         for node, partitions in Counter(after).items():
             outcome.share[node] += weight * partitions
@@ -287,11 +305,11 @@ def predict(
 
 @functools.lru_cache(maxsize=64)
 def _heirs(
-    hosts: tuple[str, ...], is_bounded: bool, hosts_after: tuple[str, ...], is_bounded_after: bool
+    hosts: tuple[str, ...], rule: RingRule, hosts_after: tuple[str, ...], rule_after: RingRule
 ) -> dict[str, dict[str, float]]:
     """Return, for each node, the fraction of its partitions that goes to each other node."""
-    before = owners_of(hosts, is_bounded)
-    after = owners_of(hosts_after, is_bounded_after)
+    before = rule.owners(hosts)
+    after = rule_after.owners(hosts_after)
     owned = Counter(before)
     heirs: dict[str, dict[str, float]] = {}
     for (old, new), partitions in Counter(zip(before, after, strict=False)).items():

@@ -27,6 +27,7 @@ from ...actors.actor import imported_types
 from ...actors.job_target import has_schedule, is_job_class
 from ...actors.placement import rules_of
 from ...discovery.features import EVEN_LOADS
+from ...discovery.partitions.weights import USUAL_WEIGHT, weight_of
 from ..routing.node_calls import SYSTEM
 from ..transport import rpc
 from .errors import NoAnswerError, RefusedError
@@ -230,6 +231,8 @@ class Reports:
             }
             if EVEN_LOADS in member.features:
                 row["even_loads"] = True
+            if (weight := weight_of(member)) is not None:
+                row["weight"] = weight / USUAL_WEIGHT
             rows.append(row)
         return rows
 
