@@ -7,6 +7,7 @@ in that order whenever the supervisor starts.
 from __future__ import annotations
 
 import inspect
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -19,10 +20,15 @@ from .actor import Actor, ClassKeywords
 from .messages import handler
 from .placement import Placement, check_on
 from .props import Props
+from .ref import ActorRef, spawned_path
+from .spawned import ParentPath
 from .supervision import PERMANENT, Restart, are_numbers
 
 NAMES_SHOWN = 20
 """The most children that an error message lists."""
+
+_DISPLAY_NAME = re.compile(r"[^/(\[]+\((/.*)\)")
+"""A spawned actor as ``ringcast tree`` prints it, such as ``home.Home(/Home)``. The group is its path."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,3 +178,25 @@ def name_to_look_up(cls: object, name: object) -> str:
     if not isinstance(name, str) or not 0 < len(name) <= 200:
         raise TypeError(f"name={name!r:.220}: a spawned actor's name is a string of 1 to 200 characters")
     return name
+
+
+def parent_to_look_in(parent: object) -> ParentPath | None:
+    """Return what the ``parent`` of a ``lookup`` names; None for the root.
+
+    Raises:
+        TypeError: If it is neither a ref nor a path.
+    """
+    if parent is None:
+        return None
+    if isinstance(parent, ActorRef):
+        return ParentPath(spawned_path(parent), parent._type_name)
+    if not isinstance(parent, str) or not parent.strip():
+        raise TypeError(
+            f"parent={parent!r:.220}: it takes the parent's ref, or its path as `ringcast tree` prints it, "
+            "such as '/Home'"
+        )
+    text = parent.strip()
+    if shown := _DISPLAY_NAME.fullmatch(text):
+        return ParentPath(shown[1])
+    names = text.strip("/")
+    return ParentPath(f"/{names}") if names else None

@@ -34,6 +34,21 @@ class BetweenHosts:
     """Reply: the actor lives, but is starting, moving, or waiting for a host. Only ``lookup`` gets this."""
 
 
+class Ancestor(NamedTuple):
+    """A living actor above a child that was looked up. Its `node` is None while it is between hosts."""
+
+    class_name: str
+    path: str
+    node: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class NoSuchChild:
+    """Reply: the parent has no such child now. The nearest living `ancestors` may create it, if they are starting."""
+
+    ancestors: tuple[Ancestor, ...]
+
+
 @dataclass(frozen=True, slots=True)
 class Gone:
     """Reply: the actor has ended or never had a row. `reason` is None if the actor is unknown."""
@@ -58,7 +73,7 @@ class Moved:
     """Reply: look up the leader and retry, for example because this member does not lead the row."""
 
 
-Reply = SpawnReply | Located | BetweenHosts | Gone | Unplaced | Noted | Moved
+Reply = SpawnReply | Located | BetweenHosts | NoSuchChild | Gone | Unplaced | Noted | Moved
 
 
 class AwaitedNodes(NamedTuple):

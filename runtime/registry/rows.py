@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any
 
-from ...actors.spawned import SPAWNED, is_spawned
+from ...actors.spawned import SPAWNED, display, is_spawned
 from ...actors.supervision import Restart
 from ...discovery.member import Identity
 from ...discovery.partitions.ring import key_hash, partition_of
@@ -111,6 +111,14 @@ class RegistryRow:
         if self.parent is None or not is_spawned(self.parent[1]):
             return None
         return self.parent[0], self.parent[1][1]
+
+    @property
+    def parent_path(self) -> str:
+        """The part of the path that names the parent; empty for the root."""
+        if self.parent is None:
+            return ""
+        type_name, key = self.parent
+        return str(key[1]) if is_spawned(key) else f"/{display(type_name, key)}"
 
     @property
     def digest(self) -> int:

@@ -25,9 +25,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from ....actors.spawned import ParentPath
 from ....actors.supervision import Restart
 from ....discovery.member import Identity
-from ..decisions import BetweenHosts, Effect, Gone, Located, Moved, ReplyEffect
+from ..decisions import Ancestor, BetweenHosts, Effect, Gone, Located, Moved, NoSuchChild, ReplyEffect
 from ..move_marks import MoveMark
 from ..replicas import Replicas
 from ..rows import Notes, RegistryRow, RowId
@@ -113,6 +114,31 @@ class RowRequestRules:
             return [ReplyEffect(token, BetweenHosts())]
         return self.look_up(token, row_id)  # An end counts only once all replicas have it.
 
+    def look_up_child(self, token: int, row_id: RowId, parent: ParentPath) -> list[Effect]:
+        """Reply at once whether a parent has a living child of this name, or else which actors may yet create it."""
+        row = self._replicas.row(row_id)
+        if row is None or not _is_named_child(row, parent):
+            return [ReplyEffect(token, NoSuchChild(self._nearest_ancestors(parent.path)))]
+        if not self._pending.is_running(row_id):
+            return [ReplyEffect(token, BetweenHosts())]  # An end counts only once all replicas have it.
+        return _reply_with_host(token, row)
+
+    def _nearest_ancestors(self, path: str) -> tuple[Ancestor, ...]:
+        """Return the actors at `path`, or else at the nearest path above it. Several classes can share a path.
+
+        One that waits for a host which may never come is left out, so that no lookup waits for it.
+        """
+        rows: list[RegistryRow] = []
+        while path and not rows:
+            rows = self._replicas.rows_at(path)
+            path, _, _ = path.rpartition("/")
+        ancestors: list[Ancestor] = []
+        for row in rows:
+            node = row.host[0] if row.host is not None and self._pending.is_running(row.id) else None
+            if not self._pending.has_failed(row.id):
+                ancestors.append(Ancestor(row.type_name, row.path, node))
+        return tuple(ancestors)
+
     def _is_stranded(self, row: RegistryRow) -> bool:
         """Return whether an actor waits for a host that may never come, so that only the leader can stop it.
 
@@ -176,6 +202,14 @@ class RowRequestRules:
         spec, restart = declared or (row.spec, row.restart)
         updated = self._lifecycle.next_version(row, host=host)
         return self._lifecycle.replicate(replace(updated, notes=notes, spec=spec, restart=restart))
+
+
+def _is_named_child(row: RegistryRow, parent: ParentPath) -> bool:
+    """Return whether a row is that of a named child of `parent`. Its path does not tell, as names may have slashes."""
+    if row.parent is None or not row.is_named:
+        return False
+    parent_class, _ = row.parent
+    return row.parent_path == parent.path and parent.class_name in ("", parent_class)
 
 
 def _reply_with_host(token: int, row: RegistryRow) -> list[Effect]:

@@ -19,6 +19,7 @@ class Replica:
         complete_in: The number of the last view in which it was in sync with the leader.
         rows: The rows by id.
         children: The rows of each supervisor's children, in creation order.
+        class_names: The classes that have had a row, so that a row can be found by its path alone.
         digest: The XOR of the rows' digests, with which members compare replicas without sending rows. Applying a
             row's digest a second time removes it.
     """
@@ -26,6 +27,7 @@ class Replica:
     complete_in: int = NEVER_COMPLETE
     rows: dict[RowId, RegistryRow] = field(default_factory=dict[RowId, RegistryRow])
     children: dict[RowId, dict[RowId, RegistryRow]] = field(default_factory=dict[RowId, dict[RowId, RegistryRow]])
+    class_names: set[str] = field(default_factory=set[str])
     digest: int = 0
 
     def put(self, row: RegistryRow) -> None:
@@ -37,6 +39,7 @@ class Replica:
         elif old is not None:
             self.drop(row.id)  # it must leave its former parent's children
         self.rows[row.id] = row
+        self.class_names.add(row.type_name)
         self.digest ^= row.digest
         if parent is not None:
             self.children.setdefault(parent, {})[row.id] = row
@@ -78,6 +81,12 @@ class LocalReplicas:
         _, path = row_id
         replica = self.partitions.get(partition_of_path(path))
         return None if replica is None else replica.rows.get(row_id)
+
+    def rows_at(self, path: str) -> list[RegistryRow]:
+        """Return the rows with this path, of any class, that this member has."""
+        replica = self.partitions.get(partition_of_path(path)) or Replica()
+        row_ids = ((class_name, path) for class_name in sorted(replica.class_names))
+        return [replica.rows[row_id] for row_id in row_ids if row_id in replica.rows]
 
     def replace(self, partition: int, replica: Replica) -> None:
         """Store a fetched or rebuilt replica, and discard the previous one."""
