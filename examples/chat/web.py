@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 from collections.abc import Coroutine
 from dataclasses import asdict
 from pathlib import Path as File
@@ -19,7 +20,8 @@ from .rooms import Line, Room, User
 node = Node()
 app = FastAPI(lifespan=node.lifespan)
 
-RoomName = Annotated[str, Path(pattern=r"^[A-Za-z0-9_-]{1,40}$")]
+ROOM_NAME = r"^[A-Za-z0-9_-]{1,40}$"
+RoomName = Annotated[str, Path(pattern=ROOM_NAME)]
 UserName = Annotated[str, Query(min_length=1, max_length=20)]
 
 
@@ -45,8 +47,12 @@ async def room_status(name: RoomName) -> dict[str, int]:
     return {"nodes": len(node.members), "room_pid": await retry(node.ref(Room, name).pid)}
 
 
-@app.websocket("/rooms/{name}")
-async def talk(socket: WebSocket, name: RoomName, user: UserName, after: str = "") -> None:
+@app.websocket("/rooms/{name:path}")
+async def talk(socket: WebSocket, name: str, user: UserName, after: str = "") -> None:
+    if not re.fullmatch(ROOM_NAME, name):
+        await socket.accept()  # A browser cannot tell a refused handshake from an outage, and would try for ever.
+        raise WebSocketException(status.WS_1008_POLICY_VIOLATION, "name a room with up to 40 of a-z, 0-9, _ and -")
+
     room = node.ref(Room, name)
     online = node.presence(f"rooms/{name}", User)
     try:

@@ -6,7 +6,7 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import httpx
@@ -25,28 +25,56 @@ ANN = "<i>ann</i>"
 BOB = "bob"
 
 
-def wait_for_three_nodes(url: str) -> int:
+def wait_for_nodes(url: str, count: int) -> int:
     """Return the process id of the lobby's worker."""
     end = time.monotonic() + LIMIT
     while time.monotonic() < end:
         with contextlib.suppress(httpx.TransportError):
             response = httpx.get(f"{url}/status/lobby", trust_env=False, timeout=LIMIT)
-            if response.is_success and response.json()["nodes"] == 3:
+            if response.is_success and response.json()["nodes"] == count:
                 return int(response.json()["room_pid"])
         time.sleep(0.1)
-    raise AssertionError("the cluster has not reached three nodes")
+    raise AssertionError(f"the cluster has not reached {count} nodes")
+
+
+@contextlib.contextmanager
+def serving(folder: Path, workers: int) -> Generator[str]:
+    """Run the example, and yield its address. Uvicorn replaces a worker that is killed."""
+    port = free_port()
+    # If a worker dies during its health check, uvicorn waits out that timeout. So it must be well below `LIMIT`.
+    options = f"--workers={workers}", "--timeout-worker-healthcheck=40", f"--port={port}", "--log-level=error"
+    with processes(RINGCAST_STORE=f"sqlite:///{folder}/chat.db") as start:
+        start("uvicorn", "chat.web:app", *options)
+        wait_for_nodes(f"http://127.0.0.1:{port}", workers)
+        yield f"http://127.0.0.1:{port}"
 
 
 @pytest.fixture
 def url(tmp_path: Path) -> Iterator[str]:
-    """The address of the example on three workers. Uvicorn replaces one that is killed."""
-    port = free_port()
-    # If a worker dies during its health check, uvicorn waits out that timeout. So it must be well below `LIMIT`.
-    options = "--workers", "3", "--timeout-worker-healthcheck", "40", "--port", str(port), "--log-level", "error"
-    with processes(RINGCAST_STORE=f"sqlite:///{tmp_path}/chat.db") as start:
-        start("uvicorn", "chat.web:app", *options)
-        wait_for_three_nodes(f"http://127.0.0.1:{port}")
-        yield f"http://127.0.0.1:{port}"
+    """The address of the example on three workers."""
+    with serving(tmp_path, workers=3) as address:
+        yield address
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Iterator[Page]:
+    """Ann's page in the lobby, on one worker."""
+    expect.set_options(timeout=LIMIT * 1000)
+    with serving(tmp_path, workers=1) as address, browser_pages(1) as (ann,):
+        join(ann, address, ANN)
+        expect(ann.locator("#online li")).to_have_text([ANN])
+        yield ann
+
+
+def join(page: Page, url: str, name: str) -> None:
+    page.goto(url)
+    page.get_by_label("Name").fill(name)
+    page.get_by_role("button", name="Join").click()
+
+
+def say(page: Page, text: str) -> None:
+    page.get_by_label("Message").fill(text)
+    page.get_by_label("Message").press("Enter")
 
 
 class Conversation:
@@ -58,17 +86,14 @@ class Conversation:
         self.problems: list[object] = []
         for name, page in self.pages.items():
             page.on("pageerror", lambda error: self.problems.append(error))
-            page.goto(url)
-            page.get_by_label("Name").fill(name)
-            page.get_by_role("button", name="Join").click()
+            join(page, url, name)
 
     def chat(self, rounds: int) -> None:
         """Have both say some lines, without waiting for any to arrive."""
         for _ in range(rounds):
             for name, page in self.pages.items():
                 text = f"<b>{len(self.said)}</b> & more"
-                page.get_by_label("Message").fill(text)
-                page.get_by_label("Message").press("Enter")
+                say(page, text)
                 self.said.append(f"{name}: {text}")
 
     def check(self) -> None:
@@ -94,7 +119,7 @@ def test_no_line_is_lost_or_repeated_and_no_ghost_stays(url: str) -> None:
         expect(bob.locator("#typing")).to_have_text(f"{ANN} is typing…")
 
         for victim in ("the room's worker", "the socket's worker"):
-            room_pid = wait_for_three_nodes(url)
+            room_pid = wait_for_nodes(url, 3)
             pid = room_pid if victim == "the room's worker" else int(ann.locator("#socket-pid").inner_text())
             conversation.chat(3)
             os.kill(pid, signal.SIGKILL)
@@ -115,3 +140,51 @@ def test_a_wrong_position_or_message_closes_the_socket(url: str) -> None:
         socket.send('{"id": "x", "text": ""}')
         with pytest.raises(ConnectionClosedError, match="1008"):
             list(socket)
+
+
+def test_the_page_follows_its_address_to_another_room(page: Page) -> None:
+    say(page, "in the lobby")
+    expect(page.locator("#lines li")).to_have_text([f"{ANN}: in the lobby"])
+    page.evaluate("location.hash = 'garden'")
+    expect(page.locator("#lines li")).to_have_count(0)
+    say(page, "in the garden")
+    expect(page.locator("#lines li")).to_have_text([f"{ANN}: in the garden"])
+    page.go_back()
+    expect(page.locator("#lines li")).to_have_text([f"{ANN}: in the lobby"])
+    expect(page.locator("#online li")).to_have_text([ANN])
+
+
+def test_the_page_stops_when_its_room_or_its_line_is_refused(page: Page) -> None:
+    page.clock.install()
+    page.evaluate("""() => {
+        window.opened = 0;
+        window.WebSocket = class extends WebSocket { constructor(url) { super(url); window.opened++; } };
+    }""")
+    for room in ("café", "a/b"):
+        page.evaluate("room => location.hash = room", room)
+        expect(page.get_by_role("status")).to_contain_text("refused: name a room")
+        page.evaluate("location.hash = 'garden'")
+        expect(page.locator("#online li")).to_have_text([ANN])
+
+    page.get_by_label("Message").evaluate("field => field.removeAttribute('maxlength')")
+    say(page, "x" * 501)
+    expect(page.get_by_role("status")).to_have_text("refused: not a message")
+    expect(page.get_by_role("button", name="Send")).to_be_disabled()
+    page.clock.run_for(5000)
+    assert page.evaluate("window.opened") == 4
+
+
+def test_on_a_phone_one_can_type_and_read_older_lines(page: Page) -> None:
+    page.set_viewport_size({"width": 375, "height": 500})
+    assert page.get_by_label("Message").evaluate("field => field.offsetWidth") > 150
+
+    lines = page.locator("#lines li")
+    for number in range(20):
+        say(page, str(number))
+    expect(lines).to_have_count(20)
+    expect(lines.last).to_be_in_viewport()
+
+    page.locator("#lines").evaluate("list => list.scrollTop = 0")
+    say(page, "one more")
+    expect(lines).to_have_count(21)
+    assert page.locator("#lines").evaluate("list => list.scrollTop") == 0
