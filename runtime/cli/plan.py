@@ -12,6 +12,7 @@ from ringcast.errors import ConfigError
 
 from ...discovery.storage.archive import Archive
 from ...discovery.storage.disk import Folder
+from ..node.option_values import checked_data_dir
 from ..reports.cluster import ask_all
 from ..reports.planning import RATE_FACTOR_MAX, TURNS_LEAST, Observed, Plan, PlannedNode, make_plan
 from ..reports.shapes import NodeReport
@@ -73,7 +74,7 @@ def plan(
 def _node_id(options: QueryOptions, data_dir: str) -> str:
     """Return the id of a node with the command's credentials and this folder, which is created if it is missing."""
     try:
-        return options.trust(Archive(Folder(data_dir)).node_id).node_id
+        return options.trust(Archive(Folder(checked_data_dir(data_dir))).node_id).node_id
     except (OSError, ConfigError) as error:
         raise click.UsageError(f"--add-dir {data_dir}: {error}") from None
 
