@@ -78,4 +78,5 @@ def _show(found: list[Finding], problems: int, warnings: int) -> None:
         print_line(f"{_MARKS[finding.level]}{finding.about}: {finding.found}", bad=bad)
         if finding.todo:
             print_line(f"        -> {finding.todo}")
+    print_line("These checks cover the network and the members. For actors and jobs, run `ringcast status`.")
     print_line(f"{problems} problem(s), {warnings} warning(s)", bad=problems > 0)

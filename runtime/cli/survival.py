@@ -23,7 +23,12 @@ class Statement:
 
 
 def statements(decider: Decider) -> Iterator[Statement]:
-    """Say who decides, and what the loss of each zone, machine and container would do."""
+    """Say whether members are missing, who decides, and what the loss of each zone, machine and container would do."""
+    if shortfall := decider.get("shortfall"):
+        found = f"only {shortfall['members']} running, which is fewer than expect={shortfall['expect']}"
+        yield Statement(
+            "members", found, "start any machine or node that is off, or lower expect if it is gone for good"
+        )
     if decider["decides"] == "store":
         yield Statement("who decides", "the store, so nodes serve only while they reach it")
     elif decider["decides"] == "continue":
@@ -43,16 +48,29 @@ def statements(decider: Decider) -> Iterator[Statement]:
         yield Statement("losses", f"the cluster would survive the loss of any one of: {_named(survived)}")
     fatal = [loss for loss in losses if not loss["survived"]]
     if total := [loss for loss in fatal if set(loss["members"]) == everyone]:
-        yield Statement("losses", f"all members would be lost with {_named(total)}")
+        yield Statement("losses", f"all members are {' and '.join(map(_place, total))}")
     if partial := [loss for loss in fatal if loss not in total]:
-        todo = f"use three or more machines, or give all members {_SETTING}, or without a database {_WITHOUT_STORE}"
-        if decider["decides"] == "continue":
-            todo = "run a member elsewhere that does not have bootstrap='join'"
-        if decider["decides"] == "store":
-            todo = "run a member elsewhere that has the store and not bootstrap='join'"
-        yield Statement(
-            "losses", f"the cluster would stop after the silent loss of any one of: {_named(partial)}", todo
-        )
+        found = f"the cluster would stop after the silent loss of any one of: {_named(partial)}"
+        yield Statement("losses", found, _advice_on_losses(decider))
+
+
+def _advice_on_losses(decider: Decider) -> str:
+    """Return what would let the cluster survive. Continuing comes last, because it lets an actor run twice."""
+    if decider["decides"] == "continue":
+        return "run a member elsewhere that does not have bootstrap='join'"
+    if decider["decides"] == "store":
+        return "run a member elsewhere that has the store and not bootstrap='join'"
+    if "shortfall" in decider:
+        return "start the missing members, and then check again"
+    return (
+        f"start any machine that is off. If all are running, use three or more machines, or give all members "
+        f"{_SETTING}. Without a database, {_WITHOUT_STORE} keeps them serving, but lets an actor run twice"
+    )
+
+
+def _place(loss: LossRow) -> str:
+    preposition = "on" if loss["kind"] == "machine" else "in"
+    return f"{preposition} one {loss['kind']} ({loss['name']})"
 
 
 def _named(losses: list[LossRow]) -> str:

@@ -27,6 +27,13 @@ class LossRow(TypedDict):
     survived: bool
 
 
+class Shortfall(TypedDict):
+    """The number of members, and the greater number that one of them was given as ``expect``."""
+
+    members: int
+    expect: int
+
+
 class Decider(TypedDict):
     """The fields that `ringcast status --json` has about this."""
 
@@ -38,9 +45,11 @@ class Decider(TypedDict):
     """The members that lack ``split_brain="continue"``; present only if others have it."""
     losses: list[LossRow]
     """Empty if all members that answer are of earlier releases."""
+    shortfall: NotRequired[Shortfall]
+    """Present only if there are fewer members than expected."""
 
 
-def standing_of(view: View, *, may_found: bool) -> dict[str, Any]:
+def standing_of(view: View, *, may_found: bool, expect: int | None = None) -> dict[str, Any]:
     """Return a member's part of the answer. Its losses are those of the majority."""
     return {
         "store_decides": is_decided_by_store(view),
@@ -48,6 +57,7 @@ def standing_of(view: View, *, may_found: bool) -> dict[str, Any]:
         "with_store": [member.id for member in view.members if has_store(member)],
         "continuing": [member.id for member in view.members if continues(member)],
         "may_found": may_found,
+        "expect": expect,
         "losses": [
             LossRow(kind=loss.kind, name=loss.name, members=[one.id for one in loss.members], survived=loss.is_survived)
             for loss in losses_of(view)
@@ -62,10 +72,20 @@ def decider_of(statuses: Iterable[Mapping[str, Any]]) -> Decider:
     if not telling:
         return {"decides": "majority" if members else None, "not_asking": [], "losses": []}
     latest = max(telling, key=lambda status: (status["ready"], status["view"]["number"]))
-    standing = latest["standing"]
     founders = {status["id"] for status in telling if status["standing"]["may_found"]}
-    if not standing["store_decides"]:
-        return _without_store(latest, telling, founders)
+    if latest["standing"]["store_decides"]:
+        decider = _with_store(latest, founders)
+    else:
+        decider = _without_store(latest, telling, founders)
+    expect = max(status["standing"].get("expect") or 0 for status in telling)  # releases up to 0.10 omit it
+    if len(latest["members"]) < expect:
+        decider["shortfall"] = Shortfall(members=len(latest["members"]), expect=expect)
+    return decider
+
+
+def _with_store(latest: Mapping[str, Any], founders: set[str]) -> Decider:
+    """Judge a cluster in which the store decides."""
+    standing = latest["standing"]
 
     def judged(loss: LossRow) -> LossRow:
         """A member with a store must remain: to anchor the majority, or else to take over."""

@@ -104,6 +104,11 @@ class ReportedOptions(Protocol):
         """Whether the node may found a generation."""
         ...
 
+    @property
+    def expect(self) -> int | None:
+        """The expected number of members, if it was given."""
+        ...
+
 
 class ReportedParts(Protocol):
     """The attributes of `Parts` that reports use."""
@@ -144,6 +149,7 @@ class Reports:
         self.store = parts.store
         self.longest_stall = longest_stall
         self.may_found = parts.options.may_found
+        self.expect = parts.options.expect
         self.checkpoints = parts.checkpoints
         self._shows_values = parts.config.dashboard_values
         self.lacks_listen = parts.options.lacks_listen

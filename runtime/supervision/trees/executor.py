@@ -99,7 +99,8 @@ class DirectiveExecutor:
         self._host.log.error("too many restarts: the supervisor fails", actor=parent.name, child=repr(child), why=what)
         parent.fail(
             TooManyRestarts(
-                f"{parent.name}: {what}; the last child to fail was {child!r}. Fix that failure, or raise max_restarts"
+                f"{parent.name}: {what}; the last child to fail was {child!r}. Fix that failure, or raise "
+                "max_restarts. A child that stops itself needs restart=TRANSIENT"
             )
         )
 

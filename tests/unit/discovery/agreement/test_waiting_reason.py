@@ -68,7 +68,8 @@ def test_a_serving_node_has_no_waiting_reason() -> None:
     ("founding", "phrase"),
     [
         (Founding(is_allowed=False), "bootstrap='join'"),
-        (Founding(expect=5), "publishNotReadyAddresses"),
+        (Founding(expect=5, has_dns=True), "publishNotReadyAddresses"),
+        (Founding(expect=5), "seen so far: 0. Start the others"),
         (Founding(), "replies from other nodes"),
     ],
 )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 from pathlib import Path
 from typing import Any
@@ -63,6 +65,31 @@ def test_a_member_behind_a_firewall_is_not_taken_for_one_that_only_joins() -> No
     assert any("bootstrap='join'" in one.todo for one in statements(decider_of([reached, other])))
 
 
+def test_a_machine_that_is_off_comes_before_any_other_advice() -> None:
+    two_of_three = answers("majority", "majority")
+    [advice] = [one.todo for one in statements(decider_of(two_of_three)) if one.todo]
+    assert advice.startswith("start any machine that is off")
+    two_of_three[0]["standing"]["expect"] = 3
+    first, *others = statements(decider_of(two_of_three))
+    assert first.found == "only 2 running, which is fewer than expect=3"
+    assert not any("continue" in one.todo for one in (first, *others))
+
+
+@pytest.mark.slow
+async def test_both_commands_say_that_members_are_missing_and_succeed(options: dict[str, Any]) -> None:
+    options |= {"expect": 3}
+    seed = f"127.0.0.1:{free_port()}"
+    nodes = [Node(discovery=[Seeds([seed])], **options | {"listen": listen}) for listen in (seed, "127.0.0.1:0")]
+    async with contextlib.AsyncExitStack() as stack:
+        await asyncio.gather(*map(stack.enter_async_context, nodes))
+        await nodes[0].wait_for_members(2, 30)
+        for command in ("status", "doctor"):
+            code, text = await said(nodes[0], options, command)
+            assert code == 0
+            assert "only 2 running, which is fewer than expect=3" in text
+        assert "run `ringcast status`" in text
+
+
 def test_status_says_whether_both_sides_of_a_split_go_on() -> None:
     [all_have_it, *_] = statements(decider_of(answers("continue", "continue")))
     assert 'split_brain="continue"' in all_have_it.found
@@ -107,7 +134,7 @@ async def test_the_member_that_keeps_the_store_from_deciding_is_named(options: d
                 code, text = await said(one, options, command)
                 assert code == 0
                 assert f"only some members ask for the store; not {other.id}" in text
-                assert "all members would be lost with machine 127.0.0.1" in text
+                assert "on one machine (127.0.0.1)" in text
             found = json.loads((await said(other, options, "status", "--json"))[1])
             assert (found["decides"], found["not_asking"]) == ("majority", [other.id])
         assert "who decides: the store" in (await said(one, options, "status"))[1]
