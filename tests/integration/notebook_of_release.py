@@ -1,0 +1,145 @@
+"""A notebook whose classes have every kind of declaration. An earlier release runs it, and sends them by value.
+
+Its arguments are the cluster's name, the address of a worker with the label ``role=worker``, and the store.
+"""
+
+import asyncio
+import inspect
+import sys
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from decimal import Context as Arithmetic
+
+from ringcast import (
+    TRANSIENT,
+    Actor,
+    After,
+    Backoff,
+    ChildSpec,
+    Concurrency,
+    DurableActor,
+    Labels,
+    LeastLoaded,
+    Local,
+    Node,
+    NodeConfig,
+    OneForAll,
+    Ring,
+    Seeds,
+    Supervisor,
+    handler,
+    index,
+    named,
+    props,
+    provided,
+    start,
+    stored_dict,
+    stored_list,
+)
+
+ON_WORKER = Labels(role="worker")
+FOLLOWED = {"followed": True} if "followed" in inspect.signature(stored_list).parameters else {}
+
+
+@named("notebook.Settings", aliases=["notebook.Options"])
+@dataclass
+class Settings:
+    room: str = "cellar"
+    reminders: int = 0
+
+
+class Sensor(
+    DurableActor[Settings],
+    name="notebook.Sensor",
+    placement=ON_WORKER,
+    mailbox=100,
+    idle_after=60,
+    restart_on=(OSError,),
+    expose=True,
+    max_active=10,
+    shares_commit=True,
+    expire_after=3600,
+):
+    schema = 2
+    readings = stored_list(float, name="values", schema=2, migrate=lambda old, schema: old)
+    events = stored_list(str, **FOLLOWED)
+    limits = stored_dict(str, float)
+    by_room = index(lambda state: state.room, version=2)
+    by_letter = index(lambda state: set(state.room), many=True)
+    arithmetic = provided(Arithmetic)
+
+    async def record(self, value: float) -> str:
+        self.state.room = "attic"
+        await self.readings.append(value)
+        await self.events.append("recorded")
+        await self.limits.set("high", value)
+        await self.context.remind("soon", After(0), self.wake)
+        return self.context.node_id
+
+    async def wake(self) -> None:
+        self.state.reminders += 1
+
+    @handler(read_only=True, timeout=60)
+    async def summary(self) -> tuple[int, int, float | None, int]:
+        return (
+            await self.readings.count(),
+            await self.events.count(),
+            await self.limits.get("high"),
+            self.arithmetic.prec,
+        )
+
+    @handler(read_only=True, expose=False)
+    async def count_reminders(self) -> int:
+        return self.state.reminders
+
+    @handler(background=True)
+    async def numbers(self) -> AsyncIterator[int]:
+        for number in range(3):
+            yield number
+
+    @handler(resumable=True, keep=60, strict=True, concurrency=Concurrency(2, group_by="room", per_group=1))
+    async def calibrate(self, room: str) -> str:
+        return await self.context.step("measure", self._measure, room)
+
+    async def _measure(self, room: str) -> str:
+        return room.upper()
+
+
+class Probe(Actor, name="notebook.Probe", rebalance=True):
+    @handler(reentrant=True, cancellable=True)
+    async def where(self) -> str:
+        return self.context.node_id
+
+
+class Station(Supervisor, name="notebook.Station", supervision=OneForAll(backoff=Backoff(first=0.2))):
+    def children(self) -> list[ChildSpec]:
+        placements = {"local": Local(), "labels": ON_WORKER, "ring": Ring(), "least": LeastLoaded()}
+        return [ChildSpec(props(Probe), name=name, restart=TRANSIENT, on=on) for name, on in placements.items()]
+
+    async def hosts(self) -> list[str]:
+        return [await self.context.child(name).where() for name in ("local", "labels", "ring", "least")]
+
+
+async def main(cluster: str, seed: str, store: str) -> None:
+    config = NodeConfig(profile="wan", task_slots=0, ask_timeout=120)
+    options = {"cluster": cluster, "listen": "127.0.0.1:0", "store": store, "config": config}
+    async with Node(discovery=[Seeds([seed])], bootstrap="join", **options) as node:
+        sensor = node.ref(Sensor, "one")
+        worker = await sensor.record(21.5)
+        assert worker != node.id
+        assert await sensor.summary() == (1, 1, 21.5, 7)
+        assert [number async for number in sensor.numbers()] == [0, 1, 2]
+        run = await start(sensor.calibrate, "attic")
+        assert await run.result() == "ATTIC"
+        while not await sensor.count_reminders():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        assert [found.key async for found in node.find(Sensor.by_room, "attic", stale_ok=True)] == ["one"]
+        assert [found.key async for found in node.find(Sensor.by_letter, "t", stale_ok=True)] == ["one"]
+
+        station = await node.spawn(props(Station), name="station", on=ON_WORKER)
+        assert (await station.hosts())[:2] == [worker, worker]
+        print(worker)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))

@@ -1,0 +1,47 @@
+"""A class that an earlier release sends by value runs on this code, although it lacks what was added since.
+
+Its declarations are unpickled without their constructors. So a new attribute of one needs a default in its class.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import decimal
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ringcast import Node, NodeConfig
+from tests.released.check import RELEASES, extract
+from tests.unit.runtime.places import new_cluster
+
+pytestmark = pytest.mark.slow
+
+NOTEBOOK = Path(__file__).with_name("notebook_of_release.py")
+BEFORE_FOLLOWED_LISTS = "70ebdc7b"
+
+
+@pytest.mark.parametrize("release", [BEFORE_FOLLOWED_LISTS, pytest.param(RELEASES[-1], marks=pytest.mark.smoke)])
+async def test_every_kind_of_declaration_works_on_an_upgraded_worker(release: str, tmp_path: Path) -> None:
+    source = await asyncio.to_thread(extract, release, tmp_path / "release")
+    store = f"sqlite:///{tmp_path}/state.db"
+    worker = Node(
+        cluster=new_cluster(),
+        listen="127.0.0.1:0",
+        discovery=[],
+        store=store,
+        labels={"role": "worker"},
+        provide={decimal.Context: lambda: decimal.Context(prec=7)},
+        config=NodeConfig(profile="wan", task_slots=0),
+    )
+    async with worker:
+        # With -c, the classes have no file from which the worker could import them.
+        command = [sys.executable, "-c", NOTEBOOK.read_text("utf-8"), worker.cluster, worker.address, store]
+        variables = os.environ | {"PYTHONPATH": str(source), "RINGCAST_LOG": "error"}
+        output = await asyncio.to_thread(
+            subprocess.check_output, command, cwd=source, env=variables, text=True, timeout=300
+        )
+        assert output.strip() == worker.id
