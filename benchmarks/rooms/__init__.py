@@ -4,7 +4,7 @@
     python -m benchmarks.rooms deliveries
     python -m benchmarks.rooms presence
 
-* `deliveries` compares `follow` and topics with three other ways to broadcast. It needs Redis and PostgreSQL.
+* `deliveries` compares `follow` and topics with four other ways to broadcast. It needs Redis and PostgreSQL.
 * Each ``with_*.py`` is one system's application. `workers` runs it, and `clients` has the sockets.
 * `crowds` measures presences with many entries, and with many users who join at once.
 """

@@ -1,7 +1,7 @@
 """CPU time for each line that is delivered to a socket, in two workers and their Redis or PostgreSQL together.
 
 A socket says a line of 100 bytes, and every socket of its room gets it. The sockets of a room alternate between the two
-workers. The systems run one after another, each with new workers and a new server.
+workers. The systems run one after another, each with new workers and new servers.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import asyncio
 import itertools
 import resource
 import statistics
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from typing import NamedTuple
 
@@ -21,20 +21,28 @@ from .workers import WebWorker, cpu_seconds, two_workers
 
 
 class System(NamedTuple):
+    """An application, and what starts each of its servers, by the variable in which it finds that server's address."""
+
     title: str
     app: str
-    start_server: Callable[[], AbstractContextManager[Server | None]]
+    servers: Mapping[str, Callable[[], AbstractContextManager[Server]]]
     client: type[CountingClient] = CountingClient
 
 
-volatile_redis = partial(redis_server, settings={"appendonly": "no"})
+REDIS = {"ROOMS_SERVER": partial(redis_server, settings={"appendonly": "no"})}
 
 SYSTEMS = {
-    "redis": System("Redis by hand", "with_redis:app", volatile_redis),
-    "socketio": System("python-socketio", "with_socketio:app", volatile_redis, SocketIOClient),
-    "channels": System("Channels", "with_channels:app", volatile_redis),
-    "topic": System("Topic", "with_ringcast:topic_app", nullcontext),
-    "follow": System("`follow`, which also commits", "with_ringcast:follow_app", postgresql_server),
+    "redis": System("Redis by hand", "with_redis:app", REDIS),
+    "socketio": System("python-socketio", "with_socketio:app", REDIS, SocketIOClient),
+    "channels": System("Channels", "with_channels:app", REDIS),
+    "topic": System("Topic", "with_ringcast:topic_app", {}),
+    "socketio_saved": System(
+        "python-socketio, with an `INSERT`",
+        "with_socketio_saved:app",
+        {**REDIS, "ROOMS_DATABASE": postgresql_server},
+        SocketIOClient,
+    ),
+    "follow": System("`follow`, which also commits", "with_ringcast:follow_app", {"ROOMS_SERVER": postgresql_server}),
 }
 
 
@@ -54,13 +62,12 @@ class RoomShape(NamedTuple):
 class Audience:
     """The sockets of one system under one load."""
 
-    def __init__(self, system: System, shape: RoomShape, workers: list[WebWorker], server: Server | None) -> None:
+    def __init__(self, system: System, shape: RoomShape, workers: list[WebWorker], servers: Iterable[Server]) -> None:
         self._system = system
         self._shape = shape
         self._workers = workers
         self._pids = [worker.pid for worker in workers]
-        if server is not None and server.process is not None:
-            self._pids.append(server.process.pid)
+        self._pids += [server.process.pid for server in servers if server.process is not None]
         self._tally = Tally()
         self._rooms: list[list[CountingClient]] = []
         self._line_numbers = itertools.count()
@@ -103,10 +110,11 @@ class Audience:
             client.transport.abort()
 
 
-async def measure(system: System, shape: RoomShape, rounds: int, server: Server | None) -> float:
+async def measure(system: System, shape: RoomShape, rounds: int, servers: Mapping[str, Server]) -> float:
     """Return a system's median microseconds for a delivery, in new workers."""
-    async with two_workers(f"{__package__}.{system.app}", server.address if server else "memory:") as workers:
-        audience = Audience(system, shape, workers, server)
+    addresses = {variable: server.address for variable, server in servers.items()}
+    async with two_workers(f"{__package__}.{system.app}", addresses) as workers:
+        audience = Audience(system, shape, workers, servers.values())
         try:
             await audience.join()
             return statistics.median([await audience.measure_round() for _ in range(rounds)])
@@ -129,6 +137,7 @@ def print_table(names: Sequence[str], rounds: int, scale: float) -> None:
     for shape in shapes:
         costs: list[float] = []
         for system in systems:
-            with system.start_server() as server:
-                costs.append(asyncio.run(measure(system, shape, rounds, server)))
+            with ExitStack() as stack:
+                servers = {variable: stack.enter_context(start()) for variable, start in system.servers.items()}
+                costs.append(asyncio.run(measure(system, shape, rounds, servers)))
         print(f"| {shape.title} | " + " | ".join(f"{cost:.0f}" for cost in costs) + " |", flush=True)

@@ -7,7 +7,7 @@ import contextlib
 import os
 import subprocess
 import sys
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Iterable, Mapping
 from typing import NamedTuple
 
 import psutil
@@ -26,14 +26,16 @@ class WebWorker(NamedTuple):
 
 
 @contextlib.asynccontextmanager
-async def two_workers(app: str, server_address: str) -> AsyncGenerator[list[WebWorker]]:
+async def two_workers(app: str, server_addresses: Mapping[str, str]) -> AsyncGenerator[list[WebWorker]]:
     """Serve `app` on two ports, so that the benchmark chooses each socket's worker.
 
-    The application finds its Redis or PostgreSQL in ``ROOMS_SERVER``. The other variables are for ringcast's nodes.
+    `server_addresses` has the variables in which the application finds its Redis or PostgreSQL. The other variables are
+    for ringcast's nodes.
     """
     node_addresses = [f"127.0.0.1:{free_port()}" for _ in range(2)]
     shared_variables = {
-        "ROOMS_SERVER": server_address,
+        "ROOMS_SERVER": "memory:",
+        **server_addresses,
         "ROOMS_SEED": node_addresses[0],
         "ROOMS_SECRET": os.urandom(32).hex(),
     }
