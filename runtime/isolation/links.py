@@ -18,12 +18,14 @@ not suspended, and a revocation lets their running calls finish. Jobs follow the
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
 from ringcast.errors import NOT_SENT, NodeStopped
 
 from ...discovery.agreement.continuing import all_continue
 from ..activation.interfaces import ProcessPort
+from ..activation.placement.ownership import check_not_fenced
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
@@ -96,6 +98,8 @@ class ProcessLinks:
         if cell.processes is None:
             cell.processes = []
         cell.processes.append(link)
+        # The process's threads have no turn that the fence would stop, and a revocation may come later or spare them.
+        link.process.worker.calls.prepare = partial(check_not_fenced, cell)
         if self._timer is None:
             self._check_after(self._host.lease_watch.lease_left)
 
@@ -105,6 +109,7 @@ class ProcessLinks:
         cell = self._cells.pop(link, None)
         if cell is not None and cell.processes is not None:
             cell.processes.remove(link)
+            link.process.worker.calls.prepare = None
 
     def revoke_all(self, why: str) -> None:
         """Revoke every link."""
