@@ -22,10 +22,10 @@ def _backport_version() -> str | None:
         return None
 
 
-def _has_old_backport() -> bool:
-    """Return whether django-tasks is installed in a version that the backend cannot use."""
+def _has_old_backport(before: tuple[int, int] = (0, 7)) -> bool:
+    """Return whether django-tasks is installed in an earlier version, by default one that the backend cannot use."""
     version = _backport_version()
-    return version is not None and [int(number) for number in re.findall(r"\d+", version)] < [0, 7]
+    return version is not None and [int(number) for number in re.findall(r"\d+", version)] < list(before)
 
 
 def _has_usable_backport() -> bool:

@@ -60,6 +60,31 @@ if hasattr(BaseTaskBackend, "save_metadata"):
     BaseTaskBackend = _WithoutMetadata
 
 
+class _TaskBesideOldBackport(base.Task):  # type: ignore[misc]  # Django has no annotations
+    """Django's own ``Task``, which explains why the decorator of a backport before 0.10 cannot create it."""
+
+    __slots__ = ()
+
+    def __init__(self, *args: object, **fields: object) -> None:
+        if "enqueue_on_commit" in fields:
+            raise TypeError(
+                f"django-tasks {_backport_version()} passes 'enqueue_on_commit', which Django's Task does not take. "
+                "On Django 6, ringcast.django.TaskBackend needs django-tasks 0.10 or later: "
+                "pip install 'django-tasks>=0.10', or import `task` from django.tasks"
+            )
+        super().__init__(*args, **fields)
+
+
+class _BesideOldBackport(BaseTaskBackend):  # type: ignore[misc]  # Django has no annotations
+    """The base of a backend on Django 6 if such a backport is installed. Tasks of Django's own decorator work there."""
+
+    task_class = _TaskBesideOldBackport
+
+
+if _PACKAGE == "django.tasks" and _has_old_backport(before=(0, 10)):
+    BaseTaskBackend = _BesideOldBackport
+
+
 def instance_of(cls: Any, **values: object) -> Any:
     """Make a ``Task`` or a ``TaskResult`` from those of the values for which this version has a field."""
     fields = [field for field in dataclasses.fields(cls) if field.name in values]

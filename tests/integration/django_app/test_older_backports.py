@@ -11,8 +11,9 @@ from tests.integration.django_app.project import project as project
 from tests.integration.django_app.project import server as server
 from tests.servers import free_port
 
-needs_backport = pytest.mark.skipif(bool(importlib.util.find_spec("django.tasks")), reason="Django 6 uses no backport")
-pytestmark = [pytest.mark.slow, needs_backport]
+IS_DJANGO_6 = importlib.util.find_spec("django.tasks") is not None
+needs_backport = pytest.mark.skipif(IS_DJANGO_6, reason="Django 6 uses no backport")
+pytestmark = pytest.mark.slow
 
 SETTINGS = """
 INSTALLED_APPS += ["django_tasks"]
@@ -65,6 +66,7 @@ def use_backport(project: Project, version: str) -> None:
     project.append("shop/work.py", WORK)
 
 
+@needs_backport
 @pytest.mark.parametrize("version", ["0.7.0", "0.8.1", "0.9.0", "0.10.0", "0.11.0"])
 def test_tasks_succeed_and_fail_with_an_older_backport(project: Project, version: str) -> None:
     use_backport(project, version)
@@ -74,8 +76,27 @@ def test_tasks_succeed_and_fail_with_an_older_backport(project: Project, version
     project.wait_for_notes("4 SUCCEEDED", "0 NEW" if version == "0.7.0" else "0 READY", "0 FAILED")
 
 
+@needs_backport
 def test_a_backport_that_is_too_old_is_named_at_the_start(project: Project) -> None:
     use_backport(project, "0.6.1")
     error = project.manage("check", code=1)
     assert "django-tasks>=0.12" in error
     assert "django-tasks 0.6.1 is installed" in error
+
+
+@pytest.mark.skipif(not IS_DJANGO_6, reason="needs Django 6")
+@pytest.mark.parametrize("version", ["0.7.0", "0.9.0"])
+def test_on_django_6_the_decorator_of_an_old_backport_names_the_version_that_works(
+    project: Project, version: str
+) -> None:
+    use_backport(project, version)
+    script = f"""
+import django.tasks, django_tasks, json
+print(django.tasks.task(json.dumps).using(priority=1).name)
+try:
+    django_tasks.task()(json.dumps)
+except TypeError as error:
+    assert "django-tasks {version}" in str(error) and "0.10 or later" in str(error), error
+    print("refused")
+"""
+    assert project.script(script).endswith("dumps\nrefused\n")
