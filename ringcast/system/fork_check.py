@@ -13,8 +13,9 @@ import stat
 import sys
 import threading
 import time
+from typing import Any
 
-from ..interpreter.memory import collect_garbage
+from ..interpreter.memory import collect_garbage, instances_of
 
 assert sys.platform != "win32"
 
@@ -29,7 +30,9 @@ class ForkCheck:
 
     def __init__(self) -> None:
         self._before = _open_files()
-        self._files_to_reopen: list[int] = []
+        self._files_to_reopen: dict[int, str | None] = {}
+        """The name of each descriptor's file, or None if it has none any more."""
+        self._timed_handlers: list[Any] = []
 
     def obstacle(self) -> str | None:
         """Return what the code has done that forbids a fork, as the end of a sentence, or None.
@@ -53,20 +56,45 @@ class ForkCheck:
                 return f"have left a socket or a pipe open, which the forks would share: {target}"
             if _may_be_database(descriptor):
                 return f"have left a database or another changing file open, which the forks would share: {target}"
-            self._files_to_reopen.append(descriptor)
+            self._files_to_reopen[descriptor] = target if os.fstat(descriptor).st_nlink else None
+
+        if handlers := sys.modules.get("logging.handlers"):
+            self._timed_handlers = instances_of(handlers.TimedRotatingFileHandler)
         return None
 
     def reopen_files(self) -> None:
         """In a fork, open the ordinary files again, as it would have done if it had run the code itself."""
-        for descriptor in self._files_to_reopen:
+        for descriptor, name in self._files_to_reopen.items():
             with contextlib.suppress(OSError):  # It then stays shared.
-                flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & ~os.O_NOFOLLOW
-                if flags & os.O_ACCMODE == os.O_WRONLY:
-                    flags |= os.O_APPEND  # or the forks would overwrite each other's lines of a log
-                copy = os.open(f"/proc/self/fd/{descriptor}", flags)
-                os.lseek(copy, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
-                os.dup2(copy, descriptor, inheritable=os.get_inheritable(descriptor))
-                os.close(copy)
+                _reopen(descriptor, name)
+        for handler in self._timed_handlers:
+            # As in its constructor. With the server's time, each fork would rotate the log again.
+            with contextlib.suppress(Exception):  # A subclass may work differently.
+                exists = os.path.exists(handler.baseFilename)
+                written_at = os.path.getmtime(handler.baseFilename) if exists else time.time()
+                handler.rolloverAt = handler.computeRollover(int(written_at))
+
+
+def _reopen(descriptor: int, name: str | None) -> None:
+    """Replace a descriptor by one with its own position and locks."""
+    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & ~os.O_NOFOLLOW
+    if flags & os.O_ACCMODE == os.O_WRONLY:
+        flags |= os.O_APPEND  # or the forks would overwrite each other's lines of a log
+    is_log = bool(flags & os.O_APPEND)
+    copy = None
+    if is_log and name is not None:
+        # The log may have been rotated since. The server's file is then a full backup, and must not be written to.
+        with contextlib.suppress(OSError):
+            copy = os.open(name, flags | os.O_CREAT, stat.S_IMODE(os.fstat(descriptor).st_mode))
+    if copy is None:
+        copy = os.open(f"/proc/self/fd/{descriptor}", flags)
+
+    if flags & os.O_ACCMODE == os.O_WRONLY or not os.path.sameopenfile(copy, descriptor):
+        os.lseek(copy, 0, os.SEEK_END)  # A handler may take the position for the size of its file.
+    else:
+        os.lseek(copy, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+    os.dup2(copy, descriptor, inheritable=os.get_inheritable(descriptor))
+    os.close(copy)
 
 
 def _open_files() -> set[tuple[int, str]]:

@@ -204,3 +204,36 @@ def test_an_invalid_value_is_refused() -> None:
     options: dict[str, Any] = {"preload_jobs": "yes"}
     with pytest.raises(ConfigError, match="preload_jobs"):
         NodeConfig(**options)
+
+
+def with_log(handler: str) -> str:
+    """Return an application whose `log` has a handler from `logging.handlers`."""
+    return application(
+        "import logging.handlers",
+        "log = logging.Logger('audit')",
+        f"handler = logging.handlers.{handler}",
+        "log.addHandler(handler)",
+    )
+
+
+@pytest.mark.slow
+async def test_a_fork_writes_to_the_present_file_of_a_log_that_has_been_rotated(tmp_path: Path) -> None:
+    source = with_log("RotatingFileHandler(FOLDER / 'audit.log', maxBytes=35, backupCount=2)")
+    with imported(tmp_path, source) as app:
+        async with node_for(app, preload_jobs=True, jobs_per_worker=1) as node:
+            for number in range(8):
+                assert await result_of(node, app.evaluate, f"log.info('charged {number}') or {IS_PRELOADED}")
+    text = "".join((tmp_path / name).read_text() for name in ("audit.log.2", "audit.log.1", "audit.log"))
+    assert text.splitlines() == [f"charged {number}" for number in range(8)]
+
+
+@pytest.mark.slow
+async def test_a_fork_does_not_repeat_a_rotation_that_was_due_at_the_imports(tmp_path: Path) -> None:
+    (tmp_path / "audit.log").write_text("old\n")
+    os.utime(tmp_path / "audit.log", (1e9, 1e9))
+    with imported(tmp_path, with_log("TimedRotatingFileHandler(FOLDER / 'audit.log', 'D', backupCount=2)")) as app:
+        async with node_for(app, preload_jobs=True, jobs_per_worker=1) as node:
+            for number in range(3):
+                assert await result_of(node, app.evaluate, f"log.info('{number}') or {IS_PRELOADED}")
+    logs = [tmp_path / name for name in sorted(os.listdir(tmp_path)) if name.startswith("audit.log")]
+    assert [log.read_text() for log in logs] == ["0\n1\n2\n", "old\n"]
