@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import itertools
 import math
 import os
 import re
@@ -84,11 +85,18 @@ def memory_limit(root: Path = Path("/")) -> MemoryLimit:
     with contextlib.suppress(OSError):  # the process was moved, and its cgroup removed
         for group in _groups(root):
             limits = _words(group / "memory.max", group / "memory.high", group / "memory.limit_in_bytes")
+            limits += _inherited_limit_of(group)
             size = min((int(word) for word in limits if word.isdigit()), default=None)
             # A parent comes after its child. If both have the same limit, the parent reaches it first.
             if size is not None and size <= lowest.size:
                 lowest = MemoryLimit(size, group)
     return lowest
+
+
+def _inherited_limit_of(group: Path) -> list[str]:
+    """Return the lowest limit of a cgroup of version 1 and its parents, which a container may not see, as on ECS."""
+    words = _words(group / "memory.stat")
+    return [value for name, value in itertools.pairwise(words) if name == "hierarchical_memory_limit"]
 
 
 def cpu_quota(root: Path = Path("/")) -> CpuQuota | None:

@@ -28,6 +28,9 @@ __all__ = [
     "family_bytes",
     "machine_bytes",
     "node_bytes",
+    "node_bytes_without",
+    "private_bytes",
+    "unshared_bytes",
 ]
 
 HAS_CONTAINERS = sys.platform == "linux"
@@ -100,7 +103,38 @@ def node_bytes(workers: Collection[int], *, splits_shared: bool) -> int:
     return sum(family_bytes(pids, splits_shared=splits_shared).values())
 
 
+def node_bytes_without(workers: Collection[int]) -> int:
+    """Return the memory of this process and its descendants, apart from `workers` and theirs. This is quick."""
+    me = os.getpid()
+    if sys.platform == "win32":
+        return working_set_of(me)
+    else:
+        families = process_groups.families_of([me, *workers])
+        members = set(families.pop(me)).difference(*families.values())
+        return sum(_process_bytes(member, splits_shared=False) for member in members)
+
+
+def unshared_bytes(pids: Collection[int]) -> dict[int, int]:
+    """Return what each of these forks adds to the memory of its server, together with its descendants."""
+    if sys.platform == "win32":
+        return family_bytes(pids, splits_shared=True)
+    else:
+        return {pid: _unshared_bytes_of(family) for pid, family in process_groups.families_of(pids).items()}
+
+
+def private_bytes(pid: int) -> int:
+    """Return what counts towards the limit of a `MemoryGuard`. It is 0 off Linux. This is quick enough for a loop."""
+    return _sum_of_entries(f"/proc/{pid}/status", "RssAnon|VmSwap")
+
+
 if sys.platform != "win32":
+
+    def _unshared_bytes_of(family: list[int]) -> int:
+        # Members of a larger family may share pages among themselves, which the family does add.
+        if len(family) == 1 and (size := _sum_of_entries(f"/proc/{family[0]}/smaps_rollup", "Private_Dirty")):
+            # That figure also includes what has just been written to a mapped file.
+            return min(size, _process_bytes(family[0], splits_shared=False))
+        return sum(_process_bytes(member, splits_shared=True) for member in family)
 
     def _process_bytes(pid: int, *, splits_shared: bool) -> int:
         """Return the resident memory of one process, on Linux without its mapped files. It is 0 after its end."""

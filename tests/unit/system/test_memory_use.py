@@ -52,6 +52,13 @@ def test_version_1_counts_the_groups_below_too(tmp_path: Path) -> None:
     assert container_bytes(tmp_path / group) == 150
 
 
+def test_version_1_has_the_limit_of_a_parent_that_the_container_cannot_see(tmp_path: Path) -> None:
+    group = "sys/fs/cgroup/memory"
+    stat = f"cache 1\nhierarchical_memory_limit {512 * MIB}\nhierarchical_memsw_limit {256 * MIB}"
+    write(tmp_path, {f"{group}/memory.limit_in_bytes": 2**63 - 4096, f"{group}/memory.stat": stat})
+    assert memory_limit(tmp_path) == (512 * MIB, tmp_path / group)
+
+
 def test_without_a_limit_there_is_no_group(tmp_path: Path) -> None:
     write(tmp_path, {"sys/fs/cgroup/memory.max": "max", "sys/fs/cgroup/memory/memory.limit_in_bytes": 2**63 - 4096})
     assert memory_limit(tmp_path).group is None

@@ -161,8 +161,18 @@ def test_an_invalid_limit_is_refused(value: Any) -> None:
         NodeConfig(job_memory=value)
 
 
-def test_the_variable_takes_units() -> None:
-    assert config_from_environment("job_memory=300MiB").job_memory == 300 * MIB
+@pytest.mark.parametrize(
+    ("text", "size"),
+    [("300MiB", 300 * MIB), ("512Mi", 512 * MIB), ("1Gi", 1024 * MIB), ("512M", 512 * 10**6), ("0.5G", 500 * 10**6)],
+)
+def test_the_variable_takes_units(text: str, size: int) -> None:
+    assert config_from_environment(f"job_memory={text}").job_memory == size
+
+
+@pytest.mark.parametrize("text", ["", "M", "1.G", "1e9", "nanG", "512Mx", "1.2.3G"])
+def test_a_size_that_cannot_be_read_is_refused_with_the_units(text: str) -> None:
+    with pytest.raises(ConfigError, match=r"job_memory takes .*512Mi.*decimal.*512M"):
+        config_from_environment(f"job_memory={text}")
 
 
 # ---- the size of the pool ----
@@ -175,9 +185,12 @@ class SmallContainer:
         self._root = root
         self._group = root / "sys/fs/cgroup"
         self._group.mkdir(parents=True)
-        (self._group / "memory.max").write_text(str(512 * MIB))
+        self.limit(512)
         (self._group / "memory.stat").write_text(f"active_file 0\ninactive_file {40 * MIB}\n")
         self.use(100)
+
+    def limit(self, mib: int) -> None:
+        (self._group / "memory.max").write_text(str(mib * MIB))
 
     def use(self, mib: int) -> None:
         (self._root / "next").write_text(str((mib + 40) * MIB))
@@ -253,6 +266,25 @@ async def test_small_jobs_that_fit_all_get_a_process_without_a_warning(app: Any,
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("loaded_mib", "in_jobs_mib", "processes"), [(170, 0, 4), (0, 30, 8)])
+async def test_one_process_for_each_128_mib_starts_unless_they_are_too_large_before_any_job(
+    app: Any,
+    container: SmallContainer,
+    monkeypatch: pytest.MonkeyPatch,
+    loaded_mib: int,
+    in_jobs_mib: int,
+    processes: int,
+) -> None:
+    monkeypatch.setattr(pool_memory, "node_bytes_without", lambda _: 200 * MIB)  # The size of pytest's process varies.
+    container.limit(1024)
+    container.use(1000)
+    async with node_for(app, lambda: setattr(sys, "imported", b"x" * (loaded_mib << 20))) as node:
+        runs = [await node.enqueue(app.hold, in_jobs_mib) for _ in range(9)]
+        await container.settle_at(processes)
+        await container.end(runs)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"job_workers": 7}, {"inline_jobs": True}], ids=str)
 async def test_a_chosen_size_and_inline_jobs_are_not_held_back(
     app: Any, container: SmallContainer, options: dict[str, Any]
@@ -301,6 +333,7 @@ async def test_the_largest_job_is_logged_once_when_the_container_is_nearly_full(
         await container.end(runs)
         assert times_warned(node, LARGEST) == 1
     (record,) = (record for record in caplog.records if LARGEST in record.message)
+    assert "job_workers" in vars(record)["ringcast"]["advice"]
     assert runs[1].id in record.message
     assert vars(record)["ringcast"]["job"] == app.hold.name
     assert vars(record)["ringcast"]["process_mib"] >= 40

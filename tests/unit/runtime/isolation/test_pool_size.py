@@ -26,9 +26,63 @@ def measure(size: PoolSize, used: int, sizes: dict[SizedProcess, int], now: floa
     return size.on_measured(used * MIB, LIMIT, {process: mib * MIB for process, mib in sizes.items()}, waiting, now)
 
 
+def load(size: PoolSize, mib: int, others: int = 80) -> None:
+    """Start a process, which has this size before its first job."""
+    process = SizedProcess(0)
+    size.on_started(process)
+    size.on_loaded(process, mib * MIB, others * MIB)
+
+
 @pytest.mark.parametrize(("mib", "maximum", "minimum"), [(100, 32, 4), (1024, 32, 8), (1151, 32, 8), (8192, 32, 32)])
-def test_one_process_starts_unchecked_for_each_128_mib(mib: int, maximum: int, minimum: int) -> None:
-    assert PoolSize(maximum, mib * MIB).allowed == minimum
+def test_one_small_process_starts_for_each_128_mib_after_the_first_four(mib: int, maximum: int, minimum: int) -> None:
+    size = PoolSize(maximum, mib * MIB)
+    assert size.allowed == 4
+    load(size, 30)
+    assert size.allowed == minimum
+    assert size.is_in_use(minimum) == (minimum < maximum)
+
+
+@pytest.mark.parametrize(("mib", "allowed"), [(118, 8), (119, 7), (160, 5), (600, 4)])
+def test_those_are_held_back_only_if_they_would_exceed_the_whole_limit_before_any_job(mib: int, allowed: int) -> None:
+    size = PoolSize(8, 1024 * MIB)
+    for _ in range(4):
+        load(size, mib)
+        assert size.allowed == allowed
+
+
+def test_each_loaded_process_counts_with_its_own_size() -> None:
+    size = PoolSize(32, 1024 * MIB)
+    load(size, 20)
+    assert size.allowed == 8
+    load(size, 200)
+    assert size.allowed == 5
+    load(size, 20)
+    assert size.allowed == 8
+
+    for _ in range(5):
+        load(size, 20)
+    measure(size, 400, {}, now=100)
+    size.on_running(9)
+    load(size, 600)  # A pool that has grown by its spare keeps that size.
+    assert size.allowed == 9
+
+
+def test_the_next_process_is_estimated_from_those_of_the_waiting_functions() -> None:
+    size, (large, *small) = full_pool()
+    large.function = "analyse"
+    for process in small:
+        process.function = "record"
+
+    def has_spare(small_mib: int, now: float, *functions: str) -> bool:
+        sizes = {large: 270 * MIB, **dict.fromkeys(small, small_mib * MIB)}
+        size.on_measured(400 * MIB, LIMIT, sizes, 1, now, functions)
+        return size.allowed == 5
+
+    assert not has_spare(10, 1, "record")
+    assert not has_spare(12, 2, "record")  # They still grow, although the usual size of all hardly does.
+    assert has_spare(12, 3, "record")
+    assert not has_spare(12, 4, "record", "analyse")
+    assert not has_spare(12, 5, "without a process")
 
 
 def test_a_spare_must_leave_a_tenth_free_and_is_withdrawn_when_it_no_longer_does() -> None:
