@@ -6,6 +6,8 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime, tzinfo
 from typing import Any
 
+from . import named_substitutes
+
 
 class _StandIn(type):
     """The type of a class that passes for its base in calls, comparisons and `isinstance`."""
@@ -37,7 +39,9 @@ def date_classes(wall: Callable[[], float]) -> dict[str, type]:
 
     def stand_in(real: type, **readers: Callable[[], date]) -> type:
         methods = {name: staticmethod(reader) for name, reader in readers.items()}
-        return _StandIn(real.__name__, (real,), {"_stands_for": real, **methods})
+        return _StandIn(
+            real.__name__, (real,), {"__module__": named_substitutes.__name__, "_stands_for": real, **methods}
+        )
 
     return {
         "datetime": stand_in(datetime, now=now, today=now, utcnow=lambda: now(UTC).replace(tzinfo=None)),
