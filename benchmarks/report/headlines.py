@@ -35,13 +35,18 @@ SOURCES = {
 }
 """For each headline, its table and the title of its rows there."""
 
-ONLY_IN_CHART = {
+NOT_IN_README = {
     "Remote call, one at a time",
+    "Remote calls with 50 pydantic models",
+    "Failover when a node is killed",
+    "Failover when one of two stops responding, without a database",
     "Durable calls to one actor, sharing commits",
+    "Durable calls to 10,000 actors",
+    "Ten-step workflows in the caller's process",
     "Ten-step workflows in another process",
     "Queue items, end-to-end",
 }
-"""The README leaves these out. It has at most ten rows, which must include the page's worst loss."""
+"""The README leaves these out. It has at most five rows, which must include the page's worst loss."""
 
 
 class Headline(NamedTuple):
@@ -85,7 +90,7 @@ def _ratios(row: dict[str, str]) -> dict[str, str]:
 def readme_table(headlines: list[Headline]) -> str:
     lines = ["| Workload | ringcast | ringcast's relative speed |", "| --- | ---: | --- |"]
     for title, figure, ratios in headlines:
-        if title in ONLY_IN_CHART:
+        if title in NOT_IN_README:
             continue
         lines.append(f"| {title} | {figure} | {', '.join(f'{ratio} {name}' for name, ratio in ratios.items())} |")
     return "\n".join(lines) if headlines else ""

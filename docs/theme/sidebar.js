@@ -1,4 +1,4 @@
-// The sidebar is several screens long, so scroll it to the current page.
+// With a group open, the sidebar can be longer than the window, so scroll it to the current page.
 addEventListener("DOMContentLoaded", () => {
   const sidebar = document.querySelector(".sidebar-scroll");
   const entry = sidebar?.querySelector(".current-page");

@@ -153,9 +153,13 @@ def database() -> Iterator[str]:
         pytest.skip(str(error))
 
 
-def readme_block(beginning: str) -> Block:
-    [block] = [block for block in blocks(ROOT / "README.md") if block.text.startswith(beginning)]
+def block_of(page: str, beginning: str) -> Block:
+    [block] = [block for block in blocks(ROOT / page) if block.text.startswith(beginning)]
     return block
+
+
+def readme_block(beginning: str) -> Block:
+    return block_of("README.md", beginning)
 
 
 @pytest.mark.smoke
@@ -170,14 +174,14 @@ def test_the_front_page_loses_nothing_when_a_worker_is_killed(tmp_path: Path) ->
 
 
 @simulated
-async def test_the_workflow_of_the_front_page_goes_on_after_a_kill() -> None:
+async def test_the_first_workflow_of_the_guide_goes_on_after_a_kill() -> None:
     done: list[object] = []
 
     async def act(_: str, argument: object) -> None:
         done.append(argument)
 
     names: dict[str, Any] = {"__name__": __name__, "print": act}
-    exec(readme_block("# orders.py").text, names)
+    exec(block_of("docs/guides/workflows.md", "# orders.py").text, names)
     globals()["Order"] = names["Order"]  # where the nodes look for the class
     async with cluster(3, hosts=[__name__]) as c:
         order = c.ref(names["Order"], "book")
@@ -188,11 +192,12 @@ async def test_the_workflow_of_the_front_page_goes_on_after_a_kill() -> None:
         assert (await placed.result(), done) == ("shipped", [950, "book"])
 
 
-def test_the_workflow_of_the_front_page_runs_as_printed(tmp_path: Path) -> None:
-    with Terminal(tmp_path, "orders") as terminal:
-        terminal.follow(readme_block("# orders.py"))
-        printed = terminal.paste("python orders.py 2>log")
-    assert printed.startswith("charging 950\nshipping book\nshipped\n")
+@pytest.mark.smoke
+def test_the_first_actor_of_the_front_page_runs_as_printed(tmp_path: Path) -> None:
+    with Terminal(tmp_path, "counter") as terminal:
+        terminal.follow(readme_block("# counter.py"))
+        printed = terminal.paste("python counter.py 2>log")
+    assert printed.startswith("1 2\n")
 
 
 def test_the_job_of_the_front_page_runs_as_printed(tmp_path: Path) -> None:

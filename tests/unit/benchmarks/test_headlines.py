@@ -73,9 +73,9 @@ def test_the_readme_agrees_with_the_page() -> None:
     assert "--quick" not in text
 
 
-def test_the_readme_has_at_most_ten_rows_with_the_worst_loss() -> None:
+def test_the_readme_has_at_most_five_rows_with_the_worst_loss() -> None:
     text = (ROOT / PAGE).read_text(encoding="utf-8")
     worst = min(re.findall(r"\b(0\.\d+)×", text), key=float)
     table = headlines.readme_table(headlines.read(text))
-    assert len(table.splitlines()[2:]) <= 10
+    assert len(table.splitlines()[2:]) <= 5
     assert f" {worst}× " in table
