@@ -195,10 +195,10 @@ class ClusterNode(IndexAccess, JobAccess):
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.supervise(cls, name)))
 
-    async def lookup(self, cls: type[ActorT], name: str | None = None) -> ActorT | None:
-        """Return a ref to the root's actor of this name, whose calls go through this node; see `Node.lookup`."""
+    async def lookup(self, cls: type[ActorT], name: str | None = None, *, parent: object = None) -> ActorT | None:
+        """Return a ref to the spawned actor of this name, whose calls go through this node; see `Node.lookup`."""
         forwarder = self._forwarder()
-        return forwarder.wrap_refs(await self.run(lambda node: node.lookup(cls, name)))
+        return forwarder.wrap_refs(await self.run(lambda node: node.lookup(cls, name, parent=parent)))
 
     async def send(self, session: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
         """Send a message when a fake session commits, and return its id; see `Node.send`."""
@@ -305,9 +305,9 @@ class ClusterClient(IndexAccess, JobAccess):
         """Return a ref to a keyed actor whose calls go through this client; see `Client.ref`."""
         return self._forwarder.wrap_refs(self.client.ref(cls, key))
 
-    async def lookup(self, cls: type[ActorT], name: str | None = None) -> ActorT | None:
-        """Return a ref to the root's actor of this name, whose calls go through this client; see `Client.lookup`."""
-        return self._forwarder.wrap_refs(await self.run(lambda client: client.lookup(cls, name)))
+    async def lookup(self, cls: type[ActorT], name: str | None = None, *, parent: object = None) -> ActorT | None:
+        """Return a ref to the spawned actor of this name, whose calls go through this client; see `Client.lookup`."""
+        return self._forwarder.wrap_refs(await self.run(lambda client: client.lookup(cls, name, parent=parent)))
 
     @property
     def _job_key_owner(self) -> str:
