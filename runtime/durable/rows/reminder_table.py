@@ -21,6 +21,9 @@ _ARRAY_32 = b"\xdd"
 _ONCE_AT = "once@"
 """In the stored policy of a reminder that fires once, this precedes `Reminder.set_at_version`."""
 
+_NO_CHANGES: dict[str, Any] = {}
+"""Shared by all tables while they have no unsaved changes, and never changed. Most actors are idle."""
+
 
 class CronPattern(NamedTuple):
     """A `Cron` schedule's pattern, and the name of its time zone."""
@@ -167,9 +170,9 @@ class ReminderTable(dict[str, Reminder]):
         self.by_due: Agenda[str] = Agenda()
         self.unfired: Agenda[str] = Agenda()
         self.encodings: dict[str, bytes] = {}
-        self._touched: dict[str, None] = {}
+        self._touched: dict[str, None] = _NO_CHANGES
         """The names that were set or deleted since `encodings` was updated."""
-        self._committed_encodings: dict[str, bytes | None] = {}
+        self._committed_encodings: dict[str, bytes | None] = _NO_CHANGES
         """The committed value of each entry of `encodings` that has changed since; None for a new one."""
         for reminder in reminders:
             self[reminder.name] = reminder
@@ -179,18 +182,30 @@ class ReminderTable(dict[str, Reminder]):
         super().__setitem__(name, reminder)
         self.by_due.put(name, reminder.due)
         self.unfired.put(name, reminder.due)
-        self._touched[name] = None
+        self._touch(name)
 
     def __delitem__(self, name: str) -> None:
         """Remove a reminder."""
         super().__delitem__(name)
         self.by_due.discard(name)
         self.unfired.discard(name)
+        self._touch(name)
+
+    def _touch(self, name: str) -> None:
+        if self._touched is _NO_CHANGES:
+            self._touched = {}
         self._touched[name] = None
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether it has no reminder, and no rollback could bring one back."""
+        return not (self or self._touched or self._committed_encodings)
 
     def changes(self, pack: Callable[[object], bytes]) -> dict[str, bytes | None]:
         """Return the encoding of each reminder that differs from the last `commit`; None if it was removed."""
         encodings = self.encodings
+        if self._touched and self._committed_encodings is _NO_CHANGES:
+            self._committed_encodings = {}
         for name in self._touched:
             self._committed_encodings.setdefault(name, encodings.get(name))
             if name in self:
@@ -199,7 +214,7 @@ class ReminderTable(dict[str, Reminder]):
                 encodings[name] = pack([[self[name].parts()]])[2:]
             else:
                 encodings.pop(name, None)
-        self._touched.clear()
+        self._touched = _NO_CHANGES
 
         changed: dict[str, bytes | None] = {}
         for name, committed in self._committed_encodings.items():
@@ -210,7 +225,7 @@ class ReminderTable(dict[str, Reminder]):
 
     def commit(self) -> None:
         """Make the table as of the last call of `changes` the target of later rollbacks."""
-        self._committed_encodings.clear()
+        self._committed_encodings = _NO_CHANGES
 
     def touched(self) -> dict[str, Reminder | None]:
         """Return the reminders that were set since the last call of `changes`, and None for each deleted one."""
@@ -232,9 +247,9 @@ class ReminderTable(dict[str, Reminder]):
                 self.encodings.pop(name, None)
                 if name in self:
                     del self[name]
-        self._touched.clear()
+        self._touched = _NO_CHANGES
         if not is_savepoint:
-            self._committed_encodings.clear()
+            self._committed_encodings = _NO_CHANGES
 
     def encoded(self, pack: Callable[[object], bytes]) -> bytes:
         """Return the stored forms as one msgpack array."""
