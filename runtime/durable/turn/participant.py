@@ -110,6 +110,11 @@ class TurnParticipant:
     def subtract(self, draft: Any) -> None:
         """Forget the changes of a `draft`, which were written while a later turn ran. That turn's changes stay."""
 
+    # ---- the end of the activation ---------------------------------------------------------------
+
+    def break_cycles(self) -> None:
+        """Drop what refers back to this object, because its cell has dropped it. It may still refer to the cell."""
+
 
 class DurableFeature:
     """The part of a feature that exists once on a node."""
