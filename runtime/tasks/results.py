@@ -99,7 +99,10 @@ class Results(Generic[R]):
         if type(result) is Failed:
             if not self._returns_exceptions:
                 self._close()
-                raise result.error
+                try:
+                    raise result.error
+                finally:
+                    del result  # The error's traceback has this frame, so that would be a cycle.
             result = result.error
         return cast("R", result)
 

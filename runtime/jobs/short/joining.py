@@ -82,7 +82,10 @@ class JoiningAttempts(JobAttempts):
         if outcome is None or (self._reservation is not None and isinstance(outcome.error, JobInterrupted)):
             raise AttemptInterrupted
         if outcome.error is not None:
-            raise outcome.error
+            try:
+                raise outcome.error
+            finally:
+                del outcome  # The error's traceback has this frame, so that would be a cycle.
         return outcome.result
 
     def _done(self, record: StepRecord, result: object) -> StepRecord:

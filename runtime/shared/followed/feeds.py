@@ -117,6 +117,9 @@ class ListFeeds(SharedObjectService):
         for task in (feed.listening, feed.rechecking):
             if task is not None:
                 task.cancel()
+        # A cancelled task keeps its traceback, whose frames refer back to the feed.
+        feed.listening = None
+        feed.rechecking = None
 
     # ---- announcements ---------------------------------------------------------------------------
 

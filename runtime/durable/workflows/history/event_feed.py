@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from typing import TYPE_CHECKING, Protocol
 
 from ringcast._timing.delays import delays
@@ -56,7 +57,8 @@ class EventFeed:
         """Use `WorkflowRun.open_feed`."""
         self.log = None if run.metadata.events else EventLog()
         self._actor = actor
-        self._run = run
+        self._run: EmittingRun = weakref.proxy(run)
+        """The run holds its feed, and whoever uses the feed holds the run."""
         self._waiters: dict[asyncio.Future[None], None] = {}
         self._loading = asyncio.Lock()
 

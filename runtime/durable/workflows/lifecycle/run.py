@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..replay.run_host import ExecutionProgress, LookAheadState
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class WorkflowRun:
     """A run that has not ended. Its header, metadata, extras and records are those of the last write.
 

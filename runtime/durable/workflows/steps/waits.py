@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ....activation.context.conditions import Condition, evaluate_condition
 from ..replay.active_step import ActiveStep, StepWait
 
 if TYPE_CHECKING:
+    from ..actor_host import ActorHost
     from ..replay.execution import Execution
 
 
@@ -52,19 +54,18 @@ async def until_due(execution: Execution, step: ActiveStep, condition: Condition
     conditions = None if condition is None else actor.conditions()
     waiter = actor.loop.create_future() if conditions is None or condition is None else conditions.add(condition)
 
-    def end_if_due() -> None:
-        if due is not None and actor.now() < due:  # also when the alarm has rung, since the clock may have jumped back
-            actor.alarms.call_at(due, end_if_due)
-        elif conditions is not None:
+    def expire() -> None:
+        if conditions is not None:
             conditions.expire(waiter)
         elif not waiter.done():
             waiter.set_result(None)
 
+    alarm = None if due is None else _Alarm(actor, due, expire)
     try:
         # A new activation holds its messages back until its runs have come back to their conditions.
         execution.idle_tracker.reached_wait(record.name)
-        if due is not None:
-            end_if_due()
+        if alarm is not None:
+            alarm()
         if waiter.done():
             return waiter.result()
         if record.name not in execution.run.records:
@@ -72,6 +73,25 @@ async def until_due(execution: Execution, step: ActiveStep, condition: Condition
         with execution.idle_tracker.waiting(step, StepWait(due, condition), waiter):
             return await waiter
     finally:
-        actor.alarms.cancel(end_if_due)
+        if alarm is not None:
+            actor.alarms.cancel(alarm)
         if conditions is not None:
             conditions.remove(waiter)
+
+
+class _Alarm:
+    """Calls a function when the wall clock reaches a time. A closure that sets itself again would be a cycle."""
+
+    __slots__ = ("_actor", "_due", "_ring")
+
+    def __init__(self, actor: ActorHost, due: float, ring: Callable[[], None]) -> None:
+        self._actor = actor
+        self._due = due
+        self._ring = ring
+
+    def __call__(self) -> None:
+        """Ring if the time has come, and otherwise ask to be called then. The clock may have jumped back meanwhile."""
+        if self._actor.now() < self._due:
+            self._actor.alarms.call_at(self._due, self)
+        else:
+            self._ring()
