@@ -75,6 +75,11 @@ class HistoryWriter:
         self._pause = 0.0
         """Seconds to wait after the present turn before asking for the next."""
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether any change is not saved yet."""
+        return bool(self._waiting)
+
     def save_soon(self, change: Change, run: WorkflowRun | None, saved: asyncio.Future[None] | None = None) -> None:
         """Queue a change behind all earlier ones.
 
