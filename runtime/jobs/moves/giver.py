@@ -7,8 +7,8 @@ offer. So the job still runs here if a process becomes free first.
 A taker that accepts an offer *pins* the job, which makes all members send its messages there, and then asks for it. If
 the job still waits, it leaves the line, and an `OutgoingMove` has all that this node knows of the move.
 
-A *stranded* job cannot run here, because this node lacks its task. It is not in the line, and is offered only to the
-nodes that have the task; see `missing_tasks`.
+A *stranded* job should not run here, because this node lacks its task, or because it keeps failing here. It is not in
+the line, and is offered only to certain nodes; see `missing_tasks` and `retries`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import asyncio
 import contextlib
 import heapq
 import math
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator
 from contextvars import Context
 from functools import partial
 from itertools import islice
@@ -65,6 +65,7 @@ class JobGiver:
         self._stranded: dict[Key, PlaceInLine] = {}
         self._takers_of: dict[PlaceInLine, tuple[str, ...]] = {}
         """The nodes that can run each stranded job."""
+        self._on_declined_of: dict[PlaceInLine, Callable[[], None]] = {}
         self._tell_again_at: dict[str, float] = {}
         """When to repeat the notice to each node that has got one. A node remembers it until it has asked for all."""
         self._check_timer: asyncio.TimerHandle | None = None
@@ -82,14 +83,16 @@ class JobGiver:
     # ---- stranded jobs ----
 
     @contextlib.contextmanager
-    def stranding(self, place: PlaceInLine) -> Generator[None]:
+    def stranding(self, place: PlaceInLine, on_declined: Callable[[], None] = lambda: None) -> Generator[None]:
         """Count a job as waiting during a block, although it is not in the line. `offer_to` says who may take it."""
         self._stranded[place.job] = place
         self._takers_of[place] = ()
+        self._on_declined_of[place] = on_declined
         try:
             yield
         finally:
             del self._takers_of[place]
+            del self._on_declined_of[place]
             if self._stranded.get(place.job) is place:
                 del self._stranded[place.job]
 
@@ -103,7 +106,7 @@ class JobGiver:
     def _waiting_groups(self, unwanted: Collection[str] = ()) -> list[Collection[PlaceInLine]]:
         """Return the waiting jobs in groups that the same nodes can run, each with its oldest job first.
 
-        The jobs of `unwanted` functions are left out, unless they are stranded and so could wait for ever.
+        The jobs of `unwanted` functions are left out, unless they are stranded and so have no better node.
         """
         in_line = [places for function, places in self._line.waiting.items() if function not in unwanted]
         return [*in_line, *([place] for place in self._stranded.values())]
@@ -119,7 +122,7 @@ class JobGiver:
         else:
             place.has_left = True
 
-    def _movable_from(self, place: PlaceInLine) -> float:
+    def movable_from(self, place: PlaceInLine) -> float:
         """Return the monotonic time from which a job has waited for long enough to be worth a move."""
         mean_seconds = self._line.mean_seconds.get(place.function, 0.0)
         return place.since + wait_before_move(mean_seconds, len(self._host.members))
@@ -151,7 +154,7 @@ class JobGiver:
 
     def _on_waiting(self, place: PlaceInLine) -> None:
         """Arrange to tell other nodes about a job that has no process, once it has waited for long enough."""
-        self._check_by(self._movable_from(place))
+        self._check_by(self.movable_from(place))
 
     def _check_by(self, due: float) -> None:
         """Make sure that `_check` runs no later than at the monotonic time `due`."""
@@ -176,10 +179,10 @@ class JobGiver:
             oldest = next(self._unoffered(places, now), None)
             if oldest is None:
                 continue
-            if self._movable_from(oldest) <= now:
+            if self.movable_from(oldest) <= now:
                 self._tell(self._hosts_for(oldest), now)
             else:
-                next_check = min(next_check, self._movable_from(oldest))
+                next_check = min(next_check, self.movable_from(oldest))
         self._check_by(max(next_check, now + CHECK_PAUSE))
 
     def _tell(self, nodes: tuple[str, ...], now: float) -> None:
@@ -202,7 +205,7 @@ class JobGiver:
         def movable(places: Collection[PlaceInLine]) -> Iterator[PlaceInLine]:
             """Yield the jobs of one function that the taker may have now, the oldest first."""
             for place in self._unoffered(places, now):
-                if self._movable_from(place) > now or taker not in self._hosts_for(place):
+                if self.movable_from(place) > now or taker not in self._hosts_for(place):
                     return  # The same holds for all jobs behind it.
                 yield place
 
@@ -234,6 +237,8 @@ class JobGiver:
         if place is not None:
             place.offered_until = monotonic()
             self._on_waiting(place)
+            if place in self._on_declined_of:
+                self._on_declined_of[place]()
 
     # ---- steps 3 and 4: the request and the handover ----
 

@@ -6,7 +6,7 @@ does not show that it has only moved. Both nodes of the move remember that inste
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -18,7 +18,13 @@ if TYPE_CHECKING:
 
 
 class MovingJobs:
-    """The moves in which one node takes part."""
+    """The moves in which one node takes part.
+
+    Attributes:
+        offer_retry: `RetryOffers.offer`, which a plain job awaits before a retry. The node's assembly sets it.
+    """
+
+    offer_retry: Callable[[Cell, Sequence[str], float | None], Awaitable[None]]
 
     def __init__(self, host: Host) -> None:
         self._host = host
