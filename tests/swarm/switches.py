@@ -56,6 +56,7 @@ FEATURES = {
     "follow": 0.3,  # a stored list, from every node
     "presence": 0.3,
     "runs": 0.35,  # resumable handlers
+    "dropped_parts": 0.5,  # actors drop their unused workflows at once, and then meet old keys, erasure and expiry
     "jobs": 0.3,  # concurrency=
     "pauses": 0.4,  # of the queue of "jobs"
     "functions": 0.3,  # @job
