@@ -39,6 +39,13 @@ def first_size() -> int:
     return FEWEST + ("join" not in record.on) + (TOGETHER in record.on)
 
 
+def drawn_weight(c: Cluster) -> float:
+    """Return the weight of a node that starts now."""
+    if "weights" not in record.on:
+        return 1.0
+    return record.random(f"weight {len(c)} {c.now}").choice([0.25, 1.0, 2.0, 4.0])
+
+
 class Faults:
     """Injects the faults that are switched on, for some seconds."""
 
@@ -143,9 +150,11 @@ class Faults:
             await c.until(lambda: not self._is_misdated, 10, "the right date")
         record.faults.append(Fault(c.now, "join", node.name if node else f"node-{len(c)}"))
         options: dict[str, Any] = {"bootstrap": "join"}
+        if "weights" in record.on:
+            options["config"] = replace(self._config, weight=drawn_weight(c))
         if "even_loads" in record.on and record.random(f"even loads {c.now}").random() < 0.5:
             # This switches even loads off in the whole cluster, until the node ends.
-            options["config"] = replace(self._config, even_loads=False)
+            options["config"] = replace(options.get("config", self._config), even_loads=False)
         if node is None:
             node = await c.add(**options)
         else:

@@ -14,7 +14,7 @@ from tests.job_paths import early_starts, short_jobs
 from . import bare_lan, checks
 from .checks.promises import Violation
 from .class_keywords import class_keywords
-from .faults import STORE_DELAY, Faults, first_size
+from .faults import STORE_DELAY, Faults, drawn_weight, first_size
 from .lasting_faults import lasting_faults
 from .probes import even_loads_for_few_hosts, probes
 from .record import record
@@ -128,8 +128,8 @@ def _options() -> dict[str, Any]:
 
 async def _start(c: Cluster) -> None:
     for _ in range(first_size() - 1):
-        await c.add()
-    await c.add(provide={})
+        await c.add(config=_config(weight=drawn_weight(c)))
+    await c.add(provide={}, config=_config(weight=drawn_weight(c)))
     if "callers" in record.on:
         record.callers.append(await c.add(hosts=[], config=_config(task_slots=0)))
     await c.settled()

@@ -79,6 +79,7 @@ FEATURES = {
     "tracing": 0.3,  # some calls are in traces
     "arbiter": 0.3,  # split_brain="store"
     "even_loads": 0.3,  # on most nodes, and from two hosts on
+    "weights": 0.3,  # each start of a node draws one
     "pace_tells": 0.5,
 }
 """The probability of each feature."""
