@@ -50,7 +50,12 @@ def _show_queues(queues: list[QueueActivity]) -> None:
 
 def _show_queue_table(queues: list[QueueActivity], *, with_ended: bool) -> None:
     """Print the queues. `with_ended` adds the jobs of the last minutes, which may be why a queue was chosen."""
-    optional = {"retrying": "retrying", "blocked": "blocked", "refused": "refused"}
+    optional = {
+        "waiting_for_device": "waiting for a device",
+        "retrying": "retrying",
+        "blocked": "blocked",
+        "refused": "refused",
+    }
     if with_ended:
         optional["ended"] = f"ended in {MINUTES} min"
     # A column that would have only zeros is left out.

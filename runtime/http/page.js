@@ -162,6 +162,16 @@ const TABLES = {
     keepsOrder: true,
     columns: [text("actor", "depth", (_, row) => branch(row)), short("state", "state", state), number("restarts", "restarts", trouble)],
   },
+  devices: {
+    columns: [
+      text("device", "device", code),
+      text("node", "node", code),
+      number("size", "size"),
+      number("free", "free"),
+      text("held by", "holders", names => names.map(name => el("p", {}, code(name)))),
+      text("wanted by", "waiting", names => names.map(name => el("p", {}, code(name)))),
+    ],
+  },
   tasks: {
     columns: [
       text("function", "name", code),
@@ -176,7 +186,7 @@ const TABLES = {
     columns: [
       text("handler", "name", (name, queue) => [code(name), queue.paused && [" ", state("paused")]]),
       number("limit", "limit"),
-      number("running", "running"),
+      number("running", "running", (n, queue) => [count(n), queue.waiting_for_device && ` + ${count(queue.waiting_for_device)} waiting`]),
       number("blocked", "blocked", trouble),
       number("queued", "queued"),
       number("oldest wait", "oldest_wait_seconds", (wait, queue) => queue.queued ? duration(wait) : "–"),

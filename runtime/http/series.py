@@ -68,12 +68,26 @@ def node_series(report: NodeReport) -> Iterator[Series]:
         yield series("enqueued_messages", report["outbox"].get("enqueued", 0))
         yield series("enqueued_oldest_seconds", report["outbox"].get("enqueued_seconds", 0.0))
     yield from _queue_series(report)
+    yield from _device_series(report)
     for state, count in report["members"].items():
         yield series("members", count, state=state)
     for reason, count in report["restarts"].items():
         yield series("actor_restarts_total", count, reason=reason)
     for error, count in {**dict.fromkeys(CALL_ERRORS, 0), **report["call_errors"]}.items():
         yield series("call_errors_total", count, error=error)
+
+
+def _device_series(report: NodeReport) -> Iterator[Series]:
+    """Yield the series of a node that has devices."""
+    devices = report.get("devices", [])
+    for row in devices:
+        yield series("device_size", row["size"], device=row["device"])
+        yield series("device_free", row["free"], device=row["device"])
+        yield series("device_waiters", len(row["waiting"]), device=row["device"])
+    if devices:
+        yield series(
+            "device_oldest_wait_seconds", max((row["age"] for row in report.get("device_waits", ())), default=0)
+        )
 
 
 def _queue_series(report: NodeReport) -> Iterator[Series]:

@@ -18,6 +18,7 @@ from ringcast.system.processes import PreloadRefused, WorkerStarter
 
 from ...actors.actor import imported_types
 from ...actors.job_target import needs_job_workers
+from ...actors.placement import rules_of
 from .. import framework
 from ..tasks.workers.output import log_levels
 from .job_code import address_of
@@ -70,7 +71,9 @@ class Preloader:
             self._refuse(f"the framework's settings cannot be pickled: {error}")
 
     def _describe(self) -> Preload:
-        hosted = filter(self._host.classes.is_wanted, imported_types(needs_job_workers))
+        hosted = [*filter(self._host.classes.is_wanted, imported_types(needs_job_workers))]
+        # A job with a device gets a new interpreter, whose imports see its variables.
+        hosted = [actor for actor in hosted if rules_of(actor.options.placement).device is None]
         addresses = [address_of(vars(actor.cls)["__ringcast_job__"]) for actor in hosted]
         names = dict.fromkeys(address.module for address in addresses if address is not None)
         authkey = bytes(multiprocessing.current_process().authkey)

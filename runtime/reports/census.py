@@ -15,6 +15,7 @@ from .wording import clipped
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.placement.hosted_classes import HostedClass
+    from ..registry.rows import RegistryRow
     from ..supervision.supervision import Supervision
 
 T = TypeVar("T")
@@ -54,7 +55,7 @@ class Census:
         self._queues, self._failing, self._slow = (Largest["Cell"](QUEUES_MAX) for _ in range(3))
         unplaced = supervision.unplaced_actors()
         self.without_node = len(unplaced)
-        self._unplaced = [_bounded(rows.describe_row(*entry)) for entry in unplaced[:QUEUES_MAX]]
+        self._unplaced = [self._describe_unplaced(*entry) for entry in unplaced[:QUEUES_MAX]]
         for row in self._unplaced:
             siblings = _siblings(row["supervisor"], row["class"])
             self.supervised[row["actor"]] = {**siblings, "count": 1, "inactive": 1, "listed": [row]}
@@ -96,6 +97,13 @@ class Census:
             found.append(_bounded(rows.describe_cell(cell, self._supervision)))
             await self.slices.pause()
         return found
+
+    def _describe_unplaced(self, registry_row: RegistryRow, why: str) -> ActorRow:
+        row = _bounded(rows.describe_row(registry_row, why))
+        need = self._supervision.devices.need_of_row(registry_row)
+        if need is not None:
+            row["need"] = str(need)
+        return row
 
     def _note_busy(self, cell: Cell, found: ClassReport) -> None:
         if waiting := rows.waiting(cell):

@@ -11,6 +11,7 @@ from ...actors.messages import concurrency_of
 from ..activation.placement.class_names import stored_name
 from ..durable.workflows.handles.task_names import stored_task_field
 from ..durable.workflows.run_queue.slot_counts import processes_for, slots_of
+from ..isolation.job_line import device_of
 from ..jobs.definition import defined_jobs
 from .shapes import (
     EndedJobsRow,
@@ -77,7 +78,7 @@ def idle_processes(count: int, node_id: str, classes: HostedClasses) -> IdleProc
     """Describe a node's free processes, with the queues whose limits could keep jobs from them."""
     queues: list[str] = []
     for name, actor_class in _plain_functions(classes).items():
-        if count and node_id in classes.hosts(actor_class):
+        if count and node_id in classes.hosts(actor_class) and device_of(actor_class) is None:
             slots = slots_of(classes, actor_class, _JOB_HANDLER)
             if slots is not None and slots < processes_for(classes, actor_class):
                 queues.append(name)

@@ -45,6 +45,11 @@ def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
             queue["retrying"] = queue.get("retrying", 0) + waiting["retrying"]
             queue["blocked"] += waiting["blocked"]
             queue["blocked_without_slot"] = queue.get("blocked_without_slot", 0) + waiting["blocked"]
+        for wait in report.get("device_waits", ()):
+            if "queue" in wait and wait["queue"] in queues:
+                queue = queues[wait["queue"]]
+                queue["running"] = max(queue["running"] - wait.get("jobs", 0), 0)
+                queue["waiting_for_device"] = queue.get("waiting_for_device", 0) + wait.get("jobs", 0)
     # These come last, because the node of a sender does not know the queue's limit.
     for report in latest_last:
         for refused in report.get("refused_jobs", ()):
@@ -78,7 +83,11 @@ def by_urgency(queue: QueueActivity) -> tuple[int, int, int, int, int, str]:
 def _condition(queue: RunQueueRow, *, has_ended_jobs: bool) -> str:
     if _jobs_in_trouble(queue) or queue.get("paused"):
         return "in trouble"
-    return "working" if queue["running"] or queue["queued"] or has_ended_jobs else "idle"
+    return (
+        "working"
+        if queue["running"] or queue["queued"] or queue.get("waiting_for_device") or has_ended_jobs
+        else "idle"
+    )
 
 
 def _jobs_in_trouble(queue: RunQueueRow) -> int:

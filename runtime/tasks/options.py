@@ -29,7 +29,7 @@ def _are_errors(value: Any) -> bool:
 OPTIONS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "slots": (lambda value: type(value) is int and value >= 1, "a whole number of cores, at least 1"),
     "memory": (lambda value: type(value) is int and value >= 0, "a whole number of bytes, at least 0"),
-    "on": (lambda value: isinstance(value, Ring | Labels | Local), 'Ring(), Local() or Labels(gpu="1")'),
+    "on": (lambda value: isinstance(value, Ring | Labels | Local), 'Ring(), Local(), Labels(gpu="1") or Device("gpu")'),
     "timeout": (lambda value: value is None or is_timeout(value), "seconds greater than 0, or None"),
     "retries": (lambda value: type(value) is int and value >= 0, "a whole number, at least 0"),
     "retry_on": (_are_errors, "an exception class, or a tuple of them"),

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
+from ...isolation.job_line import device_of
 from ...transport import rpc
 from .handover import has_work_left, must_stay_on_taker, waits_for_result
 from .states import MoveAction, MoveEvent, MovePhase, MoveRecord
@@ -74,7 +75,7 @@ class IncomingMove(MoveRecord):
         invitation.on_started = partial(self.apply, MoveEvent.ACTIVATED)
         invitation.on_ended = self._on_deactivated
         invitation.on_voided = partial(self.apply, MoveEvent.TAKER_FENCED)
-        line.keep_turn(offer.function, invitation.key)
+        line.keep_turn(offer.function, invitation.key, device_of(self._actor_class))
 
     # ---- step 3: the request ----
 

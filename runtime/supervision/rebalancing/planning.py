@@ -11,6 +11,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from ringcast._device_needs import DeviceNeed, DeviceRoom
+
 STEP_DIVISOR = 20
 """A step moves one actor, or a twentieth of the giver's. A difference of that size is left alone."""
 
@@ -22,6 +24,8 @@ class ActorGroup(NamedTuple):
     nodes: tuple[str, ...]
     is_by_value: bool = False
     """Whether the class is sent by value. It then has the same keywords on every node, even if one has not got it."""
+    need: str = ""
+    """The `DeviceNeed.text` of its actors, if they hold devices."""
 
 
 @dataclass(slots=True)
@@ -42,27 +46,41 @@ class NodeInventory:
         enabled: The imported classes that have ``rebalance=True`` there. Nodes differ while that is being deployed.
         refused: The classes that have failed to start there after a move.
         is_moving: Whether it is giving actors away. Those may be in no node's count.
+        devices: What actors have left of its devices.
     """
 
     groups: Mapping[ActorGroup, GroupCount]
     enabled: Collection[str]
     refused: Collection[str] = ()
     is_moving: bool = False
+    devices: Collection[DeviceRoom] = ()
 
     def takes(self, group: ActorGroup) -> bool:
         """Return whether actors of a group may be moved to this node."""
+        if group.need and not DeviceNeed.parse(group.need).fits_into(self.devices):
+            return False
         return (group.is_by_value or group.type_name in self.enabled) and group.type_name not in self.refused
 
     def to_wire(self) -> list[Any]:
         """Encode the inventory as plain values."""
-        groups = [[[*group], [count.actors, count.movable, count.down]] for group, count in self.groups.items()]
-        return [groups, sorted(self.enabled), sorted(self.refused), self.is_moving]
+        plain: list[Any] = []
+        with_devices: list[Any] = []
+        for group, count in self.groups.items():
+            numbers = [count.actors, count.movable, count.down]
+            if group.need:
+                with_devices.append([[*group], numbers])
+            else:  # Release 0.10 reads only this list, and refuses a group with further fields.
+                plain.append([[group.type_name, group.nodes, group.is_by_value], numbers])
+        parts = [plain, sorted(self.enabled), sorted(self.refused), self.is_moving]
+        return [*parts, with_devices, [[*room] for room in self.devices]] if self.devices else parts
 
     @classmethod
     def from_wire(cls, parts: list[Any]) -> NodeInventory:
         """Decode the result of `to_wire`."""
-        groups, enabled, refused, is_moving, *_ = parts
-        return cls({ActorGroup(*group): GroupCount(*count) for group, count in groups}, enabled, refused, is_moving)
+        groups, enabled, refused, is_moving, *further = parts
+        with_devices, devices, *_ = further or [[], []]
+        counts = {ActorGroup(*group): GroupCount(*count) for group, count in [*groups, *with_devices]}
+        return cls(counts, enabled, refused, is_moving, tuple(DeviceRoom(*room) for room in devices))
 
 
 class RebalanceStep(NamedTuple):
@@ -127,6 +145,8 @@ def _steps_of(group: ActorGroup, inventories: Mapping[str, NodeInventory], total
             continue
         # A node without any gets a single actor first, in case it cannot run the class.
         size = min(gap // 2, step_limit, even_share - count.actors) if count.actors else 1
+        if group.need:
+            size = 1  # The taker is known to have room only for one.
         steps.append(RebalanceStep(0 if must_wait else max(1, size), group, giver, taker))
     return steps
 

@@ -12,12 +12,15 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ringcast._device_needs import DeviceNeed
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from ...activation.messages.envelope import Envelope
 from ...flow.slices import TASK, SlicedWork, run_to_end
+from ...registry.device_choice import reserve_device
 from ...transport import rpc
+from ..spawn_state import require_spawn_state
 from .inventory import LONG_SIDE_TURN, LONG_TURN, RebalancedActors, can_move
 from .planning import NodeInventory, RebalanceStep, next_step
 
@@ -76,7 +79,9 @@ class Rebalancer:
     async def _on_inventory(self) -> list[Any]:
         counts, _ = await self._actors.count()
         is_moving = self._is_in_step or self._transfers.is_busy
-        return NodeInventory(counts, self._actors.enabled_classes(), self._transfers.refused, is_moving).to_wire()
+        enabled = self._actors.enabled_classes()
+        devices = self._host.devices.room_for_actors()
+        return NodeInventory(counts, enabled, self._transfers.refused, is_moving, devices).to_wire()
 
     async def _on_reaches_all(self) -> bool:
         """Return whether all members answer. Any of them may have an actor's callers, its supervisor or its row."""
@@ -147,13 +152,38 @@ class Rebalancer:
             idle_first = sorted(
                 movable.get(step.group, ()), key=lambda cell: cell.current is not None or bool(cell.side)
             )
-            await self._move_between_turns(idle_first[: step.size], taker, members)
+            if not step.group.need:
+                await self._move_between_turns(idle_first[: step.size], taker, members)
+            elif idle_first:
+                await self._move_to_device(idle_first[0], DeviceNeed.parse(step.group.need), taker, members)
             await asyncio.sleep(STEP_PAUSE)
         except CallError:
             return False
         finally:
             self._is_in_step = False
         return True
+
+    async def _move_to_device(
+        self, cell: Cell, need: DeviceNeed, taker: Identity, members: frozenset[Identity]
+    ) -> None:
+        """Move an actor once the taker has a device for it, and keep that reserved until the actor has arrived.
+
+        The actor runs on here while a task or a job there finishes its call, for up to `LONG_TURN`.
+        """
+        taker_id, _ = taker
+        row = require_spawn_state(cell).row
+        assert row is not None, "an actor that moves has a row"
+        reserve = partial(reserve_device, self._node_calls, taker_id, row, need, may_wait=True)
+        deadline = monotonic() + LONG_TURN
+        while await reserve() is not None:
+            if monotonic() > deadline or not self._is_quiet() or not can_move(cell):
+                return
+            await asyncio.sleep(STEP_PAUSE)
+
+        moving = self._host.background(self._move_between_turns([cell], taker, members))
+        while not moving.done() or self._transfers.is_busy:
+            await asyncio.sleep(STEP_PAUSE)
+            await reserve()
 
     async def _move_between_turns(self, cells: list[Cell], taker: Identity, members: frozenset[Identity]) -> None:
         """Begin to move each actor when its running turn has ended, and wait up to `LONG_TURN` for that.

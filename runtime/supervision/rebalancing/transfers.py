@@ -77,6 +77,13 @@ class ActorTransfers:
         self._host.log.info("an actor moves to a node that has fewer", actor=cell.name, to=target[0])
         self._retire(cell, target, self._registry.me)
 
+    def place_again(self, cell: Cell) -> None:
+        """End an actor's activation, so that it gets the device that it needs now: here, or else on another node."""
+        me = self._registry.me
+        if me is not None and require_spawn_state(cell).next_move is None and not self._host.is_leaving:
+            self._host.log.info("an actor restarts, because it needs another device", actor=cell.name)
+            self._retire(cell, me, None)
+
     def _retire(self, cell: Cell, target: Identity, fallback: Identity | None) -> None:
         """End an actor's activation for a move to `target`. If it cannot start there, it goes to `fallback`."""
         state = require_spawn_state(cell)

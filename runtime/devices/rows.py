@@ -1,0 +1,27 @@
+"""What a node's report says of its devices, and of the work that waits for some."""
+
+from typing import NotRequired, TypedDict
+
+
+class DeviceRow(TypedDict):
+    """One of a node's devices, with those on the whole machine who hold it or wait for it."""
+
+    device: str
+    size: int
+    free: int
+    holders: list[str]
+    waiting: list[str]
+
+
+class DeviceWaitRow(TypedDict):
+    """A function or a pool that waits for a device, as one node knows it."""
+
+    who: str
+    need: str
+    age: float
+    waits_for: str
+    is_stuck: bool
+    """Whether the end of tasks and jobs would not help, because actors have the devices or no member has any."""
+    queue: NotRequired[str]
+    jobs: NotRequired[int]
+    """For a job's function: the name of its queue, and how many of the jobs that have its slots wait on this node."""

@@ -1,0 +1,87 @@
+"""`DeviceWorkers`: the devices of a node's tasks, and the worker process on each.
+
+Such a worker belongs to its hold, and not to the pool's idle ones. It serves one function of one submitter.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from ringcast._device_needs import DeviceNeed
+
+from ...devices.holds import DeviceHold, DeviceWish
+
+if TYPE_CHECKING:
+    from ...devices.node_devices import NodeDevices
+    from ..scheduling.slots import SlotTicket
+    from ..workers.execution import PooledWorker, Scope, Worker
+    from ..workers.pool import WorkerPool
+
+
+class _TaskScope(NamedTuple):
+    """What the tasks of one function must have in common to share a process."""
+
+    submitter: str
+    group: str
+    slots: int
+
+
+def wish_of_tasks(submitter: str, function: str, group: str, need_text: str, slots: int) -> DeviceWish:
+    """Return the wish of the tasks in an offer. `group` names their executor, if that has workers of its own."""
+    return DeviceWish(f"task {function}", DeviceNeed.parse(need_text), _TaskScope(submitter, group, slots))
+
+
+class DeviceWorkers:
+    """The holds that one node's tickets have taken."""
+
+    def __init__(self, devices: NodeDevices, pool: WorkerPool) -> None:
+        self._devices = devices
+        self._pool = pool
+        self._holds: dict[SlotTicket, DeviceHold] = {}
+
+    def take(self, ticket: SlotTicket) -> None:
+        """Give a new ticket the device that its offer needs, if any. `Slots` has checked that it is ready."""
+        if ticket.offer.device is not None:
+            self._holds[ticket] = self._devices.take(ticket.offer.device)
+
+    def lacks_device(self, ticket: SlotTicket) -> bool:
+        """Return whether a ticket needs a device, and has lost it because its chunk came too late."""
+        return ticket.offer.device is not None and ticket not in self._holds
+
+    def put_back(self, ticket: SlotTicket) -> None:
+        """End a ticket's use of its device, if it has one."""
+        if ticket in self._holds:
+            self._devices.put_back(self._holds.pop(ticket))
+
+    def put_back_expired(self) -> None:
+        """Free the devices that were kept for requests which their submitters have not answered in time."""
+        for ticket in [ticket for ticket in self._holds if not ticket.is_reserved]:
+            self.put_back(ticket)
+
+    def stop(self) -> None:
+        """Put all devices back."""
+        for ticket in list(self._holds):
+            self.put_back(ticket)
+
+    async def acquire(self, ticket: SlotTicket, scope: Scope) -> PooledWorker:
+        """Return the worker on a ticket's device, or raise `OSError`. It must be given to `release`."""
+        hold = self._holds[ticket]
+        slots = cast("_TaskScope", hold.wish.scope).slots
+        try:
+            return await self._pool.acquire_on(hold, partial(self._devices.attach, hold), slots, scope)
+        except BaseException:
+            self._devices.end(hold)
+            raise
+
+    def release(self, ticket: SlotTicket, worker: Worker, *, is_usable: bool) -> None:
+        """Take a worker back. If it cannot run another order, its hold ends with it."""
+        if not self._pool.release_held(worker, is_usable=is_usable):
+            self._devices.end(self._holds[ticket])
+
+    def disband(self, submitter: str, group: str | None) -> None:
+        """End the idle workers of a submitter; with `group`, only that group's."""
+        for hold in self._devices.idle_holds():
+            scope = hold.wish.scope
+            if isinstance(scope, _TaskScope) and scope.submitter == submitter and group in (None, scope.group):
+                self._devices.end(hold)
