@@ -19,19 +19,28 @@ async def timeout_of_own_time(seconds: float) -> AsyncGenerator[None, None]:
     Connecting, or asking a server, takes several iterations of the loop. If those are slow, a plain timeout ends every
     attempt, however fast the other side is. Here each part of the time begins only when the previous one has ended.
     """
-    loop = asyncio.get_running_loop()
-    timer: asyncio.TimerHandle
-
-    def count_down(steps_left: int) -> None:
-        nonlocal timer
-        if steps_left:
-            timer = loop.call_later(seconds / _STEPS, count_down, steps_left - 1)
-        else:
-            timeout.reschedule(loop.time())
-
     async with asyncio.timeout(None) as timeout:
-        timer = loop.call_later(seconds / _STEPS, count_down, _STEPS - 1)
+        countdown = _Countdown(timeout, seconds / _STEPS)
         try:
             yield
         finally:
-            timer.cancel()
+            countdown.cancel()
+
+
+class _Countdown:
+    """Lets a timeout expire after `_STEPS` timers, each of which is set when the previous one has fired."""
+
+    def __init__(self, timeout: asyncio.Timeout, step_seconds: float) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._timeout = timeout
+        self._step_seconds = step_seconds
+        self._timer = self._loop.call_later(step_seconds, self._step, _STEPS - 1)
+
+    def _step(self, steps_left: int) -> None:
+        if steps_left:
+            self._timer = self._loop.call_later(self._step_seconds, self._step, steps_left - 1)
+        else:
+            self._timeout.reschedule(self._loop.time())
+
+    def cancel(self) -> None:
+        self._timer.cancel()

@@ -1,4 +1,4 @@
-"""Gives the workload's classes ``rebalance=True`` and ``max_active``, for the switches of those names."""
+"""Changes the workload's classes for the switches ``rebalance``, ``max_active`` and ``dropped_parts``."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from . import workload
 from .probes import actor_classes_in, class_keyword, frequent_rebalancing
 from .record import record
 from .workload import actors, pools
+
+_UNUSED_SECONDS = "ringcast.runtime.durable.workflows.actor_workflows.UNUSED_SECONDS"
 
 
 @contextlib.contextmanager
@@ -24,6 +26,9 @@ def class_keywords() -> Generator[None]:
             rng = record.random("max_active")
             for cls in actor_classes_in(workload.__name__):
                 stack.enter_context(class_keyword(cls, "max_active", rng.choice([1, 1, 3])))
+        if "dropped_parts" in record.on:  # By default, these actors go idle before they would drop their workflows.
+            seconds = record.random("dropped_parts").choice([0.002, 0.05])
+            stack.enter_context(mock.patch(_UNUSED_SECONDS, seconds))
         yield
 
 

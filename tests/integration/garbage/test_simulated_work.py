@@ -29,6 +29,7 @@ async def test_work_leaves_no_cycles(kind: str, place: str) -> None:
         async def do_work(number: int) -> None:
             await caller.run(lambda node: work.KINDS[kind](node, number))
             await asyncio.sleep(UNTIL_ALL_HAVE_GONE)
+            assert work.active_actors(c.node(0).node) == []
 
         await do_work(0)  # The first use of a feature may import modules and make classes.
         gc.collect()

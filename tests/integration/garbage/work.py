@@ -62,6 +62,11 @@ def kind(work: Work) -> Work:
     return work
 
 
+def active_actors(node: Node) -> list[str]:
+    """Return the names of the actors of these tests that a node has in memory."""
+    return [cell.name for cell in node._host.cells() if cell.actor_class.actor.options.idle_after == IDLE_AFTER]
+
+
 @contextlib.contextmanager
 def raising(expected: type[BaseException]) -> Generator[None]:
     """Like `pytest.raises`, whose result would form a cycle with the caller's frame."""
@@ -253,7 +258,7 @@ async def timed_out_stream(actor: Plain) -> None:
 # ---- spawned actors ----------------------------------------------------------------------------------
 
 
-class Unstartable(Actor, name="garbage.Unstartable"):
+class Unstartable(Actor, name="garbage.Unstartable", idle_after=IDLE_AFTER):
     async def on_start(self) -> None:
         await refuse()
 

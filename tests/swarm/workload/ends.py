@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from random import Random
 from unittest import mock
 
-from ringcast import Context, DurableActor, Node
+from ringcast import After, Context, DurableActor, Node, RingcastError, handler
 from ringcast.testing import Cluster
 
 from ..record import Erasure, Name, Visit, record
@@ -20,6 +20,9 @@ ROWS = '["swarm.ends.'
 
 WALK = 15.0
 """Seconds between two searches for what a crash has left, instead of an hour."""
+
+ARCHIVE_GRACE = 60.0
+"""Seconds for which the store keeps an archived run after its expiry."""
 
 
 class Guestbook(DurableActor[list[int]], name="swarm.ends.Guestbook", idle_after=0.5, supervision=TIRELESS):
@@ -40,6 +43,17 @@ class Lodger(DurableActor[int], name="swarm.ends.Lodger", idle_after=0.2, expire
             await context.send(context.ref(Guestbook, 0).sign, id)
         await self._go()
         return context.epoch
+
+    @handler(resumable=True, keep=1)
+    async def check_in(self) -> None:
+        """Leave an archived run and a fired reminder, which must not keep the row for ever."""
+        await self.context.step("plan", self._plan)
+
+    async def _plan(self) -> None:
+        await self.context.remind("ring", After(0.01), self.ring)
+
+    async def ring(self) -> None:
+        record.worked()
 
     async def _go(self) -> None:
         pass
@@ -73,6 +87,10 @@ async def come_back(node: Node, rng: Random) -> None:
 
 
 async def _visit(node: Node, route: list[Name]) -> None:
+    if "dropped_parts" in record.on and "date" not in record.on:  # A wrong date may put the archive's expiry far ahead.
+        with suppress(RingcastError):
+            await _guest(node, route[0]).check_in()
+        await asyncio.sleep(0.1)
     made = Visit(route=route)
     record.visits[made.id] = made
     with attempt(made):
@@ -91,7 +109,7 @@ async def read_guestbook(node: Node) -> None:
 
 async def wait_until_gone(c: Cluster) -> None:
     """Note the rows and receipts that outlast three searches."""
-    end = c.now + 3 * WALK
+    end = c.now + 3 * WALK + (ARCHIVE_GRACE if "dropped_parts" in record.on else 0)
     while (left := await _remains(c)) and c.now < end:  # noqa: ASYNC110
         await asyncio.sleep(1)
     record.survey.remains = left

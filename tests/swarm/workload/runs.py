@@ -128,6 +128,10 @@ async def errand(node: Node, rng: Random) -> None:
                             made.result = cast("int", value)
             else:
                 made.result = await using(runner, idempotency_key=str(made.id)).run(made.id)
+        if "dropped_parts" in record.on and not is_sent and made.result is not None:
+            await asyncio.sleep(0.2)
+            with contextlib.suppress(RingcastError):  # A second run would repeat its steps, which the checks find.
+                made.result = await using(runner, idempotency_key=str(made.id)).run(made.id)
 
     async def meddle(pause: float) -> None:
         await asyncio.sleep(pause)
