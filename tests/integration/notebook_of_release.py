@@ -1,14 +1,17 @@
-"""A notebook whose classes have every kind of declaration. An earlier release runs it, and sends them by value.
+"""A notebook with every kind of declaration. An earlier release runs it, and sends its classes and jobs by value.
 
-Its arguments are the cluster's name, the address of a worker with the label ``role=worker``, and the store.
+Its arguments are the cluster's name, the address of a worker with the label ``role=worker``, and that of PostgreSQL.
 """
 
 import asyncio
 import inspect
+import os
 import sys
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from decimal import Context as Arithmetic
+
+import asyncpg
 
 from ringcast import (
     TRANSIENT,
@@ -18,23 +21,29 @@ from ringcast import (
     ChildSpec,
     Concurrency,
     DurableActor,
+    Every,
     Labels,
     LeastLoaded,
     Local,
+    Near,
     Node,
     NodeConfig,
     OneForAll,
     Ring,
     Seeds,
     Supervisor,
+    current_job,
+    current_run,
     handler,
     index,
+    job,
     named,
     props,
     provided,
     start,
     stored_dict,
     stored_list,
+    task,
 )
 
 ON_WORKER = Labels(role="worker")
@@ -45,7 +54,7 @@ FOLLOWED = {"followed": True} if "followed" in inspect.signature(stored_list).pa
 @dataclass
 class Settings:
     room: str = "cellar"
-    reminders: int = 0
+    notes: tuple[str, ...] = ()
 
 
 class Sensor(
@@ -59,6 +68,7 @@ class Sensor(
     max_active=10,
     shares_commit=True,
     expire_after=3600,
+    sql_view="sensors",
 ):
     schema = 2
     readings = stored_list(float, name="values", schema=2, migrate=lambda old, schema: old)
@@ -73,11 +83,12 @@ class Sensor(
         await self.readings.append(value)
         await self.events.append("recorded")
         await self.limits.set("high", value)
-        await self.context.remind("soon", After(0), self.wake)
+        await self.context.remind("soon", After(0), self.note, "reminded")
         return self.context.node_id
 
-    async def wake(self) -> None:
-        self.state.reminders += 1
+    @handler(from_sql=True)
+    async def note(self, text: str) -> None:
+        self.state.notes += (text,)
 
     @handler(read_only=True, timeout=60)
     async def summary(self) -> tuple[int, int, float | None, int]:
@@ -89,8 +100,8 @@ class Sensor(
         )
 
     @handler(read_only=True, expose=False)
-    async def count_reminders(self) -> int:
-        return self.state.reminders
+    async def notes(self) -> tuple[str, ...]:
+        return self.state.notes
 
     @handler(background=True)
     async def numbers(self) -> AsyncIterator[int]:
@@ -120,6 +131,66 @@ class Station(Supervisor, name="notebook.Station", supervision=OneForAll(backoff
         return [await self.context.child(name).where() for name in ("local", "labels", "ring", "least")]
 
 
+@job(name="notebook.report", placement=ON_WORKER)
+async def report(error: str, room: str) -> None:
+    await current_run().context.ref(Sensor, "one").note(f"failed in {room}")
+
+
+@job(
+    name="notebook.air",
+    placement=ON_WORKER,
+    expose=True,
+    keep=60,
+    concurrency=Concurrency(2, group_by="room", per_group=1),
+    tries=2,
+    backoff=Backoff(first=0.01),
+    retry_if=lambda error: isinstance(error, OSError),
+    timeout=120,
+    on_failure=report,
+)
+def air(room: str) -> str:
+    """Succeed at the second attempt, unless the room has no window."""
+    if room == "cellar":
+        raise LookupError("no window")
+    this = current_job()
+    assert this is not None
+    if this.attempt == 1:
+        raise OSError("the window sticks")
+    return room.upper()
+
+
+@job(name="notebook.tick", placement=ON_WORKER, schedule=Every(3600))
+async def tick() -> str:
+    return current_run().context.node_id
+
+
+@task(on=ON_WORKER, retries=1, timeout=120)
+def process_id() -> int:
+    return os.getpid()
+
+
+async def wait_for_note(sensor: Sensor, text: str) -> None:
+    while text not in await sensor.notes():  # noqa: ASYNC110
+        await asyncio.sleep(0.05)
+
+
+async def use_sql(store: str, sensor: Sensor) -> None:
+    connection = await asyncpg.connect(store)
+    try:
+        await connection.execute("""SELECT ringcast_send('notebook.Sensor', 'one', 'note', '{"text": "from SQL"}')""")
+        await wait_for_note(sensor, "from SQL")
+        assert await connection.fetchval("SELECT state->'notes'->>-1 FROM sensors") == "from SQL"
+    finally:
+        await connection.close()
+
+
+async def use_jobs(node: Node, sensor: Sensor, worker: str) -> None:
+    assert await (await node.enqueue(tick)).result() == worker
+    assert await (await node.enqueue(air, "attic")).result() == "ATTIC"
+    await node.enqueue(air, "cellar")
+    await wait_for_note(sensor, "failed in cellar")
+
+
 async def main(cluster: str, seed: str, store: str) -> None:
     config = NodeConfig(profile="wan", task_slots=0, ask_timeout=120)
     options = {"cluster": cluster, "listen": "127.0.0.1:0", "store": store, "config": config}
@@ -131,13 +202,17 @@ async def main(cluster: str, seed: str, store: str) -> None:
         assert [number async for number in sensor.numbers()] == [0, 1, 2]
         run = await start(sensor.calibrate, "attic")
         assert await run.result() == "ATTIC"
-        while not await sensor.count_reminders():  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await wait_for_note(sensor, "reminded")
         assert [found.key async for found in node.find(Sensor.by_room, "attic", stale_ok=True)] == ["one"]
         assert [found.key async for found in node.find(Sensor.by_letter, "t", stale_ok=True)] == ["one"]
+        await use_sql(store, sensor)
+        await use_jobs(node, sensor, worker)
+        assert await node.submit(process_id) != os.getpid()
 
         station = await node.spawn(props(Station), name="station", on=ON_WORKER)
         assert (await station.hosts())[:2] == [worker, worker]
+        probe = await node.spawn(props(Probe), on=Near(station))
+        assert await probe.where() == worker
         print(worker)
 
 

@@ -10,12 +10,14 @@ import decimal
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from ringcast import Node, NodeConfig
 from tests.released.check import RELEASES, extract
+from tests.servers import postgresql_server
 from tests.unit.runtime.places import new_cluster
 
 pytestmark = pytest.mark.slow
@@ -24,10 +26,16 @@ NOTEBOOK = Path(__file__).with_name("notebook_of_release.py")
 BEFORE_FOLLOWED_LISTS = "70ebdc7b"
 
 
+@pytest.fixture
+def store() -> Iterator[str]:
+    """PostgreSQL, because no other store has ``ringcast_send``."""
+    with postgresql_server() as server:
+        yield server.address
+
+
 @pytest.mark.parametrize("release", [BEFORE_FOLLOWED_LISTS, pytest.param(RELEASES[-1], marks=pytest.mark.smoke)])
-async def test_every_kind_of_declaration_works_on_an_upgraded_worker(release: str, tmp_path: Path) -> None:
+async def test_every_kind_of_declaration_works_on_an_upgraded_worker(release: str, store: str, tmp_path: Path) -> None:
     source = await asyncio.to_thread(extract, release, tmp_path / "release")
-    store = f"sqlite:///{tmp_path}/state.db"
     worker = Node(
         cluster=new_cluster(),
         listen="127.0.0.1:0",
@@ -35,7 +43,7 @@ async def test_every_kind_of_declaration_works_on_an_upgraded_worker(release: st
         store=store,
         labels={"role": "worker"},
         provide={decimal.Context: lambda: decimal.Context(prec=7)},
-        config=NodeConfig(profile="wan", task_slots=0),
+        config=NodeConfig(profile="wan", task_slots=1),
     )
     async with worker:
         # With -c, the classes have no file from which the worker could import them.

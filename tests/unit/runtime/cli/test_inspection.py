@@ -173,6 +173,25 @@ async def test_plan_is_exact_for_a_node_with_a_data_dir(office: Node, tmp_path: 
         assert (await ringcast(first, f"{command}/node")).exit_code == 2
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("has_literal_folder", [False, True])
+async def test_plan_takes_a_tilde_as_the_node_will(
+    office: Node, has_literal_folder: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    if has_literal_folder:
+        (tmp_path / "~/new").mkdir(parents=True)
+    options: dict[str, Any] = {"cluster": new_cluster(), "secret": Path(CREDENTIALS[-1]), "hosts": HOSTS}
+    async with Node(discovery=[], **options) as first:
+        await first.ref(Clerk, 1).ping()
+        planned = await document(first, f"plan --seconds 1 --cluster {options['cluster']} --add-dir ~/new")
+        async with Node(discovery=[Seeds([first.address])], data_dir="~/new", **options) as new:
+            assert planned["nodes"][-1]["id"] == new.id
+    assert (tmp_path / "~").exists() == has_literal_folder
+    assert (tmp_path / "home/new").exists() != has_literal_folder
+
+
 async def test_top_prints_all_tables_once(office: Node) -> None:
     text = await screen(office, "top")
     assert re.search(r"node .* class .* office:Clerk\['long'\] \w+ active 61 .* prices 0 0 1 .* task .*idle", text)
