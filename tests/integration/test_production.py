@@ -60,7 +60,7 @@ class Platform:
         lines = re.sub(
             r"postgresql://\S+?sslmode=require", f"{database}?sslmode=disable", block_with("RINGCAST_STORE=")
         )
-        variables = dict(line.split("=", 1) for line in lines.splitlines())
+        variables = dict(line.split("=", 1) for line in shlex.split(lines))
         variables["RINGCAST_SECRET"] = Secret((new_key(1),)).render()
         variables["RINGCAST_LISTEN"] = "127.0.0.1:0"
         # A seed at which nobody listens turns multicast off, so that only the database can introduce the replicas.

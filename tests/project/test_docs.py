@@ -44,6 +44,8 @@ SILENT = {
     "jobs": ["invoices.py", "thumbnails.py"],
 }
 """The programs that only define something, by their page. The page shows no command for them, but they must run."""
+PAGE_CHECKS = Path(__file__).with_name("page_checks")
+"""Has a folder for each page whose programs are run by tests that the page does not show."""
 
 
 @dataclass(frozen=True)
@@ -187,6 +189,11 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
         for name in SILENT.get(Path(page).stem, ()):
             commands.append(f"python {name}")
             reader.run(commands[-1], "")
+        for check in sorted(PAGE_CHECKS.glob(f"{Path(page).stem}/*.py")):
+            programs[check.name] = check.read_text()
+            (tmp_path / check.name).write_text(programs[check.name])
+            commands.append(f"python -m pytest -q {check.name}")
+            reader.run(commands[-1], "… passed…")
     assert programs
     imported = {f"{name}.py" for text in programs.values() for name in re.findall(r"^from (\w+) import", text, re.M)}
     imported.add("conftest.py")
