@@ -1,4 +1,4 @@
-"""How much memory a container or a process uses, and a limit for one process. All sizes are in bytes.
+"""How much memory a container or a process uses. All sizes are in bytes.
 
 The functions that measure read files or call ``ps``, so they belong on a thread. None of them counts the file cache,
 which the kernel gives up before it kills a process.
@@ -16,14 +16,11 @@ from pathlib import Path
 if sys.platform == "win32":
     from .worker_jobs import working_set_of
 else:
-    import resource
-
     from . import process_groups
 
 __all__ = [
     "HAS_CONTAINERS",
     "LIMITS_DATA",
-    "DataLimit",
     "container_bytes",
     "family_bytes",
     "machine_bytes",
@@ -37,33 +34,11 @@ HAS_CONTAINERS = sys.platform == "linux"
 """Whether all processes of a node may be killed together, because one of them takes too much memory."""
 
 LIMITS_DATA = sys.platform == "linux"
-"""Whether `DataLimit` works. macOS accepts such a limit, but does not apply it to what ``malloc`` maps."""
+"""Whether `MemoryGuard` works. macOS accepts ``RLIMIT_DATA``, but does not apply it to what ``malloc`` maps."""
 
 _CACHE_OF_VERSION_2 = ("active_file", "inactive_file", "slab_reclaimable")
 _CACHE_OF_VERSION_1 = ("total_active_file", "total_inactive_file")
 """The entries of ``memory.stat`` that are cache. ``file`` and ``cache`` include shared memory, which stays."""
-
-
-class DataLimit:
-    """A limit on the private memory that this process reserves. Each of its subprocesses inherits one of its own."""
-
-    def __init__(self, size: int) -> None:
-        """Set the limit, unless the process has a lower one."""
-        self.size = size
-        if sys.platform == "linux":
-            self._before = resource.getrlimit(resource.RLIMIT_DATA)
-            soft, hard = self._before
-            is_lower = soft != resource.RLIM_INFINITY and soft < size
-            # The hard limit stays, or `lift` would need privileges.
-            resource.setrlimit(resource.RLIMIT_DATA, (soft if is_lower else min(size, sys.maxsize), hard))
-
-    def lift(self) -> None:
-        """Remove the limit. This allocates nothing, so it works when the limit has been reached."""
-        if sys.platform == "linux":
-            try:  # noqa: SIM105 (`contextlib.suppress` would allocate)
-                resource.setrlimit(resource.RLIMIT_DATA, self._before)
-            except ValueError:  # the application has lowered the hard limit since
-                pass
 
 
 def container_bytes(group: Path) -> int | None:

@@ -23,6 +23,7 @@ import math
 import os
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -38,6 +39,9 @@ EXCUSE_SECONDS = 2.0
 """How long a server's SIGTERM waits for that of a worker."""
 
 _ASK = b"\0"
+
+_CREDENTIALS = struct.Struct("iII")
+"""The process, user and group of a message's sender, on Linux."""
 
 _CODES_OF_SIGTERM = (-signal.SIGTERM, 128 + signal.SIGTERM)
 """The return code of a subprocess that SIGTERM has ended, and that of a shell which has run it."""
@@ -123,6 +127,8 @@ class SigtermCase:
     """
 
     def __init__(self, channel: socket.socket, spared_until: float) -> None:
+        if sys.platform == "linux":
+            channel.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         self.channel = channel
         self.deadline = math.inf
         self.excuse_ends_at = math.inf
@@ -134,6 +140,15 @@ class SigtermCase:
         """Whether the excuse has waited `EXCUSE_SECONDS`, and so covers only a signal that may be reported late."""
         self._unanswered = 0
         self._expects_ask = False
+
+    def read_report(self) -> tuple[bytes, int | None]:
+        """Return a part of a report, which is empty at the end of the socket, and on Linux the id of its sender."""
+        if sys.platform != "win32":
+            with contextlib.suppress(OSError):
+                data, extras, _, _ = self.channel.recvmsg(1 << 16, socket.CMSG_SPACE(_CREDENTIALS.size))
+                senders = [_CREDENTIALS.unpack(credentials)[0] for _, _, credentials in extras]
+                return data, senders[0] if senders and senders[0] else None
+        return b"", None
 
     def on_server_signal(self, now: float) -> None:
         """Spare the worker the signal that is in doubt, or else the one that is about to come."""

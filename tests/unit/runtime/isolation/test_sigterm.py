@@ -97,6 +97,19 @@ def at_once(how):
     return os.getpid()
 
 @job
+def end_native_fork():
+    library = ctypes.PyDLL(None)
+    helper = library.fork()  # This skips Python's hooks.
+    if helper == 0:
+        for _ in range(60):
+            library.sleep(1)
+        library._exit(0)
+    os.kill(helper, signal.SIGTERM)
+    _, status = os.waitpid(helper, 0)
+    time.sleep(2)  # A worker whose signal was meant for it alone is killed after a second.
+    return os.WIFSIGNALED(status)
+
+@job
 def end_children():
     context = multiprocessing.get_context("fork")
     children = [context.Process(target=time.sleep, args=(100,)) for _ in range(5)]
@@ -335,6 +348,12 @@ async def test_the_wait_for_the_servers_signal_does_not_turn_an_error_into_a_tim
         async with node_for(app) as node:
             with pytest.raises(subprocess.CalledProcessError):
                 await result_of(node, app.lose_subprocess)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux names the sender of a report")
+async def test_the_signal_for_a_fork_in_c_ends_that_fork_and_not_its_job(worker: Worker) -> None:
+    assert await result_of(worker.node, worker.app.end_native_fork)
 
 
 @pytest.mark.slow
