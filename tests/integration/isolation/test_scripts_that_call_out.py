@@ -1,0 +1,91 @@
+"""Scripts whose jobs and tasks call actors, or use a simulation's clock. Their code is sent to workers by value."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import subprocess
+import sys
+import uuid
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+
+def output_of(program: str, folder: Path, **variables: str) -> str:
+    (folder / "program.py").write_text(program)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGCAST_")}
+    environment |= {"RINGCAST_CLUSTER": uuid.uuid4().hex, "XDG_DATA_HOME": str(folder), **variables}
+    command = [sys.executable, "program.py"]
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+SIMULATED = """
+import random, time
+from datetime import datetime
+from time import sleep
+from uuid import uuid4
+
+from ringcast import job
+from ringcast.testing import cluster, run
+
+@job(name="script.render")
+def render():
+    began = datetime.now()
+    time.sleep(100)
+    sleep(200)
+    return round((datetime.now() - began).total_seconds()), random.random(), uuid4().hex
+
+async def main():
+    async with cluster(1) as c:
+        return [await (await c.enqueue(render)).result() for _ in range(2)]
+
+first, second = results = run(main, seed=1)
+print(first[0], first[1:] != second[1:], results == run(main, seed=1))
+"""
+
+
+@pytest.mark.smoke
+def test_a_scripts_job_has_the_clock_and_the_randomness_of_its_simulation(tmp_path: Path) -> None:
+    assert output_of(SIMULATED, tmp_path) == "300 True True\n"
+
+
+WITH_SECRET = """
+import ringcast
+from ringcast import Actor, Node, job
+
+client = ringcast.own_node()
+
+class Room(Actor, expose=True):
+    async def say(self, line):
+        return line
+
+@job
+def follow_up():
+    return "followed"
+
+@job
+def post(address):
+    print(client.call(client.ref(Room, "lobby").say, "posted"))
+    print(client.call(client.enqueue(follow_up).result))
+    try:
+        with ringcast.connect([address], connect_timeout=30) as outside:
+            outside.call(outside.ref("program:Room", "lobby").say, "refused")
+    except ringcast.HandshakeRefused as error:
+        print("removed RINGCAST_SECRET" in str(error), "own_node()" in str(error))
+
+async def main():
+    async with Node(discovery=[], listen="127.0.0.1:0", store="memory:") as node:
+        await (await node.enqueue(post, node.address)).result()
+
+ringcast.run(main())
+"""
+
+
+def test_with_a_secret_in_the_environment_own_node_works_and_connect_explains_itself(tmp_path: Path) -> None:
+    output = output_of(WITH_SECRET, tmp_path, RINGCAST_SECRET=secrets.token_hex(32))
+    assert output == "posted\nfollowed\nTrue True\n"
