@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 from structlog.testing import capture_logs
@@ -69,3 +69,18 @@ async def test_a_node_without_a_usable_home_still_starts(tmp_path: Path, monkeyp
     monkeypatch.setenv("HOME", str(tmp_path / "file"))
     assert await start_and_set("~/lab") == Start(0, has_warned=True)
     assert (tmp_path / "first/~/lab/node").exists()
+
+
+async def test_a_home_that_has_become_read_only_does_not_start_an_empty_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await start_and_set("~/lab")
+    real_access = os.access
+
+    def access(path: str | Path, mode: int, **options: Any) -> bool:  # Permissions would not stop root.
+        is_refused = mode == os.W_OK and Path(path).is_relative_to(tmp_path / "home")
+        return not is_refused and real_access(path, mode, **options)
+
+    monkeypatch.setattr(os, "access", access)
+    assert await start_and_set("~/lab") == Start(21, has_warned=False)
+    assert not (tmp_path / "first/~").exists()
