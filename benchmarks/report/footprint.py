@@ -59,7 +59,13 @@ def table(is_quick: bool) -> str:
     ratio = f"({current.calls / released.calls:.2f}×)"
     lines.append(["Logins refused beside 8 busy nodes, with 20 connections", refusals[0], "", refusals[1], "", "", ""])
     lines.append(["Calls of those nodes", rates[0], "", f"{rates[1]} {ratio}", "", "", ""])
-    text = markdown(["Cost", *cases], lines)
+    heads = ["Cost", *cases]
+    print(markdown(heads, lines[-2:]), flush=True)
+
+    # The last release is only printed, to show a regression. The manual describes the current one.
+    left_out = heads.index(f"Release {version}")
+    heads, *lines = ([*row[:left_out], *row[left_out + 1 :]] for row in (heads, *lines))
+    text = markdown(heads, lines)
     if load > BUSY_LOAD:
         warning = f"**The machine was busy with other work** (load average {load:.1f}), so the times are only a guide."
         text += f"\n\n{page.paragraph(warning)}"
