@@ -1,6 +1,6 @@
 """A priority queue of keys by time, whose entries can be moved and removed.
 
-Each actor with a reminder has two agendas, and an entry in one of the node's. So an agenda gives the garbage collector
+Each actor with a reminder has an agenda, and an entry in one of the node's. So an agenda gives the garbage collector
 little to visit: its entries are tuples of numbers, which the collector stops tracking, and a small one has no heap.
 """
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Container, Iterable
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from ....actors.reminders import After, At, Cron, Schedule, is_far_ahead, next_match
-from .agenda import Agenda
+from .agenda import SCANNED_MAX, Agenda
 
 GRACE = 5.0
 """Seconds that a tick may be late without counting as missed; at most half its period."""
@@ -159,15 +159,15 @@ class ReminderTable(dict[str, Reminder]):
     write or a savepoint, and `commit` records that it was written. `roll_back` undoes the first stage, or both.
 
     Attributes:
-        by_due: All names, by due time.
         unfired: The names that were not yet taken to be fired.
         encodings: The stored form of each reminder, as of the last call of `changes`.
     """
 
-    __slots__ = ("_committed_encodings", "_touched", "by_due", "encodings", "unfired")
+    __slots__ = ("_by_due", "_committed_encodings", "_touched", "encodings", "unfired")
 
     def __init__(self, reminders: Iterable[Reminder] = ()) -> None:
-        self.by_due: Agenda[str] = Agenda()
+        self._by_due: Agenda[str] | None = None
+        """All names by due time, once they are too many to look at each."""
         self.unfired: Agenda[str] = Agenda()
         self.encodings: dict[str, bytes] = {}
         self._touched: dict[str, None] = _NO_CHANGES
@@ -180,16 +180,28 @@ class ReminderTable(dict[str, Reminder]):
     def __setitem__(self, name: str, reminder: Reminder) -> None:
         """Add or replace a reminder."""
         super().__setitem__(name, reminder)
-        self.by_due.put(name, reminder.due)
+        if self._by_due is not None:
+            self._by_due.put(name, reminder.due)
+        elif len(self) > SCANNED_MAX:
+            self._by_due = Agenda()
+            for each in self.values():
+                self._by_due.put(each.name, each.due)
         self.unfired.put(name, reminder.due)
         self._touch(name)
 
     def __delitem__(self, name: str) -> None:
         """Remove a reminder."""
         super().__delitem__(name)
-        self.by_due.discard(name)
+        if self._by_due is not None:
+            self._by_due.discard(name)
         self.unfired.discard(name)
         self._touch(name)
+
+    def first_due(self, excluded: Container[str] = ()) -> float:
+        """Return the earliest due time of the reminders whose names are not excluded, or infinity if there is none."""
+        if self._by_due is None:
+            return min([each.due for name, each in self.items() if name not in excluded], default=math.inf)
+        return self._by_due.earliest_except(excluded) if excluded else self._by_due.earliest()
 
     def _touch(self, name: str) -> None:
         if self._touched is _NO_CHANGES:

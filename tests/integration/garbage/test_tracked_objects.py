@@ -1,6 +1,6 @@
 """An idle actor gives the garbage collector only a few objects to visit, whatever it has done before.
 
-The bounds are those of Python 3.14, which tracks every dict. They include the actor and its attributes' dict, but no
+The bounds are those of Python 3.14, which tracks every dict. They include the actor and its context, but no
 state, since that is a number here.
 """
 
@@ -51,13 +51,13 @@ async def inspected_workflow(node: Node, key: int) -> None:
 
 
 HISTORIES: dict[str, tuple[Callable[[Node, int], Awaitable[None]], int]] = {
-    "plain": (lambda node, key: node.ref(Plain, key).add(), 3),
-    "durable": (lambda node, key: node.ref(Durable, key).add(), 7),
+    "plain": (lambda node, key: node.ref(Plain, key).add(), 4),
+    "durable": (lambda node, key: node.ref(Durable, key).add(), 8),
     "pending reminder": (lambda node, key: node.ref(Durable, key).plan(86_400), 14),
-    "fired reminder": (lambda node, key: node.ref(Durable, key).plan(0.1), 10),
-    "forgotten reminder": (forgotten_reminder, 8),
-    "workflow": (lambda node, key: node.ref(Durable, key).flow(), 20),
-    "inspected workflow": (inspected_workflow, 20),
+    "fired reminder": (lambda node, key: node.ref(Durable, key).plan(0.1), 11),
+    "forgotten reminder": (forgotten_reminder, 9),
+    "workflow": (lambda node, key: node.ref(Durable, key).flow(), 21),
+    "inspected workflow": (inspected_workflow, 21),
 }
 """What each actor has done, and how many tracked objects it may then have."""
 
@@ -84,6 +84,6 @@ async def test_an_idle_actor_has_few_tracked_objects(history: str) -> None:
     async with cluster(1, hosts=[__name__]) as c:
         before = await c.node(0).run(lambda node: add_actors(node, 0))
         after = await c.node(0).run(lambda node: add_actors(node, ACTORS))
-    for_each = {kind: count // ACTORS for kind, count in (after - before).items() if count >= ACTORS}
+    for_each = {kind: round(count / ACTORS) for kind, count in (after - before).items() if count > ACTORS / 2}
     assert for_each.get("Plain", 0) + for_each.get("Durable", 0) == 1
     assert sum(for_each.values()) <= bound, str(for_each)

@@ -62,7 +62,7 @@ def test_a_table_agrees_with_a_dict_and_encodes_only_what_changed() -> None:
         assert sorted(_msgpack.unpackb(table.encoded(pack))) == sorted(one.parts() for one in model.values())
         assert len(packed) <= 1
         assert table == model
-        assert table.by_due.earliest() == min((one.due for one in model.values()), default=math.inf)
+        assert table.first_due() == min((one.due for one in model.values()), default=math.inf)
 
 
 @testing.simulated
