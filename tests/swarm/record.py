@@ -235,6 +235,16 @@ class Scan(Operation):
     result: int | None = None
 
 
+@dataclass(eq=False, kw_only=True)
+class Callout(Operation):
+    """Blocking code that calls through `own_node`. Its result is its id, or None if one of its calls has failed."""
+
+    seconds: float
+    result: int | None = None
+    steps: list[list[int]] = field(default_factory=list[list[int]])
+    """For each run of the code, the numbers of its messages in the order of their arrival."""
+
+
 @dataclass(eq=False)
 class IsolatedProcess:
     """The life of an isolated object's process. `process` is that of its node."""
@@ -566,6 +576,7 @@ class Record:
         """The process of each entry of the presence whose block is running, by id."""
         self.predictions: dict[int, Computation] = {}
         self.scans: dict[int, Scan] = {}
+        self.callouts: dict[int, Callout] = {}
         self.isolated: list[IsolatedProcess] = []
         self.computations: dict[int, Computation] = {}
 

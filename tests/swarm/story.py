@@ -24,6 +24,7 @@ from .workload import (
     actors,
     ballast,
     beacons,
+    callouts,
     calls,
     chats,
     checkpoints,
@@ -111,6 +112,7 @@ def _hosts() -> list[str]:
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
     hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet", "early_starts"} else hosts
+    hosts = [*hosts, callouts.__name__] if "own_node" in record.on else hosts
     hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
     hosts = [*hosts, rooms.__name__] if "follow" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts

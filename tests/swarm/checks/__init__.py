@@ -8,6 +8,7 @@ from . import (
     accounts,
     activations,
     beacons,
+    callouts,
     calls,
     checkpoints,
     cluster,
@@ -50,6 +51,7 @@ def at_rest() -> Iterator[Violation]:
         shared,
         tasks,
         isolated,
+        callouts,
         traces,
     ):
         for check in part.CHECKS:

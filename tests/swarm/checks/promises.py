@@ -97,6 +97,7 @@ PROMISES = {
     "over-the-limit": "A limiter never allows more than its limit in any period.",
     # isolated objects
     "isolated-result": "An isolated call gets its own result, even behind a cancelled one, unless its process is lost.",
+    "own-node-call": "Blocking code gets its own replies, and its messages arrive at most once and in order.",
     "isolated-overlap": "The process of an isolated object is gone before its actor starts again.",
     # tasks
     "task-result": "A task's result comes from its function, and a map's results are in order.",

@@ -12,6 +12,7 @@ from ringcast import Client, Node, ViewChanged
 from ..record import record
 from . import (
     accounts,
+    callouts,
     calls,
     chats,
     checkpoints,
@@ -51,6 +52,7 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("tasks", tasks.spread, 0.3),
     ("pools", pools.predict, 0.6),
     ("isolate", isolated.scan, 1.5),
+    ("own_node", callouts.start, 1.0),
     ("transfers", accounts.transfer, 1.2),
     ("tables", tables.book, 1.5),
     ("enqueue", enqueued.transact, 1.0),
