@@ -8,7 +8,7 @@ import os
 from collections.abc import AsyncGenerator
 from typing import Any
 
-from ringcast import job
+from ringcast import connect, job, own_node
 
 INSERT = "INSERT INTO numbers VALUES (%s)"
 
@@ -18,6 +18,19 @@ _pool: Any = None
 def echo(_: object, value: object) -> object:
     """Return the value."""
     return value
+
+
+class Asker:
+    """Asks an actor from a worker process, through its own node or through a client."""
+
+    def __init__(self, address: str | None, cluster: str) -> None:
+        self._client = own_node() if address is None else connect(address, cluster=cluster)
+
+    def ask(self, value: object, count: int) -> None:
+        """Have a value echoed `count` times."""
+        target = self._client.ref("benchmarks.ObjectOwner", "target")
+        for _ in range(count):
+            self._client.call(target.echo, value)
 
 
 def compute(_: object) -> int:

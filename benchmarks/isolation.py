@@ -25,7 +25,7 @@ import psutil
 from benchmarks import isolated_work as work
 from benchmarks.harness.machine import machine
 from benchmarks.servers import NoServer, postgresql_server
-from ringcast import Actor, Context, Node, NodeConfig, run
+from ringcast import Actor, Context, Node, NodeConfig, handler, run
 
 ROUNDS = 5
 JOBS = 200
@@ -43,20 +43,32 @@ class Figure(NamedTuple):
     """The median times of the two sides, if the value is a speedup."""
 
 
+_lent: list[Context] = []
+
+
 class ObjectOwner(Actor, name="benchmarks.ObjectOwner", idle_after=None):
     """Lends its context to the benchmark, so that the actor's own calls are not measured."""
 
-    async def lend(self) -> Context:
-        return self.context
+    async def lend(self) -> None:
+        _lent.append(self.context)  # A reply would have to be copied.
 
     async def ping(self) -> None: ...
+
+    @handler(expose=True)
+    async def echo(self, value: object) -> object:
+        return value
 
 
 @contextlib.asynccontextmanager
 async def _owner() -> AsyncGenerator[Context]:
     config = NodeConfig(copy_local=False)
     async with Node(cluster=uuid.uuid4().hex, discovery=[], hosts=[__name__], config=config) as node:
-        yield await node.ref(ObjectOwner, "owner").lend()
+        yield await _context_on(node)
+
+
+async def _context_on(node: Node) -> Context:
+    await node.ref(ObjectOwner, "owner").lend()
+    return _lent.pop()
 
 
 def _cpu_seconds() -> float:
@@ -108,6 +120,34 @@ async def array(clock: Clock) -> Figure:
     import numpy
 
     return await _echo(numpy.ones(5_000_000), 2, clock)
+
+
+async def _asks_from_worker(value: object, count: int) -> Figure:
+    """Compare the CPU time, of the worker and the node together, of an ask through `own_node` and through `connect`."""
+    async with Node(cluster=uuid.uuid4().hex, discovery=[], hosts=[__name__]) as node:
+        context = await _context_on(node)
+        own = await context.isolate(work.Asker, None, node.cluster)
+        client = await context.isolate(work.Asker, node.address, node.cluster)
+        figure = await _speedup(
+            lambda: own.call(work.Asker.ask, value, count),
+            lambda: client.call(work.Asker.ask, value, count),
+            1,
+            _cpu_seconds,
+        )
+    ours, theirs = figure.microseconds
+    return Figure(figure.value, f"{figure.detail} for {count} asks", (ours / count, theirs / count))
+
+
+async def own_ask(clock: Clock) -> Figure:
+    """The CPU time of a worker's ask through own_node(), compared with connect()."""
+    return await _asks_from_worker(1, 5000)
+
+
+async def own_array(clock: Clock) -> Figure:
+    """The same with an array of 8 MB in both directions."""
+    import numpy
+
+    return await _asks_from_worker(numpy.ones(1_000_000), 10)
 
 
 async def parallel(clock: Clock) -> Figure:
@@ -178,6 +218,8 @@ async def memory(clock: Clock) -> Figure:
 GOALS = {
     small: ("at least", 1.0),
     array: ("at least", 2.0),
+    own_ask: ("at least", 2.0),
+    own_array: ("at least", 4.0),
     parallel: ("at least", 1.8),
     jobs: ("at least", 0.7),
     neighbours: ("at most", 3.0),

@@ -76,6 +76,7 @@ TABLES = {
     "queries": Table("queries:table", runs=3),
     "checkpoints": Table("checkpoints:table", software=()),
     "isolation": Table("processes:isolated_objects", software=()),
+    "own_node": Table("processes:calls_from_workers", software=()),
     "arrays": Table("processes:large_arrays", (PEERS["xoscar"],), ("numpy",)),
     "latency": Table("latency:table", (JOB_PEERS["pgqueuer"],), ("PostgreSQL", "asyncpg", "FastAPI", "uvicorn")),
     "backlogs": Table("stored_work:backlogs"),

@@ -1,4 +1,4 @@
-"""The guide's consumer, with aiomqtt, reads on after its broker was down."""
+"""The guides' consumer with aiomqtt, and their driver with paho-mqtt, read on after their broker was down."""
 
 from __future__ import annotations
 
@@ -79,3 +79,44 @@ def test_the_bridge_reads_on_after_an_outage(tmp_path: Path) -> None:
         with broker(tmp_path, port):
             assert node.communicate("devices/after\n\n", LIMIT)[0] == "devices/after\n"
             assert node.returncode == 0
+
+
+DRIVER_PROGRAM = """
+import asyncio
+from ringcast import Node, props
+from sensors import Sensors
+
+async def main():
+    async with Node(discovery=[]) as node:
+        sensors = await node.spawn(props(Sensors), name="sensors")
+        while topic := (await asyncio.to_thread(input)):
+            async with asyncio.timeout(60):
+                while not await sensors.latest(topic):  # The broker returns the command to the driver's callback.
+                    await sensors.command(topic, b"21.5")
+                    await asyncio.sleep(0.1)
+            print(await sensors.latest(topic), flush=True)
+
+asyncio.run(main())
+"""
+
+
+def test_the_drivers_callback_tells_its_actor_also_after_an_outage(tmp_path: Path) -> None:
+    port = free_port()
+    with session(tmp_path) as reader, contextlib.ExitStack() as stack:
+        for block in blocks(DOCS / "guides/blocking-code.md"):
+            if block.language == "python":
+                reader.save(block)
+        environment = reader.environment | {"MQTT_HOST": "127.0.0.1", "MQTT_PORT": str(port)}
+        with broker(tmp_path, port):
+            pipe = subprocess.PIPE
+            command = [sys.executable, "-c", DRIVER_PROGRAM]
+            node = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
+            stack.enter_context(node)
+            stack.callback(node.kill)
+            assert node.stdout is not None
+            print("sensors/before", file=node.stdin, flush=True)
+            assert node.stdout.readline() == "b'21.5'\n"
+        with broker(tmp_path, port):
+            output, log = node.communicate("sensors/after\n\n", LIMIT)
+        assert (output, node.returncode) == ("b'21.5'\n", 0)
+        assert "error" not in log

@@ -36,8 +36,15 @@ ENTRY_PAGE = ROOT / ".agents/skills/ringcast/SKILL.md"
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", ENTRY_PAGE, *sorted(DOCS.rglob("*.md"))]
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 LIMIT = 60.0
-SERVED_ELSEWHERE = {"production": ["web.py"], "models": ["tensors.py"], "streams": ["kafka_log.py"]}
-"""The programs that need a web server, PyTorch or Kafka, by their page. Tests in integration/ run them."""
+SERVED_ELSEWHERE = {
+    "blocking-code": ["sensors.py"],
+    "django-tasks": ["shop/progress.py"],
+    "models": ["tensors.py"],
+    "production": ["web.py"],
+    "rooms": ["shop/asgi.py", "shop/urls.py"],
+    "streams": ["kafka_log.py"],
+}
+"""The programs that need a web server, PyTorch or a broker, by their page. Tests in integration/ run them."""
 SILENT = {
     "agents": ["ag_ui_route.py", "support.py"],
     "gateway": ["litestar_carts.py"],

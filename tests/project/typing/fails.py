@@ -19,6 +19,7 @@ from ringcast import (
     current_job,
     handler,
     job,
+    own_node,
     props,
     provided,
     stored_dict,
@@ -263,3 +264,13 @@ class Lounge(DurableActor[None]):
         async with node.presence("users", str).enter("ann") as me:
             me.set(1)  # error: an entry's value
         return await anext(node.follow(self.context.me, Lounge.lines))  # error: a followed item
+
+
+def blocking_code() -> str:
+    node = own_node()
+    counter = node.ref(Counter, "visits")
+    node.call(counter.add, "1")  # error: own_node checks the arguments of a call
+    node.tell(counter.add, 1, 2)  # error: and those of a tell
+    node.call(node.queue("mails", str).put, 1)  # error: and the item of a queue
+    node.supervise(Counter)  # error: not a supervisor
+    return node.call(node.spawn(props(Counter)).add, 1)  # error: the result of own_node's call

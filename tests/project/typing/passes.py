@@ -34,6 +34,7 @@ from ringcast import (
     Member,
     Node,
     OneForOne,
+    OwnNode,
     Props,
     Ref,
     RestForOne,
@@ -47,6 +48,7 @@ from ringcast import (
     handler,
     is_ref,
     job,
+    own_node,
     props,
     provided,
     start,
@@ -393,3 +395,20 @@ class Lounge(DurableActor[None], name="t.Lounge"):
         async with node.presence("users", str).enter("ann") as me, online.subscribe() as inbox:
             me.set("bob")
             assert_type(await anext(inbox), dict[str, Lounge | None])
+
+
+def blocking_code() -> None:
+    node = own_node()
+    assert_type(node, OwnNode)
+    counter = node.ref(Counter, "visits")
+    assert_type(node.call(counter.add, 1), int)
+    node.tell(counter.add, n=1)
+    assert_type(node.enqueue(export, "acme"), RunHandle[str])
+    assert_type(node.spawn(props(Counter), name="spawned"), Counter)
+    assert_type(node.supervise(Shop), Shop)
+    assert_type(node.lookup(Counter, "child", parent=node.lookup(Shop)), Counter | None)
+    assert_type(node.call(node.queue("mails", str, tries=3).waiting), int)
+    node.call(node.topic("news", str).publish, "hello")
+    node.stop(counter)
+    client: BlockingClient = node
+    client.close()
