@@ -87,6 +87,18 @@ async def enqueue_on_broken_node(c: Cluster, function: Any, *args: Any) -> RunHa
     return handle
 
 
+async def enqueue_on_first_node(c: Cluster) -> RunHandle[None]:
+    """Break the first node, and enqueue a job that the ring gives to it."""
+    clusters.append(c)
+    broken.add(c.node(0))
+    await c.settled()
+    while True:
+        handle = await c.enqueue(stitch)
+        if c.owner(c.ref(stitch.actor_class, handle.id)) in broken:
+            return handle
+        await handle.cancel()
+
+
 def ran_on_broken_node(handle: RunHandle[None]) -> list[bool]:
     assert [one.number for one in attempts[handle.id]] == list(range(1, len(attempts[handle.id]) + 1))
     return [one.node in broken for one in attempts[handle.id]]
@@ -118,16 +130,24 @@ async def test_the_third_attempt_runs_on_another_node_after_its_backoff(function
 @simulated
 async def test_a_job_stays_if_no_other_host_has_room() -> None:
     async with cluster(1, hosts=[__name__], config=NodeConfig(job_workers=1, drain_timeout=1)) as c:
-        clusters.append(c)
-        broken.add(c.node(0))
         await c.add(labels={"busy": "1"})
         await c.settled()
         await c.enqueue(occupy)
         await asyncio.sleep(2)
-        handle = await c.enqueue(stitch)
-        while c.owner(c.ref(stitch.actor_class, handle.id)) not in broken:
-            await handle.cancel()
-            handle = await c.enqueue(stitch)
+        handle = await enqueue_on_first_node(c)
+        with pytest.raises(MemoryError):
+            await handle.result(15)
+        assert ran_on_broken_node(handle) == [True] * 6
+
+
+@simulated
+async def test_a_job_stays_if_the_other_host_cannot_start_a_process() -> None:
+    def initialize() -> None:
+        raise OSError("no room")
+
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.add(job_initializer=initialize)
+        handle = await enqueue_on_first_node(c)
         with pytest.raises(MemoryError):
             await handle.result(15)
         assert ran_on_broken_node(handle) == [True] * 6
