@@ -36,6 +36,7 @@ FEATURES = {
     "outbox": 0.5,  # durable turns tell
     "reminders": 0.5,
     "trees": 0.5,
+    "lookups": 0.5,  # of the children of "trees"
     "watches": 0.5,
     "stops": 0.25,
     "rebalance": 0.4,  # for the spawned actors

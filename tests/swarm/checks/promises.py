@@ -71,6 +71,7 @@ PROMISES = {
     "checkpoint-lost": "An actor reads its last checkpoint that has returned, or a later one.",
     # supervision
     "child-count": "A child runs exactly once until it is removed, and not afterwards.",
+    "child-not-found": "A lookup finds a declared child, also while its tree starts, restarts or moves.",
     "watcher-not-told": "A watcher learns that the actor has ended.",
     "watcher-told-twice": "A watcher is told once, unless its node fails.",
     "watcher-told-of-living": "Restarts, moves and idleness are not ends.",

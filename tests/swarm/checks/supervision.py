@@ -20,6 +20,9 @@ def children() -> Iterator[Violation]:
         if beating[name] > 1 or has_to_run not in (None, bool(beating[name])):
             lives = [life for life in record.lives if life.name == Name("Child", name)]
             yield Violation(f"child-count:{beating[name]}", f"{name}, has to run: {has_to_run}, {lives[-3:]}")
+    if not record.was_harsh:  # such a fault can take the records of the whole tree
+        for lookup in record.missed_children:
+            yield Violation("child-not-found", lookup)
 
 
 def _shared_a_failing_node(watcher: Name, name: str, victim: Victim) -> bool:

@@ -44,6 +44,7 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("stops", calls.stop, 0.16),
     ("watches", supervision.watch_and_stop, 0.5),
     ("trees", supervision.change_tree, 0.25),
+    ("lookups", supervision.look_up_leaf, 1.0),
     ("queues", shared.put, 1.0),
     ("dicts", shared.use_dict, 3.0),
     ("locks", shared.hold, 1.5),

@@ -53,6 +53,16 @@ async def change_tree(node: Node, rng: Random) -> None:
         record.children[name] = False
 
 
+async def look_up_leaf(node: Node, rng: Random) -> None:
+    """Look a declared child up by its parent's path."""
+    if "trees" not in record.on:
+        return
+    parent, name = rng.choice([("/Top", "top0"), ("/Top/All", "all1"), ("/Top/Rest", "rest0")])
+    await node.supervise(Top)
+    if await node.lookup(Child, name, parent=parent) is None:
+        record.missed_children.append(f"{parent}/{name} on {record.here()} at {record.now:.4f}")
+
+
 async def watch_and_stop(node: Node, rng: Random) -> None:
     """Have a new actor watched by three actors and by this task, and stop it."""
     name = f"victim-{len(record.victims)}"
