@@ -114,9 +114,8 @@ class RegistryRow:
 
     @property
     def parent_path(self) -> str:
-        """The part of the path that names the parent; empty for the root."""
-        if self.parent is None:
-            return ""
+        """The part of the path that names the parent. Only a child has one."""
+        assert self.parent is not None, "the root's actors have no parent"
         type_name, key = self.parent
         return str(key[1]) if is_spawned(key) else f"/{display(type_name, key)}"
 
