@@ -1,0 +1,258 @@
+"""Devices with real processes: what a process gets and keeps, and that a device is free only once it is gone."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import json
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringcast import CallTimeout, ConfigError, Device, Node, NodeConfig, props
+from tests.unit.runtime.cli.beside_nodes import invoke
+from tests.unit.runtime.isolation.applications import MIB, imported, result_of, until
+from tests.unit.runtime.places import new_cluster
+
+pytestmark = pytest.mark.slow
+
+GPU = Device("gpu")
+UUID = "GPU-8932f937-d72c-4106-c12f-20bd9faed9f6"
+
+APPLICATION = '''
+import fcntl, os, pathlib, subprocess, sys, time
+from ringcast import Actor, Device, job, own_node
+
+FOLDER = pathlib.Path(__file__).parent
+AT_IMPORT = os.environ.get("CUDA_VISIBLE_DEVICES")
+opened = []
+
+def use_gpu():
+    """Lock the GPU's file until this process exits, like a CUDA context. Raise if another process has it."""
+    if not opened:
+        opened.append(open(FOLDER / os.environ["RINGCAST_DEVICE"], "w"))
+        fcntl.flock(opened[0], fcntl.LOCK_EX | fcntl.LOCK_NB)
+    return os.getpid()
+
+def fit(seconds=0):
+    use_gpu()
+    time.sleep(seconds)
+    return os.getpid(), AT_IMPORT
+
+def with_helper():
+    """Leave the GPU to a subprocess, and hang."""
+    use_gpu()
+    helper = [sys.executable, "-c", "import time; time.sleep(300)"]
+    subprocess.Popen(helper, pass_fds=[opened[0].fileno()])
+    (FOLDER / "pids").with_suffix(".new").write_text(f"{os.getpid()} {os.getppid()}")
+    (FOLDER / "pids").with_suffix(".new").rename(FOLDER / "pids")
+    time.sleep(300)
+
+def call_out():
+    node = own_node()
+    return node.call(node.ref(Echo, 1).echo, os.environ["RINGCAST_DEVICE"])
+
+@job(name="devices.transcribe", placement=Device("gpu"))
+def transcribe(how="fit"):
+    if how == "greedy":
+        bytearray(600 << 20)
+    return call_out() if how == "call" else fit()
+
+@job(name="devices.hang", placement=Device("gpu"), timeout=1)
+def hang():
+    with_helper()
+
+@job(name="devices.plain")
+def plain():
+    return AT_IMPORT, os.environ.get("RINGCAST_DEVICE")
+
+class Echo(Actor, name="devices.Echo"):
+    async def echo(self, value):
+        return value
+
+class Model(Actor, name="devices.Model", placement=Device("gpu")):
+    async def on_start(self):
+        self.model = await self.context.isolate(use_gpu)
+
+    async def pid(self):
+        return await self.model.call(int)
+
+    async def hang(self):
+        await self.model.call(lambda _: with_helper())
+'''
+
+VICTIM = """
+import asyncio, importlib, sys
+from ringcast import Device, Node, props
+
+async def main(app, kind):
+    async with Node(cluster=sys.argv[3], discovery=[], store="memory:", devices={sys.argv[4]: 24}) as node:
+        if kind == "task":
+            await node.tasks(on=Device("gpu")).submit(app.with_helper)
+        else:
+            await (await node.spawn(props(app.Model))).hang()
+
+asyncio.run(main(importlib.import_module(sys.argv[1]), sys.argv[2]))
+"""
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The temporary folder of the test's nodes, so that they count devices apart from other tests."""
+    folder = tmp_path / "machine"
+    folder.mkdir()
+    monkeypatch.setenv("TMPDIR", str(folder))
+    monkeypatch.delenv("CUDA_VISIBLE_DEVICES", raising=False)
+    monkeypatch.setattr(tempfile, "tempdir", str(folder))
+    return folder
+
+
+@pytest.fixture
+def app(tmp_path: Path, machine: Path) -> Iterator[Any]:
+    with imported(tmp_path, APPLICATION) as module:
+        yield module
+
+
+def node_with_gpu(app: Any, size: int = 24, secret: Path | None = None, **config: Any) -> Node:
+    return Node(
+        cluster=new_cluster(),
+        discovery=[],
+        hosts=[app],
+        store="memory:",
+        secret=secret,
+        devices={f"gpu:{UUID}": size},
+        config=NodeConfig(ask_timeout=90, **config),
+    )
+
+
+def is_gpu_in_use(app: Any) -> bool:
+    with open(app.FOLDER / UUID, "w") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        return False
+
+
+async def is_in_line(node: Node) -> None:
+    """Wait until some work of a node has got in line for its device."""
+    await until(lambda: node._host.devices.rows()[0]["waiting"])
+
+
+@pytest.mark.smoke
+async def test_a_process_keeps_its_device_until_somebody_else_waits(app: Any) -> None:
+    async with node_with_gpu(app) as node:
+        first = await node.tasks(on=GPU).submit(app.fit)
+        assert first[1] == UUID
+        assert await node.tasks(on=GPU).submit(app.fit) == first
+        of_job = await result_of(node, app.transcribe)
+        assert of_job[0] != first[0]
+        assert await result_of(node, app.transcribe) == of_job
+        assert await (await node.spawn(props(app.Model))).pid() not in (first[0], of_job[0])
+    assert not is_gpu_in_use(app)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux preloads, and limits memory")
+async def test_a_job_is_not_preloaded_and_keeps_its_limits_and_its_node(app: Any) -> None:
+    async with node_with_gpu(app, preload_jobs=True, job_memory=200 * MIB) as node:
+        assert list(await result_of(node, app.plain)) == [None, None]
+        assert (await result_of(node, app.transcribe))[1] == UUID
+        assert await result_of(node, app.transcribe, "call") == UUID
+        with pytest.raises(MemoryError, match="job_memory"):
+            await result_of(node, app.transcribe, "greedy")
+        with pytest.raises(CallTimeout):
+            await result_of(node, app.hang)
+        assert (await result_of(node, app.transcribe))[1] == UUID
+        assert await node.tasks(on=GPU).submit(app.call_out) == UUID
+
+
+async def test_a_cancelled_task_takes_its_subprocess_along_before_the_next_begins(app: Any) -> None:
+    async with node_with_gpu(app) as node:
+        hanging = asyncio.ensure_future(node.tasks(on=GPU).submit(app.with_helper))
+        await until((app.FOLDER / "pids").exists)
+        waiting = asyncio.ensure_future(node.tasks(on=GPU).submit(app.fit))
+        await is_in_line(node)
+        hanging.cancel()
+        assert (await waiting)[1] == UUID
+
+
+async def test_an_executor_replaces_its_workers_on_a_device(app: Any) -> None:
+    async with node_with_gpu(app) as node:
+        executor = node.tasks(on=GPU).executor(max_tasks_per_child=2)
+        pids = [(await asyncio.wrap_future(executor.submit(app.fit)))[0] for _ in range(3)]
+        assert pids[0] == pids[1] != pids[2]
+        await asyncio.to_thread(executor.shutdown)
+        await until(lambda: not is_gpu_in_use(app))
+
+
+async def test_two_nodes_on_one_machine_take_turns_even_with_other_units(app: Any) -> None:
+    async with node_with_gpu(app, 24) as one, node_with_gpu(app, 24_000) as other:
+        work = [node.tasks(on=GPU).submit(app.fit, 0.05) for _ in range(5) for node in (one, other)]
+        assert len({pid for pid, _ in await asyncio.gather(*work)}) >= 2
+
+
+@contextlib.asynccontextmanager
+async def orphan(app: Any, kind: str) -> AsyncIterator[None]:
+    """Have a killed node's worker and its subprocess use the GPU during a block."""
+    arguments = [app.__name__, kind, new_cluster(), f"gpu:{UUID}"]
+    victim = await asyncio.create_subprocess_exec(sys.executable, "-c", VICTIM, *arguments, cwd=app.FOLDER)
+    try:
+        await until((app.FOLDER / "pids").exists)
+        _, server = map(int, (app.FOLDER / "pids").read_text().split())
+        os.kill(server, signal.SIGSTOP)  # It would otherwise end the orphans within a moment.
+    finally:
+        victim.kill()
+        await victim.wait()
+    try:
+        yield
+    finally:
+        os.kill(server, signal.SIGCONT)
+
+
+@pytest.mark.parametrize(("kind", "is_cleaned"), [("task", False), ("actor", sys.platform == "linux")])
+async def test_a_device_is_not_given_away_while_an_orphan_uses_it(
+    app: Any, machine: Path, kind: str, is_cleaned: bool
+) -> None:
+    async with contextlib.AsyncExitStack() as stack:
+        async with orphan(app, kind):
+            if is_cleaned:
+                shutil.rmtree(machine / f"ringcast-devices-{os.geteuid()}")
+            node = await stack.enter_async_context(node_with_gpu(app))
+            waiting = asyncio.ensure_future(node.tasks(on=GPU, retries=0).submit(app.fit))
+            await is_in_line(node)
+            done, _ = await asyncio.wait([waiting], timeout=1)
+            assert not done
+            assert is_gpu_in_use(app)
+        assert (await waiting)[1] == UUID
+
+
+async def test_a_node_does_not_start_on_a_folder_that_is_a_link(app: Any, machine: Path) -> None:
+    (machine / f"ringcast-devices-{os.geteuid()}").symlink_to(app.FOLDER)
+    with pytest.raises(ConfigError, match=r"devices cannot be counted: .* is a symbolic link"):
+        async with node_with_gpu(app):
+            pass
+
+
+async def test_status_lists_the_holders_and_names_who_waits(app: Any, tmp_path: Path) -> None:
+    secret = tmp_path / "secret"
+    await invoke("secret", "new", secret)
+    async with node_with_gpu(app, secret=secret) as node:
+        await (await node.spawn(props(app.Model), "chat")).pid()
+        await node.enqueue(app.transcribe)
+        await is_in_line(node)
+        command = ["status", "--cluster", node.cluster, "--secret", secret, "--node", node.address]
+        shown = " ".join((await invoke(*command, COLUMNS="200")).stdout.split())
+        assert f"gpu:{UUID} 24 0 devices.Model(/chat) job devices.transcribe" in shown
+        assert "waiting for a device" in shown
+        assert 'The job devices.transcribe waits for Device("gpu")' in shown
+        found = json.loads((await invoke(*command, "--json")).stdout)
+        assert [one["rule"] for one in found["attention"]] == ["no_device"]
+        assert found["devices"][0]["holders"] == ["devices.Model(/chat)"]
