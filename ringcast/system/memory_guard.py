@@ -38,9 +38,10 @@ NOTICED = b"n"
 """The application has got a `MemoryError`, so no further signal is needed."""
 
 PAUSE = b"p"
+"""The application's code has returned."""
 
-BEYOND_LIMIT = signal.SIGRTMAX - 3 if sys.platform == "linux" else 0
-"""The signal for a worker that is beyond its limit. Applications have their own uses for the named ones."""
+BEYOND_LIMIT: int = getattr(signal, "SIGRTMAX", 0) - 3
+"""The signal for a worker that is beyond its limit, on Linux. Applications have their own uses for the named ones."""
 
 _MESSAGE_OF_EVENT = {
     **dict.fromkeys(("_thread.start_new_thread", "_thread.start_joinable_thread", "mmap.__new__"), MEASURE),

@@ -82,6 +82,8 @@ class MemoryWatcher:
             self._search_at = now + SEARCH_SECONDS
             self.deadline = now + MEASURE_SECONDS
         elif kind == PAUSE:
+            if self._rules and now < self._expects_spawn_until:  # The subprocess may outlive its job.
+                self.measure(now)
             self._pause()
         elif kind == SPAWN and self._rules:
             self._expects_spawn_until = now + SPAWN_SECONDS

@@ -88,3 +88,28 @@ def test_the_result_of_a_preloaded_task_names_the_memory_limit(project: Project)
     project.append("shop/tasks.py", LARGE_TASK)
     project.migrate()
     project.script(RUN_TASK)
+
+
+GROWING_TASK = """
+from django_tasks import signals, task
+from shop.models import Note
+
+def on_finished(task_result, **_):
+    Note.objects.create(text=task_result.status.name)
+
+signals.task_finished.connect(on_finished)
+rows = []
+
+@task()
+def export():
+    while True:
+        rows.append([len(rows)])
+"""
+
+
+def test_a_task_that_grows_beyond_the_memory_limit_still_sends_task_finished(project: Project) -> None:
+    project.append("shop/settings.py", "TASKS = {'default': {'BACKEND': 'ringcast.django.TaskBackend'}}\n")
+    project.append("shop/tasks.py", GROWING_TASK)
+    project.migrate()
+    project.script(RUN_TASK)
+    project.wait_for_notes("FAILED")

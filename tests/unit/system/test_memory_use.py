@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ringcast.system.hardware import memory_limit
-from ringcast.system.memory_use import container_bytes, family_bytes, node_bytes
+from ringcast.system.memory_use import container_bytes, family_bytes, node_bytes, node_bytes_without, unshared_bytes
 
 MIB = 1 << 20
 
@@ -76,6 +76,28 @@ def test_a_process_counts_with_its_descendants(splits_shared: bool) -> None:
         assert 60 * MIB < family_bytes([shell.pid], splits_shared=splits_shared)[shell.pid] < 90 * MIB
         assert node_bytes([], splits_shared=splits_shared) > 70 * MIB
     assert family_bytes([shell.pid], splits_shared=splits_shared) == {shell.pid: 0}
+
+
+FORKING = """
+import os, sys
+shared = b"x" * (60 << 20)
+if os.fork() == 0:
+    own = b"x" * (20 << 20)
+    print(os.getpid(), flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux says which pages are shared")
+def test_a_fork_adds_only_what_it_does_not_share_with_its_server() -> None:
+    command = [sys.executable, "-S", "-c", FORKING]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+        assert server.stdout is not None
+        fork = int(server.stdout.readline())
+        sizes = unshared_bytes([fork, server.pid])
+        assert 20 * MIB < sizes[fork] < 30 * MIB
+        assert 80 * MIB < sizes[server.pid] < 100 * MIB
+        assert 55 * MIB < node_bytes_without([fork]) - node_bytes_without([server.pid]) < 80 * MIB
 
 
 def test_this_process_has_a_size() -> None:

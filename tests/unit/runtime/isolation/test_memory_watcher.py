@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 LIMIT_MIB = 100
 
 APPLICATION = """
-import ctypes, dataclasses, mmap, os, pathlib, resource, subprocess, sys, threading, time
+import ctypes, mmap, os, pathlib, resource, subprocess, sys, threading, time
 from ringcast import current_job, job
 
 FOLDER = pathlib.Path(__file__).parent
@@ -123,10 +123,6 @@ def set_own_limit():
     reserve(1, mib=1)  # This waits for the watcher.
     return resource.getrlimit(resource.RLIMIT_DATA)[0]
 
-@dataclasses.dataclass(frozen=True)
-class Frozen(Exception):
-    reason: str
-
 def throw(error):
     raise error
 
@@ -209,6 +205,16 @@ async def test_a_subprocess_has_a_limit_of_its_own_whatever_its_parent_has_reser
     with pytest.raises(subprocess.CalledProcessError) as raised:
         await result_of(node, app.evaluate, "run_python('import time; time.sleep(1); bytes(120 << 20)')")
     assert any("job_memory" in note for note in raised.value.__notes__)
+
+
+@pytest.mark.slow
+async def test_a_subprocess_that_outlives_its_job_has_its_own_limit_too(app: Any, node: Node) -> None:
+    pid = await result_of(node, app.evaluate, "reserve(20) and os.posix_spawnp('sleep', ['sleep', '600'], os.environ)")
+
+    def data_limit() -> int:
+        return int(Path(f"/proc/{pid}/limits").read_text().partition("Max data size")[2].split()[0])
+
+    await until(lambda: data_limit() < (LIMIT_MIB + 10) * MIB)
 
 
 @pytest.mark.slow
