@@ -255,6 +255,19 @@ class IsolatedProcess:
     ended: float | None = None
 
 
+@dataclass(eq=False)
+class DeviceUse:
+    """Work on `count` devices of a process, with the units that it has of each. Times are those of that machine."""
+
+    id: int
+    process: str
+    units: dict[str, int]
+    count: int
+    began: float
+    planned_end: float | None = None
+    ended: float | None = None
+
+
 @dataclass(eq=False, kw_only=True)
 class Computation(Operation):
     """A task or an item for a pool, whose result is its id."""
@@ -580,6 +593,7 @@ class Record:
         self.scans: dict[int, Scan] = {}
         self.callouts: dict[int, Callout] = {}
         self.isolated: list[IsolatedProcess] = []
+        self.device_uses: list[DeviceUse] = []
         self.computations: dict[int, Computation] = {}
 
         self.transfers: dict[int, Transfer] = {}

@@ -28,6 +28,7 @@ from .workload import (
     calls,
     chats,
     checkpoints,
+    devices,
     echoes,
     ends,
     enqueued,
@@ -113,6 +114,7 @@ def _hosts() -> list[str]:
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
     hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet", "early_starts"} else hosts
     hosts = [*hosts, callouts.__name__] if "own_node" in record.on else hosts
+    hosts = [*hosts, devices.__name__] if "devices" in record.on else hosts
     hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
     hosts = [*hosts, rooms.__name__] if "follow" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
@@ -121,6 +123,7 @@ def _hosts() -> list[str]:
 def _options() -> dict[str, Any]:
     return {
         "provide": {actors.Tool: actors.open_tool} if "provided" in record.on else {},
+        "devices": devices.SIZES if "devices" in record.on else {},
         "data_dir": "/data" if "folders" in record.on else None,
         "split_brain": "store" if "arbiter" in record.on else "majority",
         "carry": [actors.call_id] if "carry" in record.on else [],

@@ -82,6 +82,7 @@ FEATURES = {
     "arbiter": 0.3,  # split_brain="store"
     "even_loads": 0.3,  # on most nodes, and from two hosts on
     "weights": 0.3,  # each start of a node draws one
+    "devices": 0.3,  # each node has two, for tasks, jobs and actors
     "pace_tells": 0.5,
 }
 """The probability of each feature."""

@@ -12,6 +12,7 @@ from . import (
     calls,
     checkpoints,
     cluster,
+    devices,
     ends,
     enqueued,
     isolated,
@@ -52,6 +53,7 @@ def at_rest() -> Iterator[Violation]:
         tasks,
         isolated,
         callouts,
+        devices,
         traces,
     ):
         for check in part.CHECKS:

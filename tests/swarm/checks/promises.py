@@ -97,6 +97,8 @@ PROMISES = {
     "lock-lost": "A holder loses its lock only with its node's lease.",
     "over-the-limit": "A limiter never allows more than its limit in any period.",
     # isolated objects
+    "device-missing": "Work that needs devices runs only with them.",
+    "device-overfull": "A device never has more holders than fit on it.",
     "isolated-result": "An isolated call gets its own result, even behind a cancelled one, unless its process is lost.",
     "own-node-call": "Blocking code gets its own replies, and its messages arrive at most once and in order.",
     "isolated-overlap": "The process of an isolated object is gone before its actor starts again.",
