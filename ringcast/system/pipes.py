@@ -48,6 +48,7 @@ class PipeReader:
         """Stop reading."""
         for descriptor in list(self._open):
             self._close(descriptor)
+        self._on_data = lambda descriptor, data: None  # It is usually a method of the owner, and so part of a cycle.
 
     if sys.platform == "win32":
 

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from functools import partial
 
 import pytest
 
+from ringcast import start
 from ringcast.testing import cluster, simulated
 
 from . import work
@@ -25,14 +27,25 @@ UNTIL_ALL_HAVE_GONE = 20.0
 async def test_work_leaves_no_cycles(kind: str, place: str) -> None:
     async with cluster(1, hosts=[work.__name__]) as c:
         caller = c.node(0) if place == "local" else await c.add(hosts=[])
-
-        async def do_work(number: int) -> None:
-            await caller.run(lambda node: work.KINDS[kind](node, number))
+        for number in range(2):  # The first use of a feature may import modules and make classes.
+            gc.collect()
+            await caller.run(partial(work.KINDS[kind], number=number))
             await asyncio.sleep(UNTIL_ALL_HAVE_GONE)
             assert work.active_actors(c.node(0).node) == []
-
-        await do_work(0)  # The first use of a feature may import modules and make classes.
-        gc.collect()
-        await do_work(1)
         cycles = collect_cycles()
         assert not cycles, "\n".join(cycles)
+
+
+@simulated
+async def test_actors_that_move_leave_no_cycles() -> None:
+    async with cluster(1, hosts=[work.__name__]) as c:
+        for key in range(8):
+            await c.ref(work.Hooked, key).answer()
+            await c.ref(work.Account, key).plan(86_400)
+            await start(c.ref(work.Order, key).nap, 86_400)
+        gc.collect()
+        await c.add()
+        assert 0 < len(work.active_actors(c.node(0).node)) < 3 * 8
+        await asyncio.sleep(UNTIL_ALL_HAVE_GONE)
+        # The start of a node makes some cycles of its own.
+        assert [cycle for cycle in collect_cycles() if "Cell" in cycle or "Execution" in cycle] == []

@@ -18,10 +18,12 @@ from ringcast import (
     After,
     Backoff,
     CallTimeout,
+    ChildSpec,
     DurableActor,
     Every,
     Node,
     RunCancelled,
+    Supervisor,
     handler,
     index,
     job,
@@ -29,6 +31,7 @@ from ringcast import (
     retry,
     start,
     stored_list,
+    task,
     tell,
     using,
 )
@@ -76,12 +79,13 @@ def raising(expected: type[BaseException]) -> Generator[None]:
 
 
 async def cancel_soon(work: Coroutine[Any, Any, object]) -> None:
-    task = asyncio.create_task(work)
+    running = asyncio.create_task(work)
     await asyncio.sleep(MOMENT)
-    assert task.cancel()
-    await asyncio.wait([task])
+    assert running.cancel()
+    await asyncio.wait([running])
 
 
+@task
 async def refuse() -> None:
     await asyncio.sleep(0)
     raise Refused
@@ -101,6 +105,10 @@ class Plain(Actor, name="garbage.Plain", idle_after=IDLE_AFTER, restart_on=(Brok
 
     async def wait(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
+
+    @handler(cancellable=True)
+    async def wait_until_cancelled(self) -> None:
+        await asyncio.Event().wait()
 
     async def refuse_at_once(self) -> None:
         raise Refused
@@ -208,6 +216,7 @@ async def timed_out_ask(actor: Plain) -> None:
 @call_kind
 async def cancelled_ask(actor: Plain) -> None:
     await cancel_soon(actor.wait(LONG))
+    await cancel_soon(actor.wait_until_cancelled())
 
 
 @call_kind
@@ -264,6 +273,22 @@ class Unstartable(Actor, name="garbage.Unstartable", idle_after=IDLE_AFTER):
 
     async def answer(self) -> None:
         pass
+
+
+class Family(Supervisor, name="garbage.Family"):
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Plain), name="child")]
+
+
+@kind
+async def lookup_by_parent(node: Node, number: int) -> None:
+    parent = await node.spawn(props(Family), name=f"family-{number}")
+    child = await node.lookup(Plain, "child", parent=parent)
+    assert child is not None
+    await child.answer()
+    assert await node.lookup(Plain, "stranger", parent=f"/family-{number}") is None
+    await node.stop(parent)
+    assert await node.lookup(Plain, "child", parent=parent) is None
 
 
 @kind
@@ -554,10 +579,12 @@ async def timed_out_job(node: Node, number: int) -> None:
         await (await node.enqueue(overrunning)).result()
 
 
+@task
 async def wait(seconds: float) -> None:
     await asyncio.sleep(seconds)
 
 
+@task
 async def refuse_item(item: int) -> None:
     await refuse()
 

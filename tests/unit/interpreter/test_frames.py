@@ -101,3 +101,7 @@ def test_clearing_locals_frees_finished_frames_and_lets_suspended_ones_continue(
     clear_locals(next(suspended))
     assert not alive
     assert next(suspended) == "continues"
+
+
+def test_a_made_up_frame_keeps_no_real_one() -> None:
+    assert made_up_frame("shop", "/srv/shop/__init__.py", 3, "main").f_back is None
