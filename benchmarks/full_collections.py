@@ -2,7 +2,7 @@
 
 Each kind of actor gets a process of its own, which freezes its modules as `ringcast.run` does, and activates the
 actors. The figure is the CPU time of `gc.collect`, as the median of five. Durable actors use SQLite, so their rows are
-not on Python's heap. The last columns divide the lease by that time, and assume that it grows with the number of actors.
+not on Python's heap. The last columns divide the lease by that time, and assume that it grows in proportion.
 """
 
 from __future__ import annotations
