@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from fractions import Fraction
+from functools import lru_cache
 
 WHOLE = Fraction(1)
 
@@ -50,14 +51,15 @@ class DeviceClaim:
         """Return the content of its file."""
         return json.dumps(asdict(self), default=str).encode()
 
-    @classmethod
-    def decode(cls, content: bytes) -> DeviceClaim:
+    @staticmethod
+    @lru_cache(1024)  # Each review reads all claims.
+    def decode(content: bytes) -> DeviceClaim:
         """Undo `encode`, ignoring the fields of later releases. Raise `ValueError` if the content is damaged."""
         try:
             fields = json.loads(content)
             shares = tuple((device, Fraction(share)) for device, share in fields["shares"])
             head = fields["name"], fields["order"], fields["owner"], fields["who"]
-            return cls(*head, shares, fields["count"], fields["is_lasting"], tuple(fields["devices"]))
+            return DeviceClaim(*head, shares, fields["count"], fields["is_lasting"], tuple(fields["devices"]))
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError(f"the claim of another process is damaged ({error!r}): stop that process") from None
 
@@ -131,8 +133,9 @@ class DeviceLedger:
 
     def waiting(self) -> list[DeviceClaim]:
         """Return the claims that wait, in the order in which they are served."""
+        holding = {claim.owner for claim in self.claims.values() if claim.devices}
         waiting = (claim for claim in self.claims.values() if not claim.devices)
-        return sorted(waiting, key=lambda claim: (not claim.is_lasting, self.has_device(claim.owner), claim.order))
+        return sorted(waiting, key=lambda claim: (not claim.is_lasting, claim.owner in holding, claim.order))
 
     def due_grants(self) -> list[DeviceClaim]:
         """Return the waiting claims that can be granted now, each with its devices. Their nodes `put` them."""
@@ -153,10 +156,13 @@ class DeviceLedger:
 
     def rivals(self, holder: DeviceClaim) -> list[DeviceClaim]:
         """Return the claims of other owners that must wait, and could use one of a holder's devices."""
-        due = {claim.name for claim in self.due_grants()}
+        others = [claim for claim in self.waiting() if claim.owner != holder.owner]
+        if not others:
+            return []
         beside_actors = self.room_beside_actors()
-        others = (claim for claim in self.waiting() if claim.name not in due and claim.owner != holder.owner)
-        return [claim for claim in others if not set(holder.devices).isdisjoint(claim.fitting(beside_actors))]
+        near = [claim for claim in others if not set(holder.devices).isdisjoint(claim.fitting(beside_actors))]
+        due = {claim.name for claim in self.due_grants()} if near else ()
+        return [claim for claim in near if claim.name not in due]
 
     def imbalance(self) -> str | None:
         """Say how the invariant is broken, or return None if it holds."""

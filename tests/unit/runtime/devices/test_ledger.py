@@ -151,6 +151,11 @@ def test_a_process_gets_the_ids_in_order(kind: str, names: list[str]) -> None:
     assert hold.environment == dict.fromkeys(["RINGCAST_DEVICE", *names], "9,10")
 
 
+@pytest.mark.parametrize("text", ["", "gpu", "gpu 0 0", "gpu -1 1", "gpu 0 1x"])
+def test_no_member_meets_a_malformed_need(text: str) -> None:
+    assert DeviceNeed.parse(text).holders_in({DEVICES_LABEL: describe_devices({"gpu:0": 1})}) == 0
+
+
 @pytest.mark.parametrize(
     ("size", "number", "holders"), [(0, 1, 2), (0, 2, 1), (0, 3, 0), (4, 1, 8), (4, 2, 2), (10, 1, 2), (10, 2, 0)]
 )
