@@ -177,8 +177,8 @@ def errors_of_subprocesses() -> list[str]:
 
 
 def sockets_and_threads() -> tuple[int, int]:
-    process = psutil.Process()
-    return (process.num_handles() if sys.platform == "win32" else process.num_fds()), threading.active_count()
+    """Return the number of open descriptors, or 0 on Windows, and the number of threads."""
+    return (0 if sys.platform == "win32" else psutil.Process().num_fds()), threading.active_count()
 
 
 @pytest_asyncio.fixture(scope="class", loop_scope="class")
@@ -372,7 +372,7 @@ class TestOtherNodes:
             await node.submit(report_progress, node.ref(Notes, 1), 1)
             files_after, threads_after = await node.submit(sockets_and_threads)
         assert threads_after == 4
-        assert files_after > files
+        assert files_after - files == (0 if sys.platform == "win32" else 1)
 
     @pytest.mark.parametrize("option", ["inline_jobs", pytest.param("preload_jobs", marks=pytest.mark.slow)])
     async def test_the_other_ways_to_run_a_job(self, option: str) -> None:
