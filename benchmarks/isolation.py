@@ -122,32 +122,34 @@ async def array(clock: Clock) -> Figure:
     return await _echo(numpy.ones(5_000_000), 2, clock)
 
 
-async def _asks_from_worker(value: object, count: int) -> Figure:
+async def _asks_from_worker(value: object, own_count: int, client_count: int) -> Figure:
     """Compare the CPU time, of the worker and the node together, of an ask through `own_node` and through `connect`."""
     async with Node(cluster=uuid.uuid4().hex, discovery=[], hosts=[__name__]) as node:
         context = await _context_on(node)
         own = await context.isolate(work.Asker, None, node.cluster)
         client = await context.isolate(work.Asker, node.address, node.cluster)
         figure = await _speedup(
-            lambda: own.call(work.Asker.ask, value, count),
-            lambda: client.call(work.Asker.ask, value, count),
+            lambda: own.call(work.Asker.ask, value, own_count),
+            lambda: client.call(work.Asker.ask, value, client_count),
             1,
             _cpu_seconds,
         )
-    ours, theirs = figure.microseconds
-    return Figure(figure.value, f"{figure.detail} for {count} asks", (ours / count, theirs / count))
+    ours = figure.microseconds[0] / own_count
+    theirs = figure.microseconds[1] / client_count
+    return Figure(figure.value * own_count / client_count, f"{ours:.0f} µs against {theirs:.0f} µs", (ours, theirs))
 
 
 async def own_ask(clock: Clock) -> Figure:
     """The CPU time of a worker's ask through own_node(), compared with connect()."""
-    return await _asks_from_worker(1, 5000)
+    return await _asks_from_worker(1, 5000, 2000)
 
 
 async def own_array(clock: Clock) -> Figure:
     """The same with an array of 8 MB in both directions."""
     import numpy
 
-    return await _asks_from_worker(numpy.ones(1_000_000), 10)
+    # A node paces a client's large messages, so those take seconds each.
+    return await _asks_from_worker(numpy.ones(1_000_000), 20, 2)
 
 
 async def parallel(clock: Clock) -> Figure:

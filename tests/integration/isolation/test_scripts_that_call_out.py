@@ -89,3 +89,48 @@ ringcast.run(main())
 def test_with_a_secret_in_the_environment_own_node_works_and_connect_explains_itself(tmp_path: Path) -> None:
     output = output_of(WITH_SECRET, tmp_path, RINGCAST_SECRET=secrets.token_hex(32))
     assert output == "posted\nfollowed\nTrue True\n"
+
+
+ON_ANOTHER_NODE = """
+import asyncio, dataclasses, os, subprocess, sys
+from ringcast import Actor, Node, NodeConfig, own_node, props, run
+
+@dataclasses.dataclass
+class Prompt:
+    text: str
+
+class Model(Actor):
+    async def echo(self, prompt):
+        return prompt
+
+    async def words(self, prompt):
+        for word in prompt.text.split():
+            yield word
+
+def use(pool):
+    node = own_node()
+    for model in (pool, node.ref(Model, 1), node.lookup(Model, "named")):
+        prompt = node.call(model.echo, Prompt("two words"))
+        yield prompt == Prompt("two words"), list(node.stream(model.words, prompt))
+
+async def main():
+    async with Node(discovery=[], listen="127.0.0.1:0", config=NodeConfig(task_slots=0)) as node:
+        command = [os.path.join(os.path.dirname(sys.executable), "ringcast"), "up", "--listen", "127.0.0.1:0"]
+        environment = os.environ | {"RINGCAST_DISCOVERY": f"seeds:{node.address}"}
+        os.mkdir("elsewhere")
+        other = subprocess.Popen(command, cwd="elsewhere", env=environment, stdout=subprocess.DEVNULL)
+        try:
+            await node.wait_for_members(2, 60)
+            await node.spawn(props(Model), name="named")
+            pool = await node.pool(props(Model), size=2)
+            print(*await node.submit(lambda pool: list(use(pool)), pool), sep="\\n")
+        finally:
+            other.terminate()
+            await asyncio.to_thread(other.wait)
+
+run(main())
+"""
+
+
+def test_a_task_calls_a_scripts_actors_from_a_node_that_lacks_their_class(tmp_path: Path) -> None:
+    assert output_of(ON_ANOTHER_NODE, tmp_path) == "(True, ['two', 'words'])\n" * 3

@@ -200,3 +200,17 @@ async def test_an_object_makes_no_call_after_its_node_was_cut_off() -> None:
         assert seen[0] == "accepted"
         assert isinstance(seen[1], Unreachable)
         assert "can no longer call through own_node()" in str(seen[1])
+
+
+@simulated
+async def test_where_both_sides_continue_an_object_calls_only_until_it_is_fenced() -> None:
+    async with cluster(2, split_brain="continue") as c:
+        station_node = await c.add(labels={"station": "yes"})
+        await c.settled()
+        await (await station_node.spawn(props(Station))).report()
+        await c.pause(station_node)
+        await c.until(lambda: len(c.node(0).members) == 2, 60, "the node is declared lost")
+        await c.resume(station_node)
+        await c.until(lambda: len(seen) >= 2, 60, "the object exits")
+        await c.settled()
+        assert isinstance(seen[1], Unreachable)
