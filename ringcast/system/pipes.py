@@ -34,7 +34,7 @@ class PipeReader:
         """Call `on_data` on the running loop, with a descriptor and some bytes from it."""
         self._loop = asyncio.get_running_loop()
         self._open = list(descriptors)
-        self._on_data = on_data
+        self._on_data: Callable[[int, bytes], None] = on_data
         if sys.platform == "win32":
             self._timer = self._loop.call_later(POLL_SECONDS, self._look)
         else:
