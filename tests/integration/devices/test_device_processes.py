@@ -19,7 +19,7 @@ import pytest
 
 from ringcast import CallTimeout, ConfigError, Device, Node, NodeConfig, props
 from tests.unit.runtime.cli.beside_nodes import invoke
-from tests.unit.runtime.isolation.applications import MIB, imported, result_of, until
+from tests.unit.runtime.isolation.applications import MIB, imported, result_of, times_warned, until
 from tests.unit.runtime.places import new_cluster
 
 pytestmark = pytest.mark.slow
@@ -239,6 +239,18 @@ async def test_a_node_does_not_start_on_a_folder_that_is_a_link(app: Any, machin
     with pytest.raises(ConfigError, match=r"devices cannot be counted: .* is a symbolic link"):
         async with node_with_gpu(app):
             pass
+
+
+async def test_work_waits_while_the_folder_is_open_to_others(app: Any, machine: Path) -> None:
+    folder = machine / f"ringcast-devices-{os.geteuid()}"
+    async with node_with_gpu(app) as node:
+        folder.chmod(0o777)
+        waiting = asyncio.ensure_future(node.tasks(on=GPU).submit(app.fit))
+        await until(lambda: times_warned(node, "devices cannot be counted"))
+        [wait] = node._host.devices.waits()
+        assert "is open to other users" in wait["waits_for"]
+        folder.chmod(0o700)
+        assert (await waiting)[1] == UUID
 
 
 async def test_status_lists_the_holders_and_names_who_waits(app: Any, tmp_path: Path) -> None:
