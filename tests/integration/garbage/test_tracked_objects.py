@@ -10,6 +10,7 @@ import asyncio
 import gc
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import pytest
 
@@ -82,8 +83,9 @@ async def test_an_idle_actor_has_few_tracked_objects(history: str) -> None:
         return tracked_objects()
 
     async with cluster(1, hosts=[__name__]) as c:
-        before = await c.node(0).run(lambda node: add_actors(node, 0))
-        after = await c.node(0).run(lambda node: add_actors(node, ACTORS))
-    for_each = {kind: round(count / ACTORS) for kind, count in (after - before).items() if count > ACTORS / 2}
+        first, second, third = [await c.node(0).run(partial(add_actors, first=n * ACTORS)) for n in range(3)]
+    # Code that runs for the first time leaves objects too, above all under coverage. Only the actors' come each time.
+    grown = (second - first) & (third - second)
+    for_each = {kind: round(count / ACTORS) for kind, count in grown.items() if count > ACTORS / 2}
     assert for_each.get("Plain", 0) + for_each.get("Durable", 0) == 1
     assert sum(for_each.values()) <= bound, str(for_each)
