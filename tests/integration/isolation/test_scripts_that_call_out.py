@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests import servers
+
 pytestmark = pytest.mark.slow
 
 
@@ -134,3 +136,38 @@ run(main())
 
 def test_a_task_calls_a_scripts_actors_from_a_node_that_lacks_their_class(tmp_path: Path) -> None:
     assert output_of(ON_ANOTHER_NODE, tmp_path) == "(True, ['two', 'words'])\n" * 3
+
+
+IN_A_TRANSACTION = """
+import asyncio, os, psycopg
+from ringcast import DurableActor, Node, job, own_node, run
+
+class Ledger(DurableActor[int]):
+    async def book(self, cents):
+        self.state += cents
+
+@job
+async def receipt():
+    return "sent"
+
+@job
+def pay():
+    node = own_node()
+    with psycopg.connect(os.environ["DATABASE_URL"]) as connection:
+        node.send(connection, node.ref(Ledger, "ann").book, 950)
+        return node.send(connection, receipt.using(idempotency_key="once"))
+
+async def main():
+    async with Node(discovery=[], store=os.environ["DATABASE_URL"]) as node, asyncio.timeout(60):
+        id = await (await node.enqueue(pay)).result()
+        while not (cents := await node.read(node.ref(Ledger, "ann"))):
+            await asyncio.sleep(0.05)
+        print(cents, await node.job_handle(receipt, id).result())
+
+run(main())
+"""
+
+
+def test_a_scripts_job_sends_in_its_transaction_under_the_names_that_its_node_knows(tmp_path: Path) -> None:
+    with servers.postgresql_server() as server:
+        assert output_of(IN_A_TRANSACTION, tmp_path, DATABASE_URL=server.address) == "950 sent\n"

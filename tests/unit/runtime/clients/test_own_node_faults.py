@@ -89,6 +89,7 @@ def tell_and_crash() -> None:
     os._exit(1)
 
 
+@pytest.mark.slow
 async def test_tells_survive_a_crash() -> None:
     async with new_node() as node:
         with pytest.raises(WorkerLost):
@@ -260,6 +261,7 @@ def exceed_the_limits() -> None:
     assert ["2 calls through own_node()" in str(error) for error in errors if error] == [True]
 
 
+@pytest.mark.slow
 async def test_open_calls_and_streams_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(calls, "CALLS_MAX", 2)
     monkeypatch.setattr(operations, "STREAMS_MAX", 2)
@@ -286,6 +288,7 @@ def leave_a_large_reply_and_crash() -> None:
     me.call(notes.read)
 
 
+@pytest.mark.slow
 async def test_a_crash_leaves_no_file_of_a_large_value() -> None:
     async with new_node() as node:
         with pytest.raises(WorkerLost):
@@ -305,6 +308,7 @@ def finish_during_the_drain(folder: str) -> None:
     Path(folder, "finished").touch()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["job", "task", "object"])
 async def test_calls_work_while_the_last_node_drains(place: str, tmp_path: Path) -> None:
     async with new_node() as node:
@@ -339,6 +343,7 @@ def without_the_collector() -> Iterator[None]:
         gc.enable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["object", "thread"])
 async def test_finished_calls_leave_no_reference_cycles(place: str) -> None:
     async with new_node() as node:
