@@ -273,9 +273,10 @@ def test_the_signatures_have_every_method_of_the_main_classes(cls: type[object])
 
 
 def test_the_entry_page_has_the_main_names_of_the_package_docstring() -> None:
-    main_names = (ringcast.__doc__ or "").partition("twelve names")[2].partition("Further names")[0]
-    table = ENTRY_PAGE.read_text().partition("## The twelve names")[2].partition("```")[0]
+    main_names = (ringcast.__doc__ or "").partition("main names")[2].partition("Further names")[0]
+    table = ENTRY_PAGE.read_text().partition("## The main names")[2].partition("```")[0]
     first_column = "".join(re.findall(r"^\| (`.*?) \|", table, re.MULTILINE))
+    assert first_column
     assert set(re.findall(r"`(\w+)`", first_column)) == set(re.findall(r"`(\w+)`", main_names))
 
 
