@@ -55,6 +55,15 @@ _Waiter = SimpleQueue["CallReply | BaseException"]
 """Gets the reply to one operation, or the reason why none will come."""
 
 
+class _ThreadRole(threading.local):
+    """Whether this thread is the writer or a reader. The garbage collector may run the application's code on those."""
+
+    serves_calls = False
+
+
+_this_thread = _ThreadRole()
+
+
 class WorkerLine:
     """The `NodeLine` of a worker process."""
 
@@ -78,6 +87,11 @@ class WorkerLine:
             raise RuntimeError(
                 "own_node() was called in a process that a worker has forked, which has no node of its own: "
                 "return the values to the worker, or use ringcast.connect()"
+            )
+        if _this_thread.serves_calls:
+            raise RuntimeError(
+                "own_node() was called by a finalizer on the thread that serves its calls, and would wait for itself: "
+                "make the call in a `close` method instead of `__del__`"
             )
         if not self._has_writer.locked():
             in_background(self._write)
@@ -121,6 +135,7 @@ class WorkerLine:
         """Be the writer."""
         if not self._has_writer.acquire(blocking=False):  # Two threads have made their first calls at once.
             return
+        _this_thread.serves_calls = True
         while True:
             self._wakeups.get()
             while self._unsent:
@@ -181,6 +196,7 @@ class _CallConnection:
             self._socket.close()
 
     def _read(self) -> None:
+        _this_thread.serves_calls = True
         received = bytearray()
         try:
             while data := self._socket.recv(_READ_BYTES):

@@ -335,6 +335,10 @@ class TestFirstAttempts:
         with pytest.raises(RuntimeError, match=r"own_node\(\)"):
             await asyncio.to_thread(await_in_a_new_loop, node.ref(Notes, 1))
 
+    async def test_awaiting_a_ref_of_a_node_that_a_worker_has_only_imported(self, node: Node) -> None:
+        with pytest.raises(NodeStopped, match=r"has not started.*own_node\(\)"):
+            await node.submit(lambda: await_in_a_new_loop(new_node().ref(Notes, 1)))
+
     async def test_passing_the_node_to_a_task(self, node: Node) -> None:
         with pytest.raises(CodecError, match=r"own_node\(\)"):
             await node.submit(print, node)

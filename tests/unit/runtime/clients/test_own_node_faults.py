@@ -200,6 +200,34 @@ async def test_a_process_that_writes_rubbish_loses_only_its_open_calls() -> None
         await neighbour
 
 
+@blocking
+def call_from_the_collector() -> list[str]:
+    """Return the errors of the calls that the garbage collector makes on the threads of `own_node`."""
+    read = me.ref(Notes, "collector").read
+    errors: list[str] = []
+
+    def call_as_a_finalizer(*_: object) -> None:
+        if threading.current_thread() is not threading.main_thread():
+            try:
+                me.call(read)
+            except RuntimeError as error:
+                errors.append(str(error))
+
+    me.call(read)
+    gc.callbacks.append(call_as_a_finalizer)
+    gc.set_threshold(1)
+    while not errors:
+        me.call(read)
+    gc.callbacks.remove(call_as_a_finalizer)
+    return errors
+
+
+@pytest.mark.slow
+async def test_a_finalizer_on_the_readers_thread_is_refused_instead_of_hanging() -> None:
+    async with new_node() as node:
+        assert "would wait for itself" in (await run_in("object", node, call_from_the_collector))[0]
+
+
 def test_a_frame_is_taken_only_when_it_is_complete_and_intact() -> None:
     message = (call_frames.FROM_MAIN_THREAD, 7, b"operation")
     frame = frame_of(message)
