@@ -126,6 +126,9 @@ class RowLifecycle:
         due = sorted(row_id for row_id, at in islice(self._retry_at.items(), BATCH) if at <= now)
         for row_id in due:
             del self._retry_at[row_id]
+            if self._pending.phase(row_id) is RowPhase.WRITING:
+                # A slow replica still holds up the write of the row without a host. Nothing else would retry after it.
+                self._retry_at[row_id] = now + PLACE_AGAIN
         rows = [self._replicas.row(row_id) for row_id in due if self._pending.phase(row_id) is RowPhase.PLACING]
         return [ChooseHost(row, is_new=False) for row in rows if row is not None]
 

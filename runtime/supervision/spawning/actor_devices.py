@@ -105,12 +105,11 @@ class ActorDevices:
         """
         devices = self._devices
         wish = _wish(type_name, path, claim, DeviceNeed.parse(need_text))
-        was_in_line = devices.is_wanted(wish)
-        # An actor that has just arrived, or is still stopping after a fence, must not get a second device.
-        if devices.is_in_use(wish) or devices.ask(wish, RESERVATION_SECONDS):
+        if devices.is_in_use(wish):
+            return None  # It has just arrived, or is still stopping after a fence, and must not get a second device.
+        may_ask = may_wait or devices.is_wanted(wish) or devices.has_room_now(wish.need)
+        if may_ask and devices.ask(wish, RESERVATION_SECONDS):
             return None
-        if not may_wait and not was_in_line:
-            devices.withdraw(wish)
         return devices.why_not_ready(wish.need)
 
 

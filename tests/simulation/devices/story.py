@@ -19,7 +19,7 @@ from .model import DeviceModel, Need
 
 MACHINES: list[dict[str, int]] = [{}, {}, {"gpu:0": 24, "gpu:1": 8}, {"gpu:0": 12}, {"gpu:a": 6, "gpu:b": 6}]
 NEEDS = [Need(), Need(3), Need(6), Need(10), Need(20), Need(None, 2), Need(4, 2)]
-FAULTS = ["kill", "power_off", "leave", "partition", "pause"]
+FAULTS = ["kill", "power_off", "leave", "partition", "pause", "block"]
 
 models: list[DeviceModel] = []
 """The last one is that of the running story."""
@@ -137,6 +137,9 @@ class Story:
             await asyncio.sleep(rng.uniform(3, 15))
             number = rng.choice([1, 2, 2, 3, 4])
             fault = rng.choice(FAULTS)
+            if fault == "block":
+                await c.block(rng.randrange(len(MACHINES)), rng.choice([0.5, 2, 6]))
+                continue
             if fault == "partition":
                 await c.partition([number], set(range(len(MACHINES))) - {number})
             else:
