@@ -85,9 +85,8 @@ def _device_series(report: NodeReport) -> Iterator[Series]:
         yield series("device_free", row["free"], device=row["device"])
         yield series("device_waiters", len(row["waiting"]), device=row["device"])
     if devices:
-        yield series(
-            "device_oldest_wait_seconds", max((row["age"] for row in report.get("device_waits", ())), default=0)
-        )
+        ages = [wait["age"] for wait in report.get("device_waits", ())]
+        yield series("device_oldest_wait_seconds", max(ages, default=0.0))
 
 
 def _queue_series(report: NodeReport) -> Iterator[Series]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from ringcast import Actor, ChildSpec, Device, Supervisor, job, own_node, props
+from ringcast import Actor, Backoff, ChildSpec, Device, Supervisor, job, own_node, props
 from ringcast.types import Placement
 
 GPU = Device("gpu")
@@ -35,6 +35,13 @@ def call_out() -> tuple[object, str]:
 @job(name="gpu_work.transcribe", placement=GPU, timeout=5)
 def transcribe(seconds: float = 0.0) -> str:
     return fit(seconds)
+
+
+@job(name="gpu_work.picky", placement=GPU, tries=3, backoff=Backoff(first=0.1))
+def picky() -> str:
+    if fit() == "broken":
+        raise MemoryError
+    return fit()
 
 
 @job(name="gpu_work.plain")

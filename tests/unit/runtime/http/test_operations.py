@@ -122,7 +122,7 @@ async def test_documents_and_metrics_describe_the_node(monkeypatch: pytest.Monke
         metrics = await scrape(address)
         names = {re.sub("^ringcast_|_(bucket|count|sum)$", "", one.name) for one in metrics.samples()}
         by_name = {"queue_items", "tasks", "map_items_left"}  # these have series only while they are in use
-        by_name |= {name for name in METRICS if name.startswith("run_queue_")}
+        by_name |= {name for name in METRICS if name.startswith(("run_queue_", "device_"))}
         assert {name for name in names if not name.startswith("process_")} == METRICS.keys() - by_name
         assert metrics.by_node("node_info", cluster=node.cluster) == {node.id: 1}
         assert metrics.by_node("turns_total", actor_class="web:Till") == {node.id: 3}

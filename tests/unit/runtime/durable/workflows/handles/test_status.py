@@ -32,6 +32,7 @@ cleared     queued 0   running 0  waiting 0  blocked 0  failed 2
 step_opened queued 2   running 2  running 2  blocked 2  failed 2
 step_ended  queued 0   running 0  running 0  blocked 0  failed 2
 suspended   waiting 0  waiting 0  waiting 0  blocked 0  failed 2
+held_up     waiting 2  waiting 2  waiting 2  blocked 2  failed 2
 cancelled   queued 2   running 2  running 2  blocked 2  failed 2
 continued   queued 0   running 0  running 0  blocked 0  failed 2
 raised      failed 0   failed 0   failed 0   failed 0   failed 2
