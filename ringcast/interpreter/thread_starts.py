@@ -1,4 +1,4 @@
-"""Keeps the value of a context variable out of new threads, and makes their starts known to audit hooks.
+"""Keeps the value of a context variable out of new threads.
 
 On free-threaded Python, and with ``-X thread_inherit_context=1``, a new thread gets a copy of its starter's context. A
 thread pool starts a thread for whoever first needs one, so all later jobs of that thread would see that first caller's
@@ -36,16 +36,3 @@ def clear_in_new_threads(variable: ContextVar[Any]) -> None:
 
     vars(start_without_value)["ringcast"] = True
     threading.Thread.start = start_without_value  # type: ignore[method-assign]
-
-
-def audit_thread_starts() -> None:
-    """Have `Thread.start` raise the audit event ``_thread.start_new_thread``, which early versions of 3.11 omit."""
-    if sys.version_info < (3, 12):
-        start = threading.Thread.start
-
-        @functools.wraps(start)
-        def start_audited(self: threading.Thread) -> None:
-            sys.audit("_thread.start_new_thread", self.run, (), None)
-            start(self)
-
-        threading.Thread.start = start_audited  # type: ignore[method-assign]

@@ -4,21 +4,24 @@ The worker cannot watch itself, because a call into C may hold the interpreter l
 tells its server when to watch, over a socket of their own, and gets a signal when it is beyond the limit.
 
 A program can reserve addresses faster than they are measured. So before Python starts a thread or maps memory, an audit
-hook waits for a new measurement.
+hook waits for a new measurement. Early versions of 3.11 have no audit event for a thread, so there the new thread asks.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
+import math
 import os
 import signal
 import sys
+import threading
+import time
 from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from ..interpreter.frames import errors_behind, package_of
-from ..interpreter.thread_starts import audit_thread_starts
+from ..interpreter.frames import errors_behind, module_of, package_of
 
 if sys.platform != "win32":
     import resource
@@ -35,7 +38,7 @@ SPAWN = b"s"
 """The worker is about to start a subprocess."""
 
 NOTICED = b"n"
-"""The application has got a `MemoryError`, so no further signal is needed."""
+"""The application has got a `MemoryError`, so no further signal is needed. Answered like `WATCH`."""
 
 PAUSE = b"p"
 """The application's code has returned."""
@@ -47,6 +50,15 @@ _MESSAGE_OF_EVENT = {
     **dict.fromkeys(("_thread.start_new_thread", "_thread.start_joinable_thread", "mmap.__new__"), MEASURE),
     **dict.fromkeys(("subprocess.Popen", "os.fork", "os.forkpty", "os.posix_spawn", "os.system"), SPAWN),
 }
+
+_WAITING_PACKAGES = ("asyncio", "concurrent", "queue", "selectors", "threading")
+"""Where the main thread is while other threads or coroutines do the job's work."""
+
+_PATIENCE_SECONDS = 2.0
+"""How long a main thread that only waits is spared. The code that allocates should get the error, and may handle it."""
+
+_SILENCE_SECONDS = 0.5
+"""A pause between two signals that shows that the process has been within its limit meanwhile."""
 
 _ARENA_KIB = 32 << 10
 """How much mimalloc, as in PyArrow, reserves at once. By default, it takes 128 MiB or 1 GiB if that fits, and the job's
@@ -69,13 +81,18 @@ class MemoryGuard:
         has_spawned: Whether this process has started a subprocess since the latest `watch`.
     """
 
-    def __init__(self, size: int, make_error: Callable[[], MemoryError]) -> None:
-        """Call this once, on the main thread, which then raises `make_error()` if the process passes the limit."""
+    def __init__(self, size: int, make_error: Callable[[], MemoryError], safe_module: str) -> None:
+        """Call this once, on the main thread, which then raises `make_error()` if the process passes the limit.
+
+        It raises that in no module of ringcast but `safe_module`, which must expect an exception at any line.
+        """
         self.size = size
         self.has_spawned = False
         self._make_error = make_error
+        self._safe_module = safe_module
         self._pid = os.getpid()
         self._is_watched = False
+        self._first_signal_at = self._latest_signal_at = -math.inf
         if sys.platform == "linux":
             self._before = resource.getrlimit(resource.RLIMIT_DATA)
         signal.signal(BEYOND_LIMIT, self._on_signal)
@@ -85,7 +102,8 @@ class MemoryGuard:
                 self._announce(event, args)
 
         sys.addaudithook(on_event)
-        audit_thread_starts()
+        if sys.version_info < (3, 12):
+            self._measure_in_new_threads()
         os.environ.setdefault("MIMALLOC_ARENA_RESERVE", str(_ARENA_KIB))
 
     def watch(self) -> None:
@@ -109,6 +127,34 @@ class MemoryGuard:
                 pass
         self.pause()
 
+    def _measure_in_new_threads(self) -> None:
+        """Have each new thread wait for a measurement, before its starter can reserve the next stack."""
+        try:
+            import ctypes
+        except ImportError:
+            return
+        # Unlike `os.write` and `os.read`, these calls keep the interpreter lock, which makes the starter wait too.
+        libc = ctypes.PyDLL(None, use_errno=True)
+        request = MEASURE + b"0"
+        answer = ctypes.create_string_buffer(1)
+        profiler = threading.getprofile()
+
+        def on_first_call(frame: FrameType, event: str, argument: Any) -> None:
+            channel = self._own_channel
+            if self._is_watched and channel is not None and libc.write(channel, request, len(request)) > 0:
+                while libc.read(channel, answer, 1) < 0 and ctypes.get_errno() == errno.EINTR:
+                    pass
+            sys.setprofile(profiler)
+            if profiler is not None:
+                profiler(frame, event, argument)
+
+        threading.setprofile(on_first_call)  # Python has no other hook for a new thread. This one runs only once.
+
+    @property
+    def _own_channel(self) -> int | None:
+        """The socket to the server. It is None in a fork, which has inherited the socket but must not use it."""
+        return _channel if os.getpid() == self._pid else None
+
     def _announce(self, event: str, args: tuple[Any, ...]) -> None:
         if _MESSAGE_OF_EVENT[event] == SPAWN:
             self.has_spawned = True
@@ -119,18 +165,28 @@ class MemoryGuard:
         self._send(MEASURE + b"%d" % size, is_answered=True)
 
     def _send(self, message: bytes, *, is_answered: bool) -> None:
-        if _channel is None or os.getpid() != self._pid:  # A fork has inherited the socket, but must not use it.
+        channel = self._own_channel
+        if channel is None:
             return
         with contextlib.suppress(OSError):  # The server has ended, and this process is about to.
-            os.write(_channel, message)
+            os.write(channel, message)
             if is_answered:
-                os.read(_channel, 1)
+                os.read(channel, 1)
 
     def _on_signal(self, _number: int, frame: FrameType | None) -> None:
-        # An exception in ringcast's own code could cut a message to the node short. The server repeats its signal.
-        if not self._is_watched or frame is None or package_of(frame) == "ringcast":
+        """Raise the error in the main thread, or leave that to a later signal. The server repeats it."""
+        now = time.monotonic()
+        if now - self._latest_signal_at > _SILENCE_SECONDS:
+            self._first_signal_at = now
+        self._latest_signal_at = now
+        if not self._is_watched or frame is None:
             return
-        self._send(NOTICED, is_answered=False)
+        package = package_of(frame)
+        if package == "ringcast" and module_of(frame) != self._safe_module:
+            return  # An exception could cut a message to the node short.
+        if package in _WAITING_PACKAGES and now - self._first_signal_at < _PATIENCE_SECONDS:
+            return
+        self._send(NOTICED, is_answered=True)
         # An allocation may have been refused just before. A second error would cut the clean-up short.
         if not any(isinstance(error, MemoryError) for error in errors_behind(sys.exception())):
             raise self._make_error()

@@ -7,8 +7,9 @@ than they use. So that limit moves with each measurement, to what is reserved no
   it touches little. It never exceeds the limit, so that a single larger block is refused.
 * Beyond the limit, the headroom is not renewed, and the process is interrupted. What is left serves its clean-up.
 
-A process is killed only if it stays beyond the limit for `GRACE_SECONDS`, or grows on in addresses that it has reserved
-earlier. All sizes are in bytes.
+A process is killed at once if it grows on in addresses that it has reserved earlier. It is killed after `GRACE_SECONDS`
+beyond the limit if it is *defiant*: it has not taken notice, or has grown since. So a job may catch its `MemoryError`
+and work on with the data that it has. All sizes are in bytes.
 """
 
 from __future__ import annotations
@@ -30,8 +31,11 @@ KILL_SHARE = 13 / 16
 CLEANUP_BYTES = 8 << 20
 """The least that a process may still allocate after it was first seen beyond its limit."""
 
+TOLERATED_BYTES = CLEANUP_BYTES // 2
+"""By how much a process may grow after it has taken notice, without counting as defiant."""
+
 GRACE_SECONDS = 10.0
-"""How long a process may stay beyond its limit."""
+"""How long a defiant process may stay beyond its limit."""
 
 INTERRUPT_SECONDS = 0.1
 """How often a process is interrupted until it has taken notice."""
@@ -70,16 +74,22 @@ class MemoryRule:
         spin_check_at: When to call `on_cpu_times` next.
     """
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, *, can_take_notice: bool = True) -> None:
+        """A process that cannot take notice, such as a job's subprocess, is never interrupted and never defiant."""
         self.data_limit = limit
         self.is_growing = False
         self.spin_check_at = -math.inf
         self._limit = limit
+        self._can_take_notice = can_take_notice
         self._excess = max(EXCESS_BYTES, int(EXCESS_SHARE * limit))
         self._latest = MemorySample(0, 0)
         self._kill_at = math.inf
         """The end of the grace period. It is infinite while the process is within its limit."""
         self._kill_bytes = 0
+        self._final_data_limit = 0
+        """The `data_limit` for as long as the process is beyond its limit."""
+        self._tolerated_bytes = math.inf
+        """The resident size above which the process is defiant."""
         self._interrupt_at = math.inf
         self._at_spin_check: tuple[int, int, int] | None = None
         """The reserved bytes, the user time and the system time at the previous `on_cpu_times`."""
@@ -92,20 +102,28 @@ class MemoryRule:
         headroom = self._limit - sample.resident + int(MARGIN_SHARE * self._excess)
         if sample.resident <= self._limit:
             self._kill_at = math.inf
+            self._tolerated_bytes = math.inf
             self.data_limit = sample.reserved + min(headroom, self._limit)
             return MemoryVerdict.LEAVE
 
         if self._kill_at == math.inf:
             self._kill_at = now + GRACE_SECONDS
             self._kill_bytes = max(self._limit + int(KILL_SHARE * self._excess), sample.resident + CLEANUP_BYTES)
-            self._interrupt_at = now
-            self.data_limit = sample.reserved + max(headroom, CLEANUP_BYTES)
-        if now >= self._kill_at or sample.resident > self._kill_bytes:
+            self._final_data_limit = sample.reserved + max(headroom, CLEANUP_BYTES)
+            if self._can_take_notice:
+                self._interrupt_at = now
+                self._tolerated_bytes = 0
+        self.data_limit = self._final_data_limit
+        if sample.resident > self._kill_bytes or (self._is_defiant and now >= self._kill_at):
             return MemoryVerdict.KILL
         if now >= self._interrupt_at:
             self._interrupt_at = now + INTERRUPT_SECONDS
             return MemoryVerdict.INTERRUPT
         return MemoryVerdict.LEAVE
+
+    @property
+    def _is_defiant(self) -> bool:
+        return self._latest.resident > self._tolerated_bytes
 
     def on_announced(self, size: int) -> None:
         """Count a reservation that is about to be granted as made, so that it leaves the headroom for the next one."""
@@ -113,8 +131,9 @@ class MemoryRule:
             self.data_limit += size
 
     def on_noticed(self) -> None:
-        """Leave a process in peace that has got its `MemoryError`, until it passes the limit again."""
+        """Stop interrupting a process that has got its `MemoryError`, and tolerate its latest size."""
         self._interrupt_at = math.inf
+        self._tolerated_bytes = self._latest.resident + TOLERATED_BYTES if self._kill_at < math.inf else math.inf
 
     def on_cpu_times(self, user: int, system: int, now: float) -> None:
         """Raise `data_limit` until the next measurement, if the process seems to repeat a refused allocation.
@@ -126,7 +145,7 @@ class MemoryRule:
         before = self._at_spin_check
         self._at_spin_check = reserved, user, system
         self.spin_check_at = now + SPIN_SECONDS
-        if before is None or self._kill_at < math.inf:
+        if before is None or self._is_defiant:
             return
         reserved_before, user_before, system_before = before
         # A loop around a refused system call spends at least a quarter of its time in the kernel.

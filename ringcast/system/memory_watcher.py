@@ -88,12 +88,11 @@ class MemoryWatcher:
         elif kind == SPAWN and self._rules:
             self._expects_spawn_until = now + SPAWN_SECONDS
             self.deadline = min(self.deadline, now + HURRIED_SECONDS)
-        elif kind == NOTICED and self._rules:
-            self._rules[self._pid].on_noticed()
 
-        if kind in (WATCH, MEASURE):
+        if kind in (WATCH, MEASURE, NOTICED):
             if self._rules:
-                self._check(self._pid, now, announced=int(message[1:]) if kind == MEASURE else 0)
+                announced = int(message[1:]) if kind == MEASURE else 0
+                self._check(self._pid, now, announced, has_noticed=kind == NOTICED)
             with contextlib.suppress(OSError):
                 self.channel.send(kind)
         return True
@@ -112,13 +111,16 @@ class MemoryWatcher:
         expects_spawn = now < self._expects_spawn_until
         if expects_spawn or now >= self._search_at:
             self._search_at = now + SEARCH_SECONDS
-            self._rules = {pid: self._rules.get(pid) or MemoryRule(self._limit) for pid in _family_of(self._pid)}
+            self._rules = {
+                pid: self._rules.get(pid) or MemoryRule(self._limit, can_take_notice=False)
+                for pid in _family_of(self._pid)
+            }
         for pid in self._rules:
             self._check(pid, now)
         is_hurried = expects_spawn or any(rule.is_growing for rule in self._rules.values())
         self.deadline = now + (HURRIED_SECONDS if is_hurried else MEASURE_SECONDS)
 
-    def _check(self, pid: int, now: float, announced: int = 0) -> None:
+    def _check(self, pid: int, now: float, announced: int = 0, *, has_noticed: bool = False) -> None:
         """Measure one process, and act on the result. It may have ended, or belong to another user by now."""
         is_worker = pid == self._pid
         rule = self._rules[pid]
@@ -128,10 +130,12 @@ class MemoryWatcher:
                 return
             verdict = rule.on_measured(sample, now)
             rule.on_announced(announced)
+            if has_noticed:
+                rule.on_noticed()
             if now >= rule.spin_check_at:
                 rule.on_cpu_times(*_cpu_times_of(pid), now)
             is_limit_ours = self._move_limit(pid, rule.data_limit)
-            if verdict is MemoryVerdict.INTERRUPT and is_worker:
+            if verdict is MemoryVerdict.INTERRUPT and not has_noticed:
                 os.kill(pid, BEYOND_LIMIT)
             elif verdict is MemoryVerdict.KILL and (is_worker or is_limit_ours):
                 os.kill(pid, signal.SIGKILL)

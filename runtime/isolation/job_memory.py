@@ -13,6 +13,7 @@ from ringcast.interpreter.frames import errors_behind
 from ringcast.system.memory_guard import MemoryGuard
 
 from ..codec.exceptions import text_of
+from ..tasks.workers import worker_line
 
 _WORDS_OF_A_REFUSAL = re.compile(r"memory|alloc|thread|mmap|map segment|resource.?exhausted", re.IGNORECASE)
 
@@ -24,7 +25,8 @@ _reached: MemoryError | None = None
 def limit_memory(size: int) -> None:
     """Limit this process to a number of bytes, from its next request on."""
     global _guard
-    _guard = MemoryGuard(size, partial(limit_error, size))
+    # A job that calls actors may spend nearly all of its time in `worker_line`, waiting for replies.
+    _guard = MemoryGuard(size, partial(limit_error, size), safe_module=worker_line.__name__)
 
 
 def watch_memory() -> None:

@@ -41,6 +41,25 @@ def test_a_process_is_interrupted_until_it_notices_and_again_when_it_passes_the_
     assert measure(rule, 181, now=11 + GRACE_SECONDS) is KILL
 
 
+@pytest.mark.parametrize(("resident", "verdict"), [(185, LEAVE), (189, LEAVE), (190, KILL)])
+def test_a_process_that_has_noticed_may_keep_its_memory_unless_it_grows(resident: int, verdict: MemoryVerdict) -> None:
+    rule = MemoryRule(180 * MIB)
+    measure(rule, 185, now=0)
+    rule.on_noticed()
+    assert measure(rule, resident, now=GRACE_SECONDS - 1) is LEAVE
+    assert measure(rule, resident, now=100 * GRACE_SECONDS) is verdict
+
+
+def test_a_subprocess_is_killed_only_for_its_size_and_never_left_to_spin() -> None:
+    rule = MemoryRule(180 * MIB, can_take_notice=False)
+    assert [measure(rule, mib, now) for mib, now in [(181, 0), (210, 100)]] == [LEAVE, LEAVE]
+    rule.on_cpu_times(0, 0, now=100)
+    rule.on_cpu_times(20, 30, now=101)
+    assert rule.data_limit == 1130 * MIB
+    assert measure(rule, 233, now=102) is KILL
+    assert rule.data_limit == 1033 * MIB
+
+
 def test_a_process_that_is_first_seen_far_beyond_the_limit_may_clean_up_unless_it_grows_on() -> None:
     rule = MemoryRule(180 * MIB)
     assert [measure(rule, mib, now=0) for mib in (240, 248, 249)] == [INTERRUPT, LEAVE, KILL]

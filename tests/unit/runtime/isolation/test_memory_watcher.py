@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from ringcast import Node
+from ringcast.system.memory_rule import GRACE_SECONDS
 from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, until
 from tests.unit.runtime.isolation.devices import is_running
 
@@ -21,8 +22,9 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 LIMIT_MIB = 100
 
 APPLICATION = """
-import ctypes, mmap, os, pathlib, resource, subprocess, sys, threading, time
-from ringcast import current_job, job
+import asyncio, ctypes, mmap, multiprocessing, os, pathlib, resource, subprocess, sys, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from ringcast import Actor, current_job, job, own_node
 
 FOLDER = pathlib.Path(__file__).parent
 MIB = 1 << 20
@@ -111,6 +113,34 @@ def ignore_errors():
         except MemoryError:
             time.sleep(0.05)
 
+def hold(seconds):
+    '''Grow until that fails, and go on with all the data.'''
+    try:
+        while True:
+            kept.append(b"x" * MIB)
+            time.sleep(0.002)
+    except MemoryError:
+        time.sleep(seconds)
+    return len(kept)
+
+def hold_in_a_pool(seconds):
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        return pool.apply_async(hold, (seconds,)).get(timeout=60)
+
+def in_a_thread(function, *args):
+    with ThreadPoolExecutor() as pool:
+        return pool.submit(function, *args).result()
+
+class Silent(Actor):
+    async def wait(self):
+        while not (FOLDER / "over").exists():
+            await asyncio.sleep(0.05)
+
+def exceed_and_call():
+    node = own_node()
+    threading.Timer(0.5, leak, (90,)).start()
+    node.call(node.ref(Silent, "one").wait)
+
 def run_python(code):
     subprocess.run([sys.executable, "-c", code], check=True, capture_output=True)
 
@@ -173,6 +203,30 @@ async def test_a_job_can_catch_the_error_and_clean_up(app: Any, node: Node, how:
     assert str(raised.value).count("job_memory") == 1
     assert (app.FOLDER / "cleaned").exists()
     assert await result_of(node, app.evaluate, "os.getpid()") != pid
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["hold", "hold_in_a_pool"])
+async def test_code_that_has_caught_the_error_may_work_on_with_its_data(app: Any, node: Node, how: str) -> None:
+    assert await result_of(node, app.evaluate, f"{how}({GRACE_SECONDS + 1})") > LIMIT_MIB / 2
+
+
+@pytest.mark.slow
+async def test_a_thread_that_handles_the_error_does_not_fail_the_job_that_waits_for_it(app: Any, node: Node) -> None:
+    assert await result_of(node, app.evaluate, "in_a_thread(catch, grow)") == "caught"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("wait", ["threading.Event().wait()", "asyncio.run(asyncio.sleep(600))"])
+async def test_a_job_that_only_waits_beyond_the_limit_still_gets_the_error(app: Any, node: Node, wait: str) -> None:
+    grow_later = "threading.Timer(0.5, leak, (90,)).start()"
+    assert await result_of(node, app.evaluate, f"catch(lambda: ({grow_later}, {wait}))") == "caught"
+
+
+@pytest.mark.slow
+async def test_a_job_that_waits_for_an_actor_gets_the_error(app: Any, node: Node) -> None:
+    assert await result_of(node, app.evaluate, "catch(exceed_and_call)") == "caught"
+    (app.FOLDER / "over").touch()
 
 
 @pytest.mark.slow
