@@ -139,7 +139,7 @@ class MemoryGuard:
         answer = ctypes.create_string_buffer(1)
         profiler = threading.getprofile()
 
-        def on_first_call(frame: FrameType, event: str, argument: Any) -> None:
+        def on_first_call(frame: FrameType, event: Any, argument: Any) -> None:
             channel = self._own_channel
             if self._is_watched and channel is not None and libc.write(channel, request, len(request)) > 0:
                 while libc.read(channel, answer, 1) < 0 and ctypes.get_errno() == errno.EINTR:

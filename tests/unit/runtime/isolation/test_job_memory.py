@@ -167,6 +167,16 @@ def test_the_variable_takes_units(text: str, size: int) -> None:
     assert config_from_environment(f"job_memory={text}").job_memory == size
 
 
+def test_a_space_may_stand_before_the_unit() -> None:
+    config = config_from_environment("job_memory=512 MiB max_isolated=2")
+    assert (config.job_memory, config.max_isolated) == (512 * MIB, 2)
+
+
+def test_a_unit_in_code_is_refused_with_the_places_that_take_it() -> None:
+    with pytest.raises(ConfigError, match=r"300 << 20.*RINGCAST_CONFIG"):
+        NodeConfig(job_memory="512M")  # type: ignore[arg-type]
+
+
 @pytest.mark.parametrize("text", ["", "M", "1.G", "1e9", "nanG", "512Mx", "1.2.3G"])
 def test_a_size_that_cannot_be_read_is_refused_with_the_units(text: str) -> None:
     with pytest.raises(ConfigError, match=r"job_memory takes .*512Mi.*decimal.*512M"):
