@@ -25,6 +25,9 @@ NEXT_ITEM = "next item"
 NO_STREAM = 0
 """The stream's number in an operation that concerns no stream."""
 
+WAKE_SECONDS = 0.2
+"""How often a waiting thread wakes up. On Windows, a signal's handler cannot run before that."""
+
 Operation = tuple[str, int, Any, str, tuple[Any, ...], dict[str, Any]]
 """A verb, a stream's number, the owner of a method, the method's name, its arguments and its keywords.
 

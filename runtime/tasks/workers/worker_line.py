@@ -40,10 +40,7 @@ from .call_frames import (
     pack_operation,
     take_message,
 )
-from .node_line import Operation
-
-WAKE_SECONDS = 0.2
-"""How often a waiting thread wakes up. On Windows, a signal's handler cannot run before that."""
+from .node_line import WAKE_SECONDS, Operation
 
 _WHOLE_BYTES = 1024
 """A blocking socket never splits so short a write. Linux queues it as one buffer, macOS waits for room if it is below
