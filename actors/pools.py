@@ -57,7 +57,7 @@ class PoolAccess(SharedAccess):
             size: The number of actors, or the minimum and the maximum. One is added when calls have waited for a
                 second, and one that was idle for a minute is stopped. The minimum is at most 100,000.
             per_node: Instead of `size`, the number of actors to keep on every node that hosts the class and has the
-                `Labels` of `on`, as nodes come and go.
+                `Labels` of `on`, as nodes come and go. With a `Device`, a node gets only as many as fit.
             name: A cluster-wide name. If a pool of this class and name exists, its ref is returned instead.
             on: Where to run each actor. By default they are spread evenly, least loaded nodes first.
             route: How a calling node chooses the actor.

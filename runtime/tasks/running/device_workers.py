@@ -39,6 +39,8 @@ class DeviceWorkers:
         self._devices = devices
         self._pool = pool
         self._holds: dict[SlotTicket, DeviceHold] = {}
+        self._disbanded: set[SlotTicket] = set()
+        """The tickets whose workers nobody will need again."""
 
     def take(self, ticket: SlotTicket) -> None:
         """Give a new ticket the device that its offer needs, if any. `Slots` has checked that it is ready."""
@@ -51,7 +53,10 @@ class DeviceWorkers:
 
     def put_back(self, ticket: SlotTicket) -> None:
         """End a ticket's use of its device, if it has one."""
-        if ticket in self._holds:
+        if ticket in self._disbanded:
+            self._disbanded.remove(ticket)
+            self._devices.end(self._holds.pop(ticket))
+        elif ticket in self._holds:
             self._devices.put_back(self._holds.pop(ticket))
 
     def put_back_expired(self) -> None:
@@ -80,8 +85,12 @@ class DeviceWorkers:
             self._devices.end(self._holds[ticket])
 
     def disband(self, submitter: str, group: str | None) -> None:
-        """End the idle workers of a submitter; with `group`, only that group's."""
-        for hold in self._devices.idle_holds():
+        """End the workers of a submitter, each after its running call. With `group`, end only that group's."""
+
+        def is_meant(hold: DeviceHold) -> bool:
             scope = hold.wish.scope
-            if isinstance(scope, _TaskScope) and scope.submitter == submitter and group in (None, scope.group):
-                self._devices.end(hold)
+            return isinstance(scope, _TaskScope) and scope.submitter == submitter and group in (None, scope.group)
+
+        self._disbanded.update(ticket for ticket, hold in self._holds.items() if is_meant(hold))
+        for hold in filter(is_meant, self._devices.idle_holds()):
+            self._devices.end(hold)
