@@ -8,7 +8,6 @@ a moment, and moves like any waiting job. If no other host has room, the attempt
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 from collections.abc import Sequence
 from contextvars import Context
@@ -59,9 +58,9 @@ class RetryOffers:
         host.loop.call_later(2 * RETRY_OFFER_MAX, self._offered.discard, (job, due), context=Context())
 
         place = PlaceInLine(function_of(cell.actor_class).name, job, since=monotonic())
-        await self._wait_for_taker(place, takers)
+        await self._wait_for_taker(cell, place, takers)
         if place.has_left:  # Its move has begun, so it must not start here any more.
-            await host.loop.create_future()
+            await host.loop.create_future()  # The end of the activation cancels this.
 
     def _other_hosts(self, cell: Cell) -> list[str]:
         """Return the other nodes to which a job could move. Its placement has decided which nodes host it."""
@@ -71,24 +70,26 @@ class RetryOffers:
         hosts = host.classes.fittest(cell.actor_class, host.classes.hosts(cell.actor_class))
         return [node for node in hosts if node != host.node_id and self._calls.can_call(node, rpc.JOBS_WAIT)]
 
-    async def _wait_for_taker(self, place: PlaceInLine, takers: tuple[str, ...]) -> None:
+    async def _wait_for_taker(self, cell: Cell, place: PlaceInLine, takers: tuple[str, ...]) -> None:
         """Strand a job for as long as one of the takers seems to have room for it."""
         declines = 0
-        is_hopeless = asyncio.Event()
 
         def count_decline() -> None:
             nonlocal declines
             declines += 1
-            if declines >= DECLINES_PER_TAKER * len(takers):
-                is_hopeless.set()
+
+        def may_still_be_taken() -> bool:
+            are_takers_gone = set(takers).isdisjoint(self._other_hosts(cell))
+            return not are_takers_gone and declines < DECLINES_PER_TAKER * len(takers)
 
         with self._giver.stranding(place, on_declined=count_decline):
             self._giver.offer_to(place, takers)
             # A node with room asks for offers as soon as it hears that a job waits.
             await asyncio.sleep(self._giver.movable_from(place) + STEP_TIMEOUT - monotonic())
-            if place.offered_until == -math.inf:
+            was_offered = place.offered_until > -math.inf
+            if not was_offered:
                 return
-            # One has asked. If it has declined the job, it is usually starting a process, and will ask again.
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(place.since + RETRY_OFFER_MAX - monotonic()):
-                    await is_hopeless.wait()
+            # A taker that has asked, and then declined the job, is usually starting a process, and will ask again.
+            deadline = place.since + RETRY_OFFER_MAX
+            while may_still_be_taken() and (seconds_left := deadline - monotonic()) > 0:
+                await self._host.wait_for_view(min(seconds_left, STEP_TIMEOUT))

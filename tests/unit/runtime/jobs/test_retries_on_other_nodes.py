@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ringcast import Backoff, Labels, NodeConfig, RunCancelled, RunHandle, current_job, job
+from ringcast import Backoff, Device, Labels, NodeConfig, RunCancelled, RunHandle, current_job, job
 from ringcast.runtime.jobs.moves.timing import better_hosts
 from ringcast.testing import Cluster, cluster, run, simulated
 from tests.job_paths import job_path as job_path
@@ -59,6 +59,11 @@ def placed() -> None:
     attempt()
 
 
+@job(name="elsewhere.transcribe", tries=3, placement=Device("gpu"))
+def transcribe() -> None:
+    attempt()
+
+
 @job(name="elsewhere.occupy", placement=Labels(busy="1"))
 def occupy() -> None:
     time.sleep(1000)
@@ -75,6 +80,10 @@ def has_task(task: str) -> bool:
 
 tasks._is_task_queue = True
 tasks._has_task = has_task
+
+
+def start_slowly() -> None:
+    time.sleep(8)
 
 
 async def enqueue_on_broken_node(c: Cluster, function: Any, *args: Any) -> RunHandle[None]:
@@ -151,6 +160,39 @@ async def test_a_job_stays_if_the_other_host_cannot_start_a_process() -> None:
         with pytest.raises(MemoryError):
             await handle.result(15)
         assert ran_on_broken_node(handle) == [True] * 6
+
+
+@pytest.mark.parametrize("devices", [{}, {"gpu:0": 1}], ids=["without devices", "with a device"])
+@simulated
+async def test_a_job_waits_for_a_host_that_is_starting_a_process_for_it(devices: dict[str, int]) -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.add(job_initializer=start_slowly, devices=devices)
+        handle = await enqueue_on_first_node(c)
+        await handle.result(15)
+        assert ran_on_broken_node(handle) == [True, True, False]
+
+
+@simulated
+async def test_a_job_stops_waiting_when_the_other_host_has_left() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.add(job_initializer=start_slowly)
+        handle = await enqueue_on_first_node(c)
+        await c.until(lambda: len(attempts.get(handle.id, ())) == 2, 5, "the second attempt")
+        await asyncio.sleep(2)
+        await c.leave(1)
+        await c.until(lambda: len(attempts[handle.id]) > 2, 2, "the third attempt")
+
+
+@simulated
+async def test_a_job_that_needs_a_device_moves_to_another_host_with_one() -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        for _ in range(2):
+            await c.add(devices={"gpu:0": 1})
+        await c.settled()
+        handle = await enqueue_on_broken_node(c, transcribe)
+        await handle.result(10)
+        assert ran_on_broken_node(handle) == [True, True, False]
+        assert attempts[handle.id][-1].node is not c.node(0)
 
 
 @simulated
