@@ -13,7 +13,6 @@ from ringcast.interpreter.frames import errors_behind
 from ringcast.system.memory_guard import MemoryGuard
 
 from ..codec.exceptions import text_of
-from ..tasks.workers import worker_line
 
 _WORDS_OF_A_REFUSAL = re.compile(r"memory|alloc|thread|mmap|map segment|resource.?exhausted", re.IGNORECASE)
 
@@ -24,6 +23,8 @@ _reached: MemoryError | None = None
 
 def limit_memory(size: int) -> None:
     """Limit this process to a number of bytes, from its next request on."""
+    from ..tasks.workers import worker_line  # It imports cloudpickle, which a node does only when it needs that.
+
     global _guard
     # A job that calls actors may spend nearly all of its time in `worker_line`, waiting for replies.
     _guard = MemoryGuard(size, partial(limit_error, size), safe_module=worker_line.__name__)
