@@ -86,7 +86,10 @@ async def stream_turn(cell: Cell, envelope: Envelope, run: Callable[[Envelope], 
     """
     reply_to = envelope.reply_to
     number = envelope.number
-    assert reply_to is not None, "a stream is never told"
+    if reply_to is None:  # A sender that lacks the actor's class cannot know that the handler streams.
+        why = f"{envelope.message.name} streams its reply, and tell cannot receive one: iterate over it"
+        cell.host.dead_letter(cell, envelope, why)
+        return
     limit = envelope.item_limit
     if limit is None:
         # A caller unaware that the method streams sends a plain deadline. It gets an error and cancels the call.

@@ -102,8 +102,14 @@ class Prompt:
     text: str
 
 class Model(Actor):
+    prompts = 0
+
     async def echo(self, prompt):
+        self.prompts += 1
         return prompt
+
+    async def count(self):
+        return self.prompts
 
     async def words(self, prompt):
         for word in prompt.text.split():
@@ -114,6 +120,12 @@ def use(pool):
     for model in (pool, node.ref(Model, 1), node.lookup(Model, "named")):
         prompt = node.call(model.echo, Prompt("two words"))
         yield prompt == Prompt("two words"), list(node.stream(model.words, prompt))
+
+def tell_a_stream(model):
+    node = own_node()
+    node.call(model.echo, None)
+    node.tell(model.words, Prompt("unread"))
+    return node.call(model.count)  # A failed actor would have forgotten the prompt.
 
 async def main():
     async with Node(discovery=[], listen="127.0.0.1:0", config=NodeConfig(task_slots=0)) as node:
@@ -126,6 +138,7 @@ async def main():
             await node.spawn(props(Model), name="named")
             pool = await node.pool(props(Model), size=2)
             print(*await node.submit(lambda pool: list(use(pool)), pool), sep="\\n")
+            print(await node.submit(tell_a_stream, node.ref(Model, "told")))
         finally:
             other.terminate()
             await asyncio.to_thread(other.wait)
@@ -135,7 +148,7 @@ run(main())
 
 
 def test_a_task_calls_a_scripts_actors_from_a_node_that_lacks_their_class(tmp_path: Path) -> None:
-    assert output_of(ON_ANOTHER_NODE, tmp_path) == "(True, ['two', 'words'])\n" * 3
+    assert output_of(ON_ANOTHER_NODE, tmp_path) == "(True, ['two', 'words'])\n" * 3 + "1\n"
 
 
 IN_A_TRANSACTION = """
