@@ -60,6 +60,8 @@ class HostServices:
         self.tracer = tracer
         self.is_leaving = False
         """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
+        self.calls_of_busy_workers = 0
+        """The number of open calls through `own_node` by worker processes whose work the node waits for."""
         self.ended: str | None = None
         """The reason why the node has ended; None until then."""
         self.on_failure: Callable[[BaseException], None] | None = None

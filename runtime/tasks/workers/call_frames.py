@@ -20,7 +20,8 @@ from .node_line import Operation
 # The kinds of requests. The first two carry an operation, and get exactly one reply.
 FROM_MAIN_THREAD = 1
 FROM_OTHER_THREAD = 2
-CANCEL = 3
+FORGET = 3
+"""The worker no longer waits for an operation, or has loaded the file of its reply."""
 CLOSE_STREAM = 4
 
 CallRequest = tuple[int, int, Payload]
@@ -73,6 +74,8 @@ def pack_operation(packer: Packer, operation: Operation) -> Payload:
     try:
         return packer.dump(operation, is_result=True).payload
     except CodecError as error:
+        if isinstance(error.__cause__, MemoryError):  # The argument is not at fault, and a job may be tried again.
+            raise error.__cause__ from None
         name = operation[3]
         what = f"{name} was not called, because an argument cannot be sent to the node: {error.__cause__ or error}"
         raise CodecError(what) from error
@@ -91,6 +94,11 @@ def discard_file(packer: Packer, payload: Payload) -> None:
     """Remove the file of a payload, if it has one."""
     for handle in handles_in(payload):
         packer.files.remove(handle)
+
+
+def has_file(reply: CallReply) -> bool:
+    """Return whether a reply has a file, which the node counts until the worker sends `FORGET`."""
+    return bool(handles_in(reply[2]))
 
 
 def outcome_of(packer: Packer, reply: CallReply) -> Any:

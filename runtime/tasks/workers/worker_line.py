@@ -29,13 +29,14 @@ from ringcast.system.child import in_background
 
 from ..packing import Packer
 from .call_frames import (
-    CANCEL,
     CLOSE_STREAM,
+    FORGET,
     FROM_MAIN_THREAD,
     FROM_OTHER_THREAD,
     BrokenFrame,
     CallReply,
     frame_of,
+    has_file,
     outcome_of,
     pack_operation,
     take_message,
@@ -96,25 +97,34 @@ class WorkerLine:
         number = next(self._numbers)
         waiter = _Waiter()
         frame = frame_of((kind, number, pack_operation(self._packer, operation)))
+        is_known_to_node = True  # This stays true if a task is cancelled, or a signal's handler raises.
         try:
             self._send(number, frame, waiter)
             reply = _wait_for(waiter)
-        except BaseException:  # A task was cancelled, or a signal's handler has raised.
-            self._leave_to_writer(number, frame_of((CANCEL, number, None)), None)
-            raise
-        if isinstance(reply, BaseException):
-            raise CallError(
-                f"{operation[3]} has got no answer, because the connection of own_node() to node {self._packer.node} "
-                f"has failed ({reply}); either the node stops this process, or other code here has used its socket",
-                certainty=MAYBE_EXECUTED,
-                method=operation[3],
-                node=self._packer.node,
-            )
-        return outcome_of(self._packer, reply)
+            if isinstance(reply, BaseException):
+                is_known_to_node = False
+                raise self._no_answer(operation[3], reply)
+            is_known_to_node = has_file(reply)
+            return outcome_of(self._packer, reply)
+        finally:
+            if is_known_to_node:
+                self._leave_to_writer(number, frame_of((FORGET, number, None)), None)
 
     def close_stream(self, stream: int) -> None:
         """See `NodeLine.close_stream`."""
         self._leave_to_writer(stream, frame_of((CLOSE_STREAM, stream, None)), None)
+
+    def _no_answer(self, method: str, failure: BaseException) -> BaseException:
+        """Return the error for a call whose connection has failed."""
+        if isinstance(failure, MemoryError):  # The process has reached its `job_memory`.
+            return MemoryError(f"while {method} was called through own_node()")
+        return CallError(
+            f"{method} has got no answer, because the connection of own_node() to node {self._packer.node} "
+            f"has failed ({failure}); either the node stops this process, or other code here has used its socket",
+            certainty=MAYBE_EXECUTED,
+            method=method,
+            node=self._packer.node,
+        )
 
     def _send(self, number: int, frame: bytes, waiter: _Waiter) -> None:
         """Write a short frame at once, unless it would overtake another. Waking the writer costs a third of a call."""

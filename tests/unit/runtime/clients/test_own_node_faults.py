@@ -14,12 +14,13 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import FrameType
 from typing import Any, cast
 
 import pytest
 
 from ringcast import NOT_SENT, CallError, Node, NodeStopped, RunCancelled, WorkerLost, own_node
-from ringcast.runtime.tasks.workers import call_frames, calls, node_line, operations
+from ringcast.runtime.tasks.workers import call_frames, calls, node_line, operations, worker_line
 from ringcast.runtime.tasks.workers.call_frames import BrokenFrame, frame_of, take_message
 from tests.unit.runtime.clients.workplace import (
     Article,
@@ -189,7 +190,7 @@ def write_rubbish(rubbish: bytes) -> str:
 
 
 async def test_a_process_that_writes_rubbish_loses_only_its_open_calls() -> None:
-    frame = frame_of((call_frames.CANCEL, 1, None))
+    frame = frame_of((call_frames.FORGET, 1, None))
     async with new_node(task_slots=2) as node:
         neighbour = node.submit(wait_with_an_open_stream)
         await until_open(node.ref(Notes, "waiting"), waits=1, streams=1)
@@ -201,31 +202,27 @@ async def test_a_process_that_writes_rubbish_loses_only_its_open_calls() -> None
 
 
 @blocking
-def call_from_the_collector() -> list[str]:
-    """Return the errors of the calls that the garbage collector makes on the threads of `own_node`."""
+def call_on_the_readers_thread() -> list[str]:
+    """Return the errors of calls that interrupt the reader. A profiler does that reliably, unlike the collector."""
     read = me.ref(Notes, "collector").read
     errors: list[str] = []
 
-    def call_as_a_finalizer(*_: object) -> None:
-        if threading.current_thread() is not threading.main_thread():
+    def call_as_a_finalizer(frame: FrameType, *_: object) -> None:
+        if frame.f_code is take_message.__code__:
             try:
                 me.call(read)
             except RuntimeError as error:
                 errors.append(str(error))
 
+    threading.setprofile(call_as_a_finalizer)
     me.call(read)
-    gc.callbacks.append(call_as_a_finalizer)
-    gc.set_threshold(1)
-    while not errors:
-        me.call(read)
-    gc.callbacks.remove(call_as_a_finalizer)
     return errors
 
 
 @pytest.mark.slow
 async def test_a_finalizer_on_the_readers_thread_is_refused_instead_of_hanging() -> None:
     async with new_node() as node:
-        assert "would wait for itself" in (await run_in("object", node, call_from_the_collector))[0]
+        assert "would wait for itself" in (await run_in("object", node, call_on_the_readers_thread))[0]
 
 
 def test_a_frame_is_taken_only_when_it_is_complete_and_intact() -> None:
@@ -244,31 +241,92 @@ def test_a_frame_is_taken_only_when_it_is_complete_and_intact() -> None:
 
 
 @blocking
-def send_without_reading() -> int:
-    """Ask for replies of 50 kB on a socket that nobody reads. Return how many requests the socket has taken."""
+def send_without_reading(count: int = 1_000_000) -> int:
+    """Repeat an ask on a socket that nobody reads. Return how many requests the socket has taken."""
     line: Any = node_line.process_line
     operation = (node_line.CALL, 0, node_line.parts_of(cast("Any", me.ref(Notes, "unread"))), "read", (), {})
     payload = call_frames.pack_operation(line._packer, operation)
     sys.modules[__name__].__dict__["unread"] = unread = line._connect()
     unread.settimeout(1)
-    for number in range(1_000_000):
+    for number in range(count):
         try:
             unread.sendall(frame_of((call_frames.FROM_OTHER_THREAD, number, payload)))
         except TimeoutError:
             return number
-    raise AssertionError("the node has read everything")
+    return count
 
 
 @pytest.mark.slow
 async def test_a_process_that_stops_reading_holds_a_bounded_amount_of_memory() -> None:
     async with new_node() as node:
         await node.ref(Notes, "unread").add(bytes(50_000))
-        await run_in("object", node, send_without_reading)
+        assert await run_in("object", node, send_without_reading) < 1_000_000
         (link,) = node._parts.isolation._links._cells
         connection: Any = link.process.worker.calls._connection
         assert connection._transport.get_write_buffer_size() < 2 * calls.CALLS_MAX * 50_000
         assert len(connection._received) < 1 << 20
         assert await run_in("job", node, process_id)
+
+
+@pytest.mark.slow
+async def test_unread_large_replies_are_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(calls, "UNREAD_SECONDS", 0.1)
+    reply_bytes = 8 << 20
+    async with new_node() as node:
+        await node.ref(Notes, "unread").add(bytes(reply_bytes))
+        await run_in("object", node, send_without_reading, 30)
+        (link,) = node._parts.isolation._links._cells
+        worker_calls: Any = link.process.worker.calls
+        await until(lambda: worker_calls._reply_files and not worker_calls._open)
+        assert len(files_of(node)) <= 1 + calls.UNREAD_BYTES_MAX // reply_bytes
+
+
+@blocking
+def echo_large_values() -> bool:
+    notes = me.ref(Notes, "large")
+    values = [bytes([number]) * 200_000 for number in range(40)]
+    with ThreadPoolExecutor(8) as pool:
+        return list(pool.map(lambda value: me.call(notes.echo, value), values)) == values
+
+
+@pytest.mark.slow
+async def test_a_process_that_reads_its_large_replies_is_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(calls, "UNREAD_BYTES_MAX", 1)
+    async with new_node() as node:
+        assert await run_in("job", node, echo_large_values)
+
+
+@blocking
+def pass_an_argument_beyond_the_limit() -> None:
+    class Growing:
+        def __reduce__(self) -> tuple[Any, ...]:
+            return len, (b"x" * (1 << 30),)
+
+    me.call(me.ref(Notes, 1).echo, Growing())
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has job_memory")
+async def test_a_job_that_runs_out_of_memory_in_a_call_is_told_of_its_limit() -> None:
+    async with new_node(job_memory=300 << 20) as node:
+        with pytest.raises(MemoryError, match="job_memory"):
+            await run_in("job", node, pass_an_argument_beyond_the_limit)
+        assert await run_in("job", node, process_id)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="no signal interrupts a write there")
+@pytest.mark.parametrize("buffer_bytes", [4096, 5000, 1 << 16])
+def test_the_system_takes_a_short_frame_whole_or_not_at_all(buffer_bytes: int) -> None:
+    """A write that does not block stops where a signal would interrupt one that does."""
+    frame = bytes(worker_line._WHOLE_BYTES)
+    writer, reader = socket.socketpair()
+    with writer, reader:
+        writer.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, buffer_bytes)
+        writer.setblocking(False)
+        writer.send(b"odd")
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                assert writer.send(frame) == len(frame)
 
 
 @blocking

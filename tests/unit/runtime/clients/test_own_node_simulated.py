@@ -17,6 +17,7 @@ from ringcast import (
     DurableActor,
     Labels,
     MailboxFull,
+    NodeConfig,
     Unreachable,
     handler,
     own_node,
@@ -26,6 +27,7 @@ from ringcast import (
 from ringcast.testing import cluster, run, simulated
 from tests.unit.runtime.clients.workplace import (
     PLACES,
+    Article,
     Notes,
     Owner,
     any_code,
@@ -35,6 +37,7 @@ from tests.unit.runtime.clients.workplace import (
     run_in,
     until_open,
 )
+from tests.unit.runtime.recorded_spans import Recording
 
 me = own_node()
 
@@ -163,6 +166,51 @@ async def test_a_job_calls_actors_while_its_node_drains() -> None:
         await c.leave(0)
         await c.job_handle(any_code, job.id).result()
         assert (await c.ref(Notes, 1).read())[-1] == "too late"
+
+
+@blocking
+def ask_for_a_while() -> str:
+    time.sleep(2)
+    for number in range(20):
+        time.sleep(0.2)
+        me.call(me.ref(Article, 1).put_on, str(number))
+        assert me.call(me.ref(Notes, 1).echo, bytes(100_000)) == bytes(100_000)
+    return "answered"
+
+
+class Slow(Actor):
+    async def work(self) -> None:
+        await asyncio.sleep(9)
+
+
+@simulated
+async def test_the_last_node_refuses_no_ask_of_a_task_while_it_drains() -> None:
+    async with cluster(1) as c:
+        busy = asyncio.ensure_future(c.ref(Slow, 1).work())  # The actors' drain goes on meanwhile.
+        task = asyncio.ensure_future(c.node(0).run(lambda node: run_in("task", node, ask_for_a_while)))
+        await asyncio.sleep(1)
+        await c.leave(0)
+        assert await task == "answered"
+        await busy
+
+
+@pytest.mark.parametrize("place", ["job", "object"])
+def test_a_call_continues_the_trace_of_the_code_that_waits(place: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    spans = Recording(monkeypatch)
+
+    async def main() -> None:
+        async with cluster(1, config=NodeConfig(tracing=True)) as c:
+            with spans.span("request"):
+                await c.node(0).run(lambda node: run_in(place, node, echo_once))
+
+    run(main)
+    (served,) = [span for span in spans.named() if span.name.endswith("Notes/echo") and span.kind.name == "SERVER"]
+    assert spans.path(served)[0] == "request"
+
+
+@blocking
+def echo_once() -> None:
+    me.call(me.ref(Notes, 1).echo, 1)
 
 
 class Reporter:
