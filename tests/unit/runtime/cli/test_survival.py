@@ -76,7 +76,7 @@ def test_a_machine_that_is_off_comes_before_any_other_advice() -> None:
 
 
 @pytest.mark.slow
-async def test_both_commands_say_that_members_are_missing_and_succeed(options: dict[str, Any]) -> None:
+async def test_the_commands_say_that_members_are_missing_and_succeed(options: dict[str, Any]) -> None:
     options |= {"expect": 3}
     seed = f"127.0.0.1:{free_port()}"
     nodes = [Node(discovery=[Seeds([seed])], **options | {"listen": listen}) for listen in (seed, "127.0.0.1:0")]
@@ -88,6 +88,9 @@ async def test_both_commands_say_that_members_are_missing_and_succeed(options: d
             assert code == 0
             assert "only 2 running, which is fewer than expect=3" in text
         assert "run `ringcast status`" in text
+        code, text = await said(nodes[0], options, "top", "--once")
+        assert code == 0
+        assert "Only 2 members running, fewer than expect=3" in text
 
 
 def test_status_says_whether_both_sides_of_a_split_go_on() -> None:
