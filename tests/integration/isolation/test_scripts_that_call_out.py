@@ -184,3 +184,70 @@ run(main())
 def test_a_scripts_job_sends_in_its_transaction_under_the_names_that_its_node_knows(tmp_path: Path) -> None:
     with servers.postgresql_server() as server:
         assert output_of(IN_A_TRANSACTION, tmp_path, DATABASE_URL=server.address) == "950 sent\n"
+
+
+CUT_OFF = """
+import asyncio, itertools, os, signal, subprocess, sys, threading, time
+from pathlib import Path
+from ringcast import Actor, CallError, Labels, Node, NodeConfig, own_node, props, run
+
+class Driver:
+    def __init__(self, owner):
+        self.outcomes = []
+        self.thread = threading.Thread(target=self.push, args=(owner,), daemon=True)
+
+    def __enter__(self):
+        self.thread.start()
+
+    def push(self, owner):
+        while self.outcomes[-20:] != ["Unreachable"] * 20:
+            try:
+                own_node().tell(owner.record)
+                self.outcomes.append("accepted")
+            except CallError as error:
+                self.outcomes.append(type(error).__name__)
+            time.sleep(0.01)
+
+    def __exit__(self, *error):
+        self.thread.join()
+        # The node cancels a call that is open just then.
+        outcomes = [outcome for outcome in self.outcomes if outcome != "NodeStopped"]
+        print(*(outcome for outcome, _ in itertools.groupby(outcomes)), flush=True)
+        Path("exited").touch()
+
+class Sensor(Actor, placement=Labels(sensor="yes")):
+    async def on_start(self):
+        self.driver = await self.context.isolate(Driver, self.context.me)
+
+    async def record(self):
+        Path("recorded").touch()
+
+async def until_exists(name):
+    while not os.path.exists(name):
+        await asyncio.sleep(0.05)
+
+async def main():
+    config = NodeConfig(profile="lan", drain_timeout=2)
+    async with Node(discovery=[], listen="127.0.0.1:0", labels={"sensor": "yes"}, config=config) as node:
+        command = [sys.executable, "-m", "ringcast", "up", "--listen", "127.0.0.1:0"]
+        environment = os.environ | {"RINGCAST_DISCOVERY": f"seeds:{node.address}"}
+        others = [subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL) for _ in range(2)]
+        try:
+            await node.wait_for_members(3, 60)
+            await node.spawn(props(Sensor))
+            await until_exists("recorded")
+            for other in others:
+                other.send_signal(signal.SIGSTOP)
+            await asyncio.wait_for(until_exists("exited"), 60)
+        finally:
+            for other in others:
+                other.kill()
+                other.wait()
+
+run(main())
+"""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="it suspends nodes with a signal")
+def test_a_drivers_thread_is_refused_once_its_node_is_cut_off(tmp_path: Path) -> None:
+    assert output_of(CUT_OFF, tmp_path) == "accepted Unreachable\n"

@@ -19,6 +19,7 @@ import pytest
 import pytest_asyncio
 
 from ringcast import (
+    Actor,
     CallCycle,
     CallTimeout,
     CodecError,
@@ -32,7 +33,6 @@ from ringcast import (
     using,
 )
 from tests.unit.runtime.clients.workplace import (
-    PLACES,
     TENANT,
     Article,
     Notes,
@@ -120,6 +120,8 @@ def misuse() -> None:
         queue.put("tea")
     with pytest.raises(TypeError, match=r"own_node\(\)\.call\(handle\.put"):
         me.tell(queue.put, "tea")
+    with pytest.raises(TypeError, match="can send only to an actor or a job"):
+        me.send(None, queue.put, "tea")
     for use in (queue.take, topic.subscribe, lambda: me.call(queue.take), lambda: me.stream(topic.subscribe)):
         with pytest.raises(TypeError, match=r"cannot use (take|subscribe), which needs async code"):
             use()
@@ -188,7 +190,8 @@ async def node() -> AsyncIterator[Node]:
         yield node
 
 
-@pytest.mark.parametrize("place", PLACES)
+# The processes of jobs and of isolated objects run the same code.
+@pytest.mark.parametrize("place", [pytest.param("job", marks=pytest.mark.slow), "task", "object", "thread"])
 class TestEveryPlace:
     async def test_asks_tells_and_streams(self, node: Node, place: str) -> None:
         assert await run_in(place, node, use_messages, place) == [2, [0, 1, 2], True]
@@ -251,6 +254,7 @@ def start_a_callback_thread() -> None:
     threading.Timer(0.01, me.tell, [me.ref(Owner, "owner").add, "event"]).start()
 
 
+@pytest.mark.slow
 class TestPatterns:
     """The usual patterns of Ray and Celery. Rooms and Django's tasks have programs in their guides."""
 
@@ -368,7 +372,13 @@ class TestFirstAttempts:
         assert "own_node() has found no node" in spawned
 
 
+class Delegator(Actor):
+    async def note_in_a_thread(self) -> None:
+        await asyncio.to_thread(me.call, me.ref(Notes, 1).add, "from a thread")
+
+
 class TestOtherNodes:
+    @pytest.mark.slow
     async def test_a_worker_gets_its_socket_and_threads_only_with_its_first_call(self) -> None:
         async with new_node(task_slots=1) as node:
             files, threads = await node.submit(sockets_and_threads)
@@ -390,6 +400,11 @@ class TestOtherNodes:
                 return use_a_tree("tree")
 
         assert await asyncio.to_thread(program) == [["spawned"], [0, 1], None, None]
+
+    async def test_among_two_nodes_a_handlers_thread_uses_that_of_its_handler(self) -> None:
+        async with new_node() as first, new_node() as second:
+            await second.ref(Delegator, 1).note_in_a_thread()
+            assert [await node.ref(Notes, 1).read() for node in (first, second)] == [[], ["from a thread"]]
 
     async def test_a_thread_needs_exactly_one_node(self) -> None:
         read = me.ref(Notes, 1).read

@@ -72,7 +72,7 @@ async def test_cancelling_a_task_cancels_its_calls_and_keeps_its_worker() -> Non
         assert await node.submit(process_id) == pid
 
 
-@pytest.mark.parametrize("inline_jobs", [False, True])
+@pytest.mark.parametrize("inline_jobs", [pytest.param(False, marks=pytest.mark.slow), True])
 async def test_cancelling_a_job_cancels_its_calls(inline_jobs: bool) -> None:
     async with new_node(inline_jobs=inline_jobs) as node:
         run = await node.enqueue(any_code, name_of(wait_with_an_open_stream), [])
@@ -167,6 +167,7 @@ def call_under_a_storm_of_signals() -> int:
     return interrupted
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="it has no timer signal")
 async def test_signals_in_the_middle_of_calls_do_not_corrupt_the_channel() -> None:
     async with new_node() as node:

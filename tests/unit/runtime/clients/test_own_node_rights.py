@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
+import psycopg
 import pytest
 
 from ringcast import (
@@ -34,6 +35,7 @@ from ringcast.security.identity import NODE
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 from ringcast.stores import MemoryStore
+from tests import servers
 from tests.unit.runtime.clients import workplace
 from tests.unit.runtime.clients.workplace import Notes, blocking, run_in
 from tests.unit.runtime.places import new_cluster
@@ -72,7 +74,7 @@ class OnlyPickled:
 async def beside_a_vault(vault_options: dict[str, Any], **options: Any) -> AsyncIterator[Node]:
     """Yield a node with `options`, whose cluster has another node that alone hosts the vault."""
     common: dict[str, Any] = {"cluster": new_cluster(), "secret": SECRET.render().encode()}
-    common["store"] = MemoryStore()
+    common["store"] = options.pop("store", None) or MemoryStore()
     if "allow" in options:
         made = issue(SECRET, common["cluster"], NODE, "edge", now=time.time(), ttl=600, allow=options.pop("allow"))
         write_private(options["secret"], made.render())
@@ -132,6 +134,22 @@ async def test_a_limited_nodes_object_has_its_patterns_and_its_idempotency_keys(
 
         own = await node.enqueue(square.using(idempotency_key="once"), 3)
         assert await run_in("object", node, id_of_keyed_job) == own.id
+
+
+@blocking
+def send_jobs(address: str) -> list[str]:
+    with psycopg.connect(address) as connection:
+        return [me.send(connection, square, 4), me.send(connection, square.using(idempotency_key="once"), 5)]
+
+
+async def test_a_limited_nodes_object_sends_jobs_as_that_node_does(tmp_path: Path) -> None:
+    limits: dict[str, Any] = {"secret": tmp_path / "credential", "allow": [f"{square.name}.*"]}
+    with servers.postgresql_server() as server:
+        async with beside_a_vault({}, store=server.address, **limits) as node:
+            plain, keyed = await run_in("object", node, send_jobs, server.address)
+            assert await node.job_handle(square, plain).result() == 16
+            async with await psycopg.AsyncConnection.connect(server.address) as connection:
+                assert await node.send(connection, square.using(idempotency_key="once"), 5) == keyed
 
 
 @pytest.mark.parametrize("place", ["object", "task"])
