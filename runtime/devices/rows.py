@@ -19,9 +19,12 @@ class DeviceWaitRow(TypedDict):
     who: str
     need: str
     age: float
+    """Seconds since it got in line, which it does anew after each turn."""
     waits_for: str
     is_stuck: bool
     """Whether the end of tasks and jobs would not help, because actors have the devices or no member has any."""
+    advice: NotRequired[str]
+    """What to do, if a further device would not help."""
     queue: NotRequired[str]
     jobs: NotRequired[int]
     """For a job's function: the name of its queue, and how many of the jobs that have its slots wait on this node."""

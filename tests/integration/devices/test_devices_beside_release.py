@@ -61,6 +61,19 @@ async def devices(node, seconds):
             return "waits"
     return await asyncio.gather(*map(device, range({MODELS})))
 
+async def device_of_pool(node):
+    pool = await node.pool(props(Model), per_node=1, on=ringcast.Device("gpu"), name="models")
+    return await pool.device()
+
+async def enqueue_and_see_it_wait(node):
+    run = await node.enqueue(transcribe)
+    while await run.status() != "waiting":
+        await asyncio.sleep(0.05)
+
+async def see_job_done(node):
+    while [run.status async for run in node.runs(transcribe)] != ["done"]:
+        await asyncio.sleep(0.05)
+
 async def members(node, count):
     while len(node.members) != count or any(member.leaving for member in node.members):
         await asyncio.sleep(0.05)
@@ -119,6 +132,10 @@ class RollingCluster:
         found = json.loads((await invoke("status", "--json", *options)).stdout)
         return [one for one in found["attention"] if one["rule"] in ("no_device", "no_node")]
 
+    async def until_finding(self, detail: str) -> None:
+        while not any(detail in one["detail"] for one in await self.findings()):  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+
     async def kill(self) -> None:
         for process in self._processes.values():
             with contextlib.suppress(ProcessLookupError):
@@ -166,5 +183,29 @@ async def test_a_cluster_with_a_gpu_rolls_forwards_and_back(tmp_path: Path) -> N
         await c.call("laptop", "spawn")
         assert await c.call("board", "devices", 90) == [None] * MODELS
         assert await c.call("laptop", "work") == [None, None]
+    finally:
+        await c.kill()
+
+
+async def test_a_pool_under_an_older_supervisor_is_named_and_a_waiting_job_survives_a_rollback(tmp_path: Path) -> None:
+    (tmp_path / "models.py").write_text(PROGRAM)
+    await invoke("secret", "new", tmp_path / "secret")
+    c = RollingCluster(tmp_path, await asyncio.to_thread(extract, RELEASE, tmp_path / "release"))
+    try:
+        await c.restart("desktop", is_released=False)
+        assert await c.call("desktop", "device_of_pool") == "7"
+
+        # The older node inherits the supervisor, and finds no member for the pool's actors.
+        await c.restart("board", is_released=True)
+        await c.restart("desktop", is_released=False)
+        await c.until_finding("its supervisor is on node")
+        await c.restart("board", is_released=False)
+        assert await c.call("desktop", "device_of_pool") == "7"
+        assert await c.findings() == []
+
+        await c.call("desktop", "enqueue_and_see_it_wait")
+        for name in ("desktop", "board"):
+            await c.restart(name, is_released=True)
+        await c.call("desktop", "see_job_done")
     finally:
         await c.kill()

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from ringcast._device_needs import DEVICES_LABEL, DeviceNeed, describe_devices
-from ringcast.runtime.devices.holds import PAUSE_SECONDS, TURN_SECONDS, DeviceHold, DeviceWish, HoldState
+from ringcast.runtime.devices.holds import EXIT_SECONDS, PAUSE_SECONDS, TURN_SECONDS, DeviceHold, DeviceWish, HoldState
 from ringcast.runtime.devices.ledger import DeviceClaim, DeviceLedger
 
 
@@ -141,6 +141,14 @@ def test_a_function_with_two_devices_gives_up_one() -> None:
     assert holds[0].must_make_way(machine.ledger, holds, 0.0)
     holds[0].state = HoldState.ENDING
     assert not holds[1].must_make_way(machine.ledger, holds, 0.0)
+
+
+def test_a_process_that_cannot_exit_does_not_stop_the_turns_at_other_devices() -> None:
+    machine = Machine(broken=1, sound=1)
+    holds = [machine.hold(machine.ask("hung"), HoldState.ENDING), machine.hold(machine.ask("idle"))]
+    machine.ask("waiting")
+    assert not holds[1].must_make_way(machine.ledger, holds, EXIT_SECONDS / 2)
+    assert holds[1].must_make_way(machine.ledger, holds, EXIT_SECONDS)
 
 
 @pytest.mark.parametrize(("kind", "names"), [("gpu", ["CUDA_VISIBLE_DEVICES"]), ("camera", [])])

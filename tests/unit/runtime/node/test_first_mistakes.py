@@ -37,6 +37,14 @@ async def test_an_unknown_variable_is_named_without_its_value(monkeypatch: pytes
     assert "hush" not in warnings
 
 
+@pytest.mark.parametrize(("value", "is_named"), [("GPU:0", True), ("camera:0=1", True), ("0,1", False)])
+async def test_devices_that_are_declared_in_the_singular_are_named(
+    value: str, is_named: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RINGCAST_DEVICE", value)
+    assert ("did you mean RINGCAST_DEVICES?" in await warnings_at_the_start()) == is_named
+
+
 async def test_a_hosted_module_that_is_not_imported_is_named() -> None:
     warnings = await warnings_at_the_start(hosts=("ringcast.errors", "__main__", "reports.tasks"))
     [warning] = (line for line in warnings.splitlines() if "is not imported" in line)
