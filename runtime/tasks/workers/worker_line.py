@@ -217,6 +217,7 @@ class _CallConnection:
             self._fail(ConnectionError("the node has closed it"))
 
     def _fail(self, failure: BaseException) -> None:
+        """Mark the connection as failed, and wake each caller that waits for a reply. Any thread may do this."""
         self.failure = failure
         for number in list(self._waiters):
             if (waiter := self._waiters.pop(number, None)) is not None:

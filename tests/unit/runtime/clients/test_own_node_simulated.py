@@ -178,6 +178,23 @@ def ask_for_a_while() -> str:
     return "answered"
 
 
+class ReentrantOwner(Owner):
+    @handler(reentrant=True)
+    async def ping(self) -> str:
+        return "pong"
+
+
+@blocking
+def ping_the_owner() -> str:
+    return me.call(me.ref(ReentrantOwner, 1).ping)
+
+
+@simulated
+async def test_an_object_can_ask_a_reentrant_handler_of_its_waiting_owner() -> None:
+    async with cluster(1) as c:
+        assert await c.ref(ReentrantOwner, 1).run(name_of(ping_the_owner)) == "pong"
+
+
 class Slow(Actor):
     async def work(self) -> None:
         await asyncio.sleep(9)
