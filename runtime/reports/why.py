@@ -152,6 +152,8 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
         if functions := waiter.get("waits_for_tasks"):
             text = f"tasks of {', '.join(functions)}; `ringcast tasks` shows whether they run"
             yield ["and that for" if at else "waits for", text]
+        if device := waiter.get("waits_for_device"):
+            yield ["and that for" if at else "waits for", device]
     calls = ", ".join(f"{counted(count, 'call')} from {caller}" for caller, count in found["callers"].items())
     queue = counted(found["mailbox"], "message") + _about(found) if found["mailbox"] else "no messages"
     yield ["waiting", f"{queue}; unanswered: {calls}" if calls else queue]
