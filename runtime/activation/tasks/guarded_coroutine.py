@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import weakref
-from collections.abc import Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any
 
 from ringcast.interpreter.task_state import has_unretrieved_exception
@@ -27,10 +27,15 @@ UNAWAITED = 1.0
 class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
     """A proxy for a task's coroutine. Unlike an ``async def`` wrapper, it preserves the task's repr and stack."""
 
-    __slots__ = ("_cell", "_coro", "_durable")
+    __slots__ = ("_cell", "_coro", "_durable", "_keeps_failed_task")
 
-    def __init__(self, coro: Any, cell: Cell, *, is_writing: bool) -> None:
-        """Wrap code of the actor in `cell`. `is_writing` says whether that code may change the actor's state."""
+    def __init__(self, coro: Any, cell: Cell, *, is_writing: bool, keeps_failed_task: bool = False) -> None:
+        """Wrap code of the actor in `cell`. `is_writing` says whether that code may change the actor's state.
+
+        A failed task that nothing else holds is freed, and so reported by asyncio. With `keeps_failed_task` it is held
+        until it can be logged here, with the actor's name.
+        """
+        self._keeps_failed_task = keeps_failed_task
         self._coro = coro
         self._cell = cell
         # The cell, if it must hear of each step.
@@ -82,8 +87,8 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
             return  # the coroutine has returned
         task = asyncio.current_task()
         if task is not None:
-            loop = task.get_loop()
-            loop.call_later(UNAWAITED, _log_if_unawaited, self._cell, weakref.ref(task), context=contextvars.Context())
+            failed = (lambda: task) if self._keeps_failed_task else weakref.ref(task)
+            task.get_loop().call_later(UNAWAITED, _log_if_unawaited, self._cell, failed, context=contextvars.Context())
 
 
 def _as_group(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
@@ -95,7 +100,7 @@ def _as_group(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
     )
 
 
-def _log_if_unawaited(cell: Cell, failed: weakref.ref[asyncio.Task[Any]]) -> None:
+def _log_if_unawaited(cell: Cell, failed: Callable[[], asyncio.Task[Any] | None]) -> None:
     """Log the exception of a task that nothing has awaited. If the task has been collected, asyncio has done so."""
     task = failed()
     if task is not None and has_unretrieved_exception(task):

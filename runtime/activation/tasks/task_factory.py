@@ -133,7 +133,7 @@ def _create_workflow_task(
         return task
 
     workflow_task = turn.steps.add_task(coro)
-    guarded = GuardedCoroutine(workflow_task, turn.cell, is_writing=True)
+    guarded = GuardedCoroutine(workflow_task, turn.cell, is_writing=True, keeps_failed_task=True)
     if inner is None or inner is _EAGER_FACTORY:
         if inner is _EAGER_FACTORY:
             options["eager_start"] = options.get("eager_start") is not False
