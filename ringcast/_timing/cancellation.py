@@ -41,20 +41,24 @@ def heeding_cancellation() -> Generator[Callable[[], None]]:
 
 async def wait_for_cancelled(tasks: Sequence[asyncio.Task[T]], max_wait: float) -> list[T | BaseException]:
     """Return the outcomes of cancelled tasks. They get `max_wait` seconds to clean up, and are then cancelled again."""
-    loop = asyncio.get_running_loop()
-    timer: asyncio.TimerHandle
-
-    def cancel_again() -> None:
-        nonlocal timer
-        for task in tasks:
-            task.cancel()
-        timer = loop.call_later(REPEAT, cancel_again)
-
-    timer = loop.call_later(max_wait + REPEAT, cancel_again)
+    repeater = _RepeatedCancellation(tasks, max_wait + REPEAT)
     try:
         return await asyncio.gather(*tasks, return_exceptions=True)
     finally:
-        timer.cancel()
+        repeater.timer.cancel()
+
+
+class _RepeatedCancellation:
+    """Cancels tasks after a delay, and then every `REPEAT` seconds. A closure that sets itself again is a cycle."""
+
+    def __init__(self, tasks: Sequence[asyncio.Task[Any]], delay: float) -> None:
+        self._tasks = tasks
+        self.timer = asyncio.get_running_loop().call_later(delay, self._cancel_tasks)
+
+    def _cancel_tasks(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        self.timer = asyncio.get_running_loop().call_later(REPEAT, self._cancel_tasks)
 
 
 async def shielded(future: asyncio.Future[T]) -> T:

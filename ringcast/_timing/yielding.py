@@ -33,16 +33,15 @@ async def pause() -> None:
 
 def call_after_pause(callback: Callable[[], None]) -> None:
     """Call a function after what `pause` waits for, in an empty context."""
-    loop = asyncio.get_running_loop()
-    until = monotonic() + PAUSE_SECONDS
+    Context().run(_count_down, PAUSE_ITERATIONS, monotonic() + PAUSE_SECONDS, callback)
 
-    def count_down(iterations: int) -> None:
-        if iterations and monotonic() <= until:
-            loop.call_soon(count_down, iterations - 1)
-        else:
-            callback()
 
-    Context().run(count_down, PAUSE_ITERATIONS)
+def _count_down(iterations: int, until: float, callback: Callable[[], None]) -> None:
+    """Call a function after some iterations of the loop, or in the first one after the monotonic time `until`."""
+    if iterations and monotonic() <= until:
+        asyncio.get_running_loop().call_soon(_count_down, iterations - 1, until, callback)
+    else:
+        callback()
 
 
 async def gather_in_batches(function: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R | BaseException]:

@@ -16,6 +16,7 @@ def run_handle(handle: asyncio.Handle) -> None:
     """Run a callback as the event loop would. asyncio has no public method for that."""
     if not handle.cancelled():
         handle._run()
+    del handle  # If it has ended a task, the traceback of that task's exception leads here, which would be a cycle.
 
 
 def ends_a_sleep(callback: object) -> bool:

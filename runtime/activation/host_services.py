@@ -128,7 +128,12 @@ class HostServices:
         While the node runs, an exception is left to whoever awaits the task, or else to asyncio.
         """
         self._background.pop(task, None)
-        if self.ended is None or task.cancelled():
+        if task.cancelled():
+            # Until it is asked for its result, the task keeps its traceback, which usually leads back to the task.
+            with contextlib.suppress(asyncio.CancelledError):
+                task.result()
+            return
+        if self.ended is None:
             return
         error = task.exception()
         if error is not None and not isinstance(error, NodeStopped):

@@ -81,7 +81,7 @@ class Subscription(Timer):
 
     def __init__(self, cell: Cell, topic: Topic[Any], terms: Terms, *, is_resumed: bool) -> None:
         """Start to subscribe. One that `is_resumed` has no caller to fail, and tries until it succeeds."""
-        super().__init__(self._end)
+        # It overrides `cancel` instead of giving `Timer` one of its own methods, which would be a cycle.
         self.cell = cell
         self.terms = terms
         self._topic = topic
@@ -102,7 +102,8 @@ class Subscription(Timer):
         if self._error is not None:
             raise self._error
 
-    def _end(self) -> None:
+    def cancel(self, *, withdraw: bool = False) -> None:
+        """End the subscription. Messages that are in the mailbox stay there."""
         cell = self.cell
         self._task.cancel()
         if not self._ready.is_set():

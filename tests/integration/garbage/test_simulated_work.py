@@ -11,7 +11,9 @@ from functools import partial
 
 import pytest
 
-from ringcast import start
+from ringcast import StoreError, start
+from ringcast._timing.cancellation import wait_for_cancelled
+from ringcast._timing.yielding import call_after_pause
 from ringcast.testing import cluster, simulated
 
 from . import work
@@ -37,6 +39,21 @@ async def test_work_leaves_no_cycles(kind: str, place: str) -> None:
 
 
 @simulated
+async def test_saves_that_the_store_refuses_leave_no_cycles() -> None:
+    async with cluster(1, hosts=[work.__name__]) as c:
+        account = c.ref(work.Account, "ann")
+        await account.add()
+        await c.degrade_store(refuses=1.0)
+        gc.collect()
+        with work.raising(StoreError):
+            await account.add()
+        await c.heal_store()
+        await asyncio.sleep(UNTIL_ALL_HAVE_GONE)
+        cycles = collect_cycles()
+        assert not cycles, "\n".join(cycles)
+
+
+@simulated
 async def test_actors_that_move_leave_no_cycles() -> None:
     async with cluster(1, hosts=[work.__name__]) as c:
         for key in range(8):
@@ -49,3 +66,15 @@ async def test_actors_that_move_leave_no_cycles() -> None:
         await asyncio.sleep(UNTIL_ALL_HAVE_GONE)
         # The start of a node makes some cycles of its own.
         assert [cycle for cycle in collect_cycles() if "Cell" in cycle or "Execution" in cycle] == []
+
+
+@simulated
+async def test_timers_that_repeat_leave_no_cycles() -> None:
+    """Only real time makes a backlog pause, and only the HTTP gateway often waits for cancelled tasks."""
+    has_paused = asyncio.Event()
+    gc.collect()
+    call_after_pause(has_paused.set)
+    await has_paused.wait()
+    await wait_for_cancelled([], 1.0)
+    cycles = collect_cycles()
+    assert not cycles, "\n".join(cycles)

@@ -356,6 +356,12 @@ class Account(DurableActor[Balance], name="garbage.Account", idle_after=IDLE_AFT
         target = self.context.ref(Account, f"behind {self.context.key}")
         await self.context.send(target.fail_once if fails_once else target.add)
 
+    async def total(self, balances: list[Balance]) -> int:
+        return sum(balance.amount for balance in balances)
+
+    async def listen(self) -> None:
+        await self.context.subscribe(self.context.topic(f"lines of {self.context.key}", str), self.note)
+
     async def close(self) -> None:
         await self.context.delete_state()
 
@@ -391,6 +397,19 @@ async def sent_message(node: Node, number: int) -> None:
 @kind
 async def failed_sent_message(node: Node, number: int) -> None:
     await node.ref(Account, number).pass_on(fails_once=True)
+
+
+@kind
+async def subscription(node: Node, number: int) -> None:
+    account = node.ref(Account, f"listener {number}")
+    await account.listen()
+    await node.topic(f"lines of listener {number}", str).publish("paid")
+    assert await node.erase(account)
+
+
+@kind
+async def ask_with_many_records(node: Node, number: int) -> None:
+    assert await node.ref(Account, number).total([Balance(1) for _ in range(100)]) == 100
 
 
 @kind
@@ -444,6 +463,16 @@ class Order(DurableActor[int], name="garbage.Order", idle_after=IDLE_AFTER):
         elif where == "function":
             await self.context.step("refuse", refuse)
         raise Refused
+
+    @handler(resumable=True)
+    async def fail_together(self) -> None:
+        await asyncio.gather(self.context.step("book", self.book), self.context.step("refuse", refuse))
+
+    @handler(resumable=True)
+    async def repeat(self, times: int) -> None:
+        await self.context.step("book", self.book)
+        if times > 1:
+            await self.context.continue_as_new(times - 1)
 
     @handler(resumable=True)
     async def overrun(self) -> None:
@@ -507,6 +536,13 @@ async def failed_workflow(node: Node, number: int) -> None:
     for where in ("method", "function", "handler"):
         with raising(Refused):
             await node.ref(Order, number).fail(where)
+    with raising(Refused):
+        await node.ref(Order, number).fail_together()
+
+
+@kind
+async def continued_workflow(node: Node, number: int) -> None:
+    await node.ref(Order, number).repeat(3)
 
 
 @kind
