@@ -131,18 +131,22 @@ class MemoryGuard:
         """Have each new thread wait for a measurement, before its starter can reserve the next stack."""
         try:
             import ctypes
-        except ImportError:
+
+            # Unlike `os.write` and `os.read`, these calls keep the interpreter lock, which makes the starter wait too.
+            # They are looked up now, because a job may add an audit hook that forbids that.
+            libc = ctypes.PyDLL(None, use_errno=True)
+            write = libc.write
+            read = libc.read
+            answer = ctypes.create_string_buffer(1)
+        except Exception:  # Python may lack ctypes, or a preloaded module may have added such a hook already.
             return
-        # Unlike `os.write` and `os.read`, these calls keep the interpreter lock, which makes the starter wait too.
-        libc = ctypes.PyDLL(None, use_errno=True)
         request = MEASURE + b"0"
-        answer = ctypes.create_string_buffer(1)
         profiler = threading.getprofile()
 
         def on_first_call(frame: FrameType, event: Any, argument: Any) -> None:
             channel = self._own_channel
-            if self._is_watched and channel is not None and libc.write(channel, request, len(request)) > 0:
-                while libc.read(channel, answer, 1) < 0 and ctypes.get_errno() == errno.EINTR:
+            if self._is_watched and channel is not None and write(channel, request, len(request)) > 0:
+                while read(channel, answer, 1) < 0 and ctypes.get_errno() == errno.EINTR:
                     pass
             sys.setprofile(profiler)
             if profiler is not None:

@@ -1,7 +1,7 @@
 """`MemoryWatcher`: a server's end of one worker's memory limit on Linux. `memory_guard` describes their messages.
 
 It measures the worker and each of its descendants, and carries out what their `MemoryRule` decides. A descendant gets
-no signal, because it has no handler for that.
+no signal, because it has no handler for that. A process whose ``RLIMIT_DATA`` the application has set is left to that.
 """
 
 from __future__ import annotations
@@ -62,6 +62,8 @@ class MemoryWatcher:
         self._limit = 0
         self._inherited_limit: int | None = None
         """The worker's ``RLIMIT_DATA`` before it was first watched, which is never exceeded."""
+        self._highest_limit = 0
+        """The highest ``RLIMIT_DATA`` that was set here. The application may add to one, which keeps its `_MARK`."""
         self._rules: dict[int, MemoryRule] = {}
         """The rule of each process that is watched, by its id."""
         self._search_at = math.inf
@@ -128,6 +130,10 @@ class MemoryWatcher:
             sample = _sample_of(pid)
             if sample is None:
                 return
+            if self._has_own_limit(pid):
+                # If the application restores the former limit, the rule must not count the time or growth until then.
+                self._rules[pid] = MemoryRule(self._limit, can_take_notice=is_worker)
+                return
             verdict = rule.on_measured(sample, now)
             rule.on_announced(announced)
             if has_noticed:
@@ -141,6 +147,21 @@ class MemoryWatcher:
                 os.kill(pid, signal.SIGKILL)
                 self.has_killed |= is_worker
 
+    def _has_own_limit(self, pid: int) -> bool:
+        """Return whether the application has chosen the ``RLIMIT_DATA`` of a process."""
+        if sys.platform != "linux":
+            return False
+        try:
+            soft, _ = resource.prlimit(pid, resource.RLIMIT_DATA)
+        except PermissionError:
+            return False
+        return self._is_chosen(soft)
+
+    def _is_chosen(self, soft: int) -> bool:
+        """Return whether a limit is the application's, and neither one from here nor the worker's inherited one."""
+        is_from_here = soft % _PAGE == _MARK and soft <= self._highest_limit
+        return self._inherited_limit is not None and not is_from_here
+
     def _move_limit(self, pid: int, size: int) -> bool:
         """Set the ``RLIMIT_DATA`` of a process. Return False instead if the application has set one of its own."""
         if sys.platform != "linux":
@@ -149,12 +170,13 @@ class MemoryWatcher:
             soft, hard = resource.prlimit(pid, resource.RLIMIT_DATA)
         except PermissionError:  # It has changed its user. A signal may still be allowed.
             return False
+        if self._is_chosen(soft):  # It may have done so during this check.
+            return False
         if self._inherited_limit is None:  # The first process that is checked is the worker.
             self._inherited_limit = _as_number(soft)
-        elif soft % _PAGE != _MARK:
-            return False
         size = min(size, self._inherited_limit, _as_number(hard))
         marked = (size - _MARK) // _PAGE * _PAGE + _MARK
+        self._highest_limit = max(self._highest_limit, marked)
         if marked != soft:
             resource.prlimit(pid, resource.RLIMIT_DATA, (marked, hard))
         return True

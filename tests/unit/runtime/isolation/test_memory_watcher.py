@@ -153,6 +153,30 @@ def set_own_limit():
     reserve(1, mib=1)  # This waits for the watcher.
     return resource.getrlimit(resource.RLIMIT_DATA)[0]
 
+def fill_under_limit(new_limit, mib):
+    before = resource.getrlimit(resource.RLIMIT_DATA)
+    reserve(1, mib=1)  # The watcher has just checked, so it will not overwrite the next line.
+    resource.setrlimit(resource.RLIMIT_DATA, (new_limit(*before), before[1]))
+    try:
+        data = b"x" * (mib * MIB)
+        reserve(1, mib=1)
+        return len(data) // MIB
+    finally:
+        data = None
+        resource.setrlimit(resource.RLIMIT_DATA, before)
+
+def forbid_ctypes():
+    def hook(event, args):
+        if event.startswith("ctypes."):
+            raise PermissionError(event)
+    sys.addaudithook(hook)
+
+def run_thread():
+    thread = threading.Thread(target=kept.append, args=("ran",))
+    thread.start()
+    thread.join()
+    return kept
+
 def throw(error):
     raise error
 
@@ -274,6 +298,21 @@ async def test_a_subprocess_that_outlives_its_job_has_its_own_limit_too(app: Any
 @pytest.mark.slow
 async def test_a_limit_that_the_application_has_set_stays(app: Any, node: Node) -> None:
     assert await result_of(node, app.evaluate, "set_own_limit()") == 70 * MIB
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("new_limit", ["hard", "soft + 300 * MIB"])
+async def test_a_job_may_raise_its_limit_until_it_restores_it(app: Any, node: Node, new_limit: str) -> None:
+    pid = await result_of(node, app.evaluate, "os.getpid()")
+    assert await result_of(node, app.evaluate, f"fill_under_limit(lambda soft, hard: {new_limit}, 200)") == 200
+    assert await result_of(node, app.evaluate, "reserve(20), os.getpid()") == (20, pid)
+    assert await result_of(node, app.evaluate, "catch(fill_reserved)") == "caught"
+
+
+@pytest.mark.slow
+async def test_threads_run_under_an_audit_hook_that_forbids_ctypes(app: Any, node: Node) -> None:
+    assert await result_of(node, app.evaluate, "forbid_ctypes() or run_thread()") == ["ran"]
+    assert await result_of(node, app.evaluate, "start_threads(50)") == 50
 
 
 async def test_an_error_that_the_limit_may_have_caused_gets_a_note_and_keeps_its_type(app: Any, node: Node) -> None:
