@@ -151,6 +151,67 @@ def test_a_task_calls_a_scripts_actors_from_a_node_that_lacks_their_class(tmp_pa
     assert output_of(ON_ANOTHER_NODE, tmp_path) == "(True, ['two', 'words'])\n" * 3 + "1\n"
 
 
+CLASS_IN_AN_EARLIER_TASK = """
+import asyncio, os, subprocess, sys, time
+from ringcast import Actor, Labels, Local, Node, own_node, props, run
+
+weights = "untrained"
+
+class Model(Actor):
+    @staticmethod
+    def train():
+        return "trained"
+
+    async def describe(self):
+        return weights
+
+class Counter(Actor):
+    count = 0
+
+    async def add(self):
+        self.count += 1
+        return self.count
+
+def add_after_the_script():
+    open("began", "w").close()
+    while not os.path.exists("added"):
+        time.sleep(0.05)
+    return own_node().call(own_node().ref(Counter, 1).add)
+
+async def main():
+    global weights
+    async with Node(discovery=[], listen="127.0.0.1:0") as node:
+        # The task has got its class before the script's first use of it, and still reaches the same actor.
+        task = asyncio.ensure_future(node.tasks(on=Local()).submit(add_after_the_script))
+        while not os.path.exists("began"):
+            await asyncio.sleep(0.05)
+        await node.ref(Counter, 1).add()
+        open("added", "w").close()
+        print(await task)
+
+        weights = await node.submit(lambda: Model.train())
+        command = [os.path.join(os.path.dirname(sys.executable), "ringcast"), "up", "--listen", "127.0.0.1:0"]
+        environment = os.environ | {"RINGCAST_DISCOVERY": f"seeds:{node.address}", "RINGCAST_LABELS": "far=yes"}
+        os.mkdir("elsewhere")
+        other = subprocess.Popen(command, cwd="elsewhere", env=environment, stdout=subprocess.DEVNULL)
+        try:
+            await node.wait_for_members(2, 60)
+            model = await node.spawn(props(Model), on=Labels(far="yes"))
+            print(await model.describe())
+        finally:
+            other.terminate()
+            await asyncio.to_thread(other.wait)
+
+run(main())
+"""
+
+
+def test_a_task_that_mentions_a_notebooks_actor_class_does_not_fix_its_globals(tmp_path: Path) -> None:
+    # As in a notebook, the code has no file that another process could import.
+    program = f"del __file__\nexec({CLASS_IN_AN_EARLIER_TASK!r})"
+    assert output_of(program, tmp_path) == "2\ntrained\n"
+
+
 IN_A_TRANSACTION = """
 import asyncio, os, psycopg
 from ringcast import DurableActor, Node, job, own_node, run
