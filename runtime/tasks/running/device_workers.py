@@ -1,46 +1,76 @@
 """`DeviceWorkers`: the devices of a node's tasks, and the worker process on each.
 
-Such a worker belongs to its hold, and not to the pool's idle ones. It serves one function of one submitter.
+Such a worker belongs to its hold, and not to the pool's idle ones. It serves one function, for the submitters that have
+the same code.
 """
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from ringcast._device_needs import DeviceNeed
 
+from ....actors.naming import MAIN_MODULES
 from ...devices.holds import DeviceHold, DeviceWish
 
 if TYPE_CHECKING:
     from ...devices.node_devices import NodeDevices
     from ..scheduling.slots import SlotTicket
-    from ..workers.execution import PooledWorker, Scope, Worker
+    from ..workers.execution import PooledWorker, Program, Scope, Worker
     from ..workers.pool import WorkerPool
 
 
 class _TaskScope(NamedTuple):
-    """What the tasks of one function must have in common to share a process."""
+    """What the tasks of one function must have in common to share a process. Others may join `submitter`."""
 
     submitter: str
     group: str
     slots: int
 
 
-def wish_of_tasks(submitter: str, function: str, group: str, need_text: str, slots: int) -> DeviceWish:
-    """Return the wish of the tasks in an offer. `group` names their executor, if that has workers of its own."""
-    return DeviceWish(f"task {function}", DeviceNeed.parse(need_text), _TaskScope(submitter, group, slots))
+def _is_same_function(name: str, one: Program | None, other: Program | None) -> bool:
+    """Return whether a ``module:function`` is the same in two programs, and one process can serve both."""
+    ours = {} if one is None else one.modules
+    theirs = {} if other is None else other.modules
+    if ours and other is None:
+        return False  # The other submitter has left, so the code in its process is no longer known.
+    if any(ours[module][0] != theirs[module][0] for module in ours.keys() & theirs.keys()):  # their digests
+        return False
+    # The functions of scripts and notebooks are sent by value, so equal names say nothing about them.
+    module = name.partition(":")[0]
+    return module not in MAIN_MODULES and (module in sys.modules or (module in ours and module in theirs))
 
 
 class DeviceWorkers:
     """The holds that one node's tickets have taken."""
 
-    def __init__(self, devices: NodeDevices, pool: WorkerPool) -> None:
+    def __init__(self, devices: NodeDevices, pool: WorkerPool, program_of: Callable[[str], Program | None]) -> None:
         self._devices = devices
         self._pool = pool
+        self._program_of = program_of
         self._holds: dict[SlotTicket, DeviceHold] = {}
         self._disbanded: set[SlotTicket] = set()
         """The tickets whose workers nobody will need again."""
+
+    def wish_for(self, submitter: str, function: str, group: str, need_text: str, slots: int) -> DeviceWish:
+        """Return the wish of the tasks in an offer. `group` names their executor, if that has workers of its own.
+
+        If another submitter has the same function here, they join its wish, and so find its model loaded.
+        """
+        own = DeviceWish(f"task {function}", DeviceNeed.parse(need_text), _TaskScope(submitter, group, slots))
+        known = self._devices.known_wishes()
+        if group or own in known:
+            return own
+        for wish in known:
+            if isinstance(wish.scope, _TaskScope):
+                other = wish.scope.submitter
+                is_alike = wish == own._replace(scope=_TaskScope(other, group, slots))
+                if is_alike and _is_same_function(function, self._program_of(submitter), self._program_of(other)):
+                    return wish
+        return own
 
     def take(self, ticket: SlotTicket) -> None:
         """Give a new ticket the device that its offer needs, if any. `Slots` has checked that it is ready."""

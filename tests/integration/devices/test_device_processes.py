@@ -104,6 +104,23 @@ asyncio.run(main(importlib.import_module(sys.argv[1]), sys.argv[2]))
 """
 
 
+SUBMITTER = """
+import asyncio, importlib, os, sys
+from ringcast import Device, Node, Seeds
+
+def fit():
+    return os.getpid(), None
+
+async def main(app, cluster, secret, address):
+    async with Node(cluster=cluster, secret=secret, discovery=[Seeds([address])], listen="127.0.0.1:0") as node:
+        while line := await asyncio.to_thread(sys.stdin.readline):
+            pid, _ = await node.tasks(on=Device("gpu")).submit(app.fit if line == "module\\n" else fit)
+            print(pid, flush=True)
+
+asyncio.run(main(importlib.import_module(sys.argv[1]), *sys.argv[2:]))
+"""
+
+
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The temporary folder of the test's nodes, so that they count devices apart from other tests."""
@@ -197,6 +214,34 @@ async def test_two_nodes_on_one_machine_take_turns_even_with_other_units(app: An
     async with node_with_gpu(app, 24) as one, node_with_gpu(app, 24_000) as other:
         work = [node.tasks(on=GPU).submit(app.fit, 0.05) for _ in range(5) for node in (one, other)]
         assert len({pid for pid, _ in await asyncio.gather(*work)}) >= 2
+
+
+async def test_submitters_share_a_process_only_for_the_same_code(app: Any, tmp_path: Path) -> None:
+    async def pid(submitter: asyncio.subprocess.Process, where: bytes) -> int:
+        assert submitter.stdin is not None
+        assert submitter.stdout is not None
+        submitter.stdin.write(where + b"\n")
+        return int(await submitter.stdout.readline())
+
+    changed = tmp_path / "changed"
+    changed.mkdir()
+    (changed / f"{app.__name__}.py").write_text(APPLICATION + "VERSION = 2\n")
+    secret = tmp_path / "secret"
+    await invoke("secret", "new", secret)
+    options = {"cluster": new_cluster(), "secret": secret, "discovery": [], "listen": "127.0.0.1:0"}
+    async with Node(hosts=[], devices={"gpu:0": 1}, **options) as node, contextlib.AsyncExitStack() as stack:
+        command = [sys.executable, "-c", SUBMITTER, app.__name__, node.cluster, str(secret), node.address]
+        pipe = asyncio.subprocess.PIPE
+        submitters = []
+        for folder in (app.FOLDER, app.FOLDER, changed):
+            submitters.append(await asyncio.create_subprocess_exec(*command, cwd=folder, stdin=pipe, stdout=pipe))
+            stack.push_async_callback(submitters[-1].communicate, b"")
+        one, same, newer = submitters
+        first = await pid(one, b"module")
+        assert await pid(same, b"module") == first
+        assert await pid(one, b"module") == first
+        assert await pid(newer, b"module") != first
+        assert await pid(one, b"script") != await pid(same, b"script")
 
 
 @contextlib.asynccontextmanager
