@@ -18,6 +18,7 @@ from ...devices.holds import DeviceHold, DeviceWish
 
 if TYPE_CHECKING:
     from ...devices.node_devices import NodeDevices
+    from ..importer import Modules
     from ..scheduling.slots import SlotTicket
     from ..workers.execution import PooledWorker, Program, Scope, Worker
     from ..workers.pool import WorkerPool
@@ -33,8 +34,8 @@ class _TaskScope(NamedTuple):
 
 def _is_same_function(name: str, one: Program | None, other: Program | None) -> bool:
     """Return whether a ``module:function`` is the same in two programs, and one process can serve both."""
-    ours = {} if one is None else one.modules
-    theirs = {} if other is None else other.modules
+    ours: Modules = {} if one is None else one.modules
+    theirs: Modules = {} if other is None else other.modules
     if ours and other is None:
         return False  # The other submitter has left, so the code in its process is no longer known.
     if any(ours[module][0] != theirs[module][0] for module in ours.keys() & theirs.keys()):  # their digests
