@@ -614,6 +614,8 @@ class Record:
         """Each query of an index, with what it has found and what it had to find."""
 
         self.visits: dict[int, Visit] = {}
+        self.check_ins: list[Name] = []
+        """The actors with a check-in that no successful visit has followed."""
         self.erasures: list[Erasure] = []
 
         self.open_spans: dict[int, OpenSpan] = {}

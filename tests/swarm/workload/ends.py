@@ -55,6 +55,9 @@ class Lodger(DurableActor[int], name="swarm.ends.Lodger", idle_after=0.2, expire
     async def ring(self) -> None:
         record.worked()
 
+    async def check_out(self) -> None:
+        await self._go()
+
     async def _go(self) -> None:
         pass
 
@@ -87,7 +90,10 @@ async def come_back(node: Node, rng: Random) -> None:
 
 
 async def _visit(node: Node, route: list[Name]) -> None:
-    if "dropped_parts" in record.on and "date" not in record.on:  # A wrong date may put the archive's expiry far ahead.
+    # A wrong date may put the archive's expiry far ahead.
+    checks_in = "dropped_parts" in record.on and "date" not in record.on
+    if checks_in:
+        record.check_ins.append(route[0])
         with suppress(RingcastError):
             await _guest(node, route[0]).check_in()
         await asyncio.sleep(0.1)
@@ -95,6 +101,8 @@ async def _visit(node: Node, route: list[Name]) -> None:
     record.visits[made.id] = made
     with attempt(made):
         made.epoch = await _guest(node, made.route[0]).visit(made.id, 0)
+        if checks_in:
+            record.check_ins.remove(route[0])
 
 
 async def erase(node: Node, rng: Random) -> None:
@@ -107,8 +115,15 @@ async def read_guestbook(node: Node) -> None:
     record.survey.signatures = await node.read(node.ref(Guestbook, 0)) or []
 
 
+async def _check_out(node: Node) -> None:
+    """Delete the states that a check-in has stored, and that the visit of a lost caller would have deleted."""
+    for name in record.check_ins:
+        await _guest(node, name).check_out()
+
+
 async def wait_until_gone(c: Cluster) -> None:
     """Note the rows and receipts that outlast three searches."""
+    await c.running[0].run(_check_out)
     end = c.now + 3 * WALK + (ARCHIVE_GRACE if "dropped_parts" in record.on else 0)
     while (left := await _remains(c)) and c.now < end:  # noqa: ASYNC110
         await asyncio.sleep(1)
