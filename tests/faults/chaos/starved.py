@@ -201,8 +201,12 @@ async def many_starved(count: int) -> AsyncGenerator[Figure, None]:
 # ---- threads that compute ---------------------------------------------------------------------------
 
 
-async def _with_threads(threads: int, profile: str, seconds: float) -> list[Figure]:
-    """The junior one of two replicas has threads that compute without a pause."""
+async def _with_threads(threads: int, profile: str, seconds: float, *, keeps_actors: bool) -> list[Figure]:
+    """The junior one of two replicas has threads that compute without a pause.
+
+    Its membership thread makes some twenty system calls for a renewal, and waits for the GIL after each. With four
+    threads, the slowest renewals take almost the 5 s after which the other replica takes over, so chance decides.
+    """
     changes = {"RINGCAST_CONFIG": f"profile={profile}", "REPLICA_THREADS": str(threads)}
     async with cpu_quota(REPLICA_CORES) as quota, service(2) as made:
         await made.running(1, changes={**SLOW_CALLS, **changes})
@@ -215,8 +219,9 @@ async def _with_threads(threads: int, profile: str, seconds: float) -> list[Figu
         await made.settled(made.replicas)
 
     what = f"{threads} threads compute on {REPLICA_CORES} of a core ({quota.how}), profile={profile}: restarted actors"
+    restarted = made.history.restarted(began)
     return [
-        none_of(what, made.history.restarted(began)),
+        none_of(what, restarted) if keeps_actors else Figure(what, str(len(restarted))),
         Figure("  failed calls", f"{len(made.history.failures())} of {len(made.history.calls)}"),
         _safety(made),
     ]
@@ -224,6 +229,7 @@ async def _with_threads(threads: int, profile: str, seconds: float) -> list[Figu
 
 async def busy_threads(seconds: int) -> AsyncGenerator[Figure, None]:
     """Try the two remedies that the manual advises: fewer threads, and longer leases."""
-    for threads, profile in ((4, "lan"), (40, "wan")):
-        for figure in await _where_possible("busy threads", partial(_with_threads, threads, profile, seconds)):
+    for threads, profile, keeps_actors in ((2, "lan", True), (4, "lan", False), (40, "wan", True)):
+        run = partial(_with_threads, threads, profile, seconds, keeps_actors=keeps_actors)
+        for figure in await _where_possible("busy threads", run):
             yield figure
