@@ -8,6 +8,7 @@ could decide two views, and two members with one id would own the same partition
   cluster choose the same side.
 * A process that is not serving yields, but only after a grace period. The other process may be its predecessor, which
   is shutting down or is just learning that it was removed. A properly restarted node is admitted during that period.
+  For a process that has lost its lease, the period starts again, because the other may have just yielded to it.
 * An incarnation at another address that is known only from gossip is probed first, because it may have ended. If it
   never replies and has a higher incarnation (this node's record was rolled back), this node moves to a still higher
   one.
@@ -39,10 +40,14 @@ def _rank(generation_status: Meet) -> tuple[int, tuple[str, ...]]:
 
 @dataclass(slots=True)
 class _Other:
-    """The last known state of the duplicate process."""
+    """The last known state of the duplicate process.
+
+    Attributes:
+        grace_from: The time of its first message, or of the last one that arrived while this node was serving.
+    """
 
     claim: MemberClaim
-    since: float
+    grace_from: float
     heard_at: float
     generation_status: Meet | None = None
 
@@ -94,10 +99,13 @@ class DuplicateId:
         )
         their_seniority = other.claim.incarnation, other.claim.address
         if mine is not None and mine.is_serving:
+            # The duplicate may stop on hearing that this node serves. If the lease then ends, a message that is still
+            # in flight must not stop this node too.
+            other.grace_from = now
             if theirs is None:
                 return False
             return (*_rank(theirs), *their_seniority) < (*_rank(mine), me.incarnation, me.address)
-        if now < other.since + self._grace:
+        if now < other.grace_from + self._grace:
             return False
         return theirs is not None or their_seniority < (me.incarnation, me.address)
 

@@ -8,7 +8,7 @@ from tests.simulation.twin_stories import Twins, run_story
 from tests.unit.properties.test_swim_cluster import address_of, cluster
 
 
-@pytest.mark.parametrize("seed", [*range(16), 23, 30, 39, 95, 163, 254])
+@pytest.mark.parametrize("seed", [*range(16), 23, 30, 39, 95, 163, 254, 578113022])
 def test_one_of_two_duplicates_stops_and_the_rest_form_one_cluster(seed: int) -> None:
     try:
         run_story(seed)

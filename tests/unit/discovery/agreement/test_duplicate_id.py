@@ -50,6 +50,27 @@ def test_duplicates_are_ranked_by_generation_size_age_and_serving_state(
     assert one.outranks(ME, mine, NOW + WAIT_LIMIT) == in_the_end
 
 
+def test_a_process_that_loses_its_lease_waits_for_the_duplicate_that_has_yielded_to_it() -> None:
+    older, later = DuplicateId(LOCAL), DuplicateId(LOCAL)
+    serving, waiting = meet(3), meet(3, is_serving=False)
+    older.hear(ME, None, NOW)
+    later.hear(OLDER, None, NOW)
+
+    # The older process has never served, and its grace period is over.
+    now = NOW + WAIT_LIMIT
+    assert not later.outranks(ME, serving, now)
+    older.hear(ME, serving, now)
+    assert older.outranks(OLDER, waiting, now)
+
+    # Its last message arrives just after the other's lease has ended.
+    later.hear(OLDER, waiting, now + 0.01)
+    assert not later.outranks(ME, waiting, now + 0.01)
+
+    # Had it stayed, it would win after a further grace period.
+    later.hear(OLDER, waiting, now + WAIT_LIMIT)
+    assert later.outranks(ME, waiting, now + WAIT_LIMIT)
+
+
 def test_of_two_copies_of_a_whole_cluster_one_stays_as_a_whole() -> None:
     theirs, mine = (replace(meet(3), voters=voters) for voters in (("a:1", "b:1"), ("c:1", "d:1")))
     for other in (OLDER, LATER):
