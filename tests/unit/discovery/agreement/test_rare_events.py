@@ -10,7 +10,7 @@ from ringcast.discovery.agreement.view_log import digest_of
 from ringcast.discovery.features import CONTINUES, FORMER
 from ringcast.discovery.messages.agreement import Apply, Decided, Seeking, Unfit
 from ringcast.discovery.messages.claims import Status
-from ringcast.discovery.messages.effects import Excluded, Record, SelfFence
+from ringcast.discovery.messages.effects import Excluded, Record, SelfFence, Warn
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.storage.cluster_row import MARGIN
 from tests.unit.discovery.agreement.test_agreement import CHARTER, ME, B, Bench, C, D, X, claim, member, of, view
@@ -47,6 +47,38 @@ def test_of_two_equally_large_sides_of_a_fork_the_one_with_the_higher_hash_gives
     winner, loser = sorted([C, D], key=lambda third: digest_of(view(5, ME, B, third)))
     assert of(SelfFence, member(B, loser).hear(B, Decided(X, (view(5, ME, B, winner),))))
     assert not of(SelfFence, member(B, winner).hear(B, Decided(X, (view(5, ME, B, loser),))))
+
+
+@pytest.mark.parametrize("is_other_larger", [True, False])
+def test_the_sides_of_a_fork_are_ranked_by_their_latest_views(is_other_larger: bool) -> None:
+    bench = member(B, C)
+    bench.hear(B, Decided(X, (view(6, ME, B, C),)))
+    large, small = (ME, B, C, D), (ME, D)
+    first, latest = (small, large) if is_other_larger else (large, small)
+    effects = bench.hear(D, Decided(X, (view(5, *first), view(6, *latest))))
+    assert of(Warn, effects)
+    assert bool(of(SelfFence, effects)) == is_other_larger
+
+
+def test_a_side_that_has_shrunk_since_a_fork_yields_to_one_that_is_larger_now() -> None:
+    bench = member(B, C, D)
+    bench.hear(B, Decided(X, (view(6, ME, B),)))
+    assert of(SelfFence, bench.hear(C, Decided(X, (view(5, ME, C, D),))))
+
+
+def test_a_side_of_a_fork_that_is_behind_follows_the_later_views_of_a_smaller_one() -> None:
+    effects = member(B, C).hear(D, Decided(X, (view(5, D), view(6, D))))
+    [fence] = of(SelfFence, effects)
+    assert "removed this node" in fence.why
+
+
+def test_a_fork_that_has_ended_in_the_same_view_is_only_reported() -> None:
+    bench = member(B, C)
+    common = view(6, ME, B, C)
+    bench.hear(B, Decided(X, (common,)))
+    effects = bench.hear(C, Decided(X, (view(5, ME, B, C, D), common)))
+    assert of(Warn, effects)
+    assert not of(SelfFence, effects)
 
 
 def test_each_generation_of_a_node_with_reserved_numbers_counts_on() -> None:
