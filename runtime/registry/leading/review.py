@@ -14,7 +14,7 @@ A partition can have very many rows, so a review is a *sweep*: a generator that 
 from __future__ import annotations
 
 import enum
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Generator
 from typing import NamedTuple
 
@@ -46,10 +46,17 @@ class ReviewPhase(enum.Enum):
 
 
 class DeferredRequest(NamedTuple):
-    """A request that waits for its partition's review: the token that identifies it, and the call that handles it."""
+    """A request that waits for its partition's review.
+
+    Attributes:
+        token: Identifies it.
+        handle: The call that handles it.
+        is_read_only: Whether its only result is its reply.
+    """
 
     token: int
     handle: Callable[[], list[Effect]]
+    is_read_only: bool
 
 
 class PartitionReviews:
@@ -62,7 +69,8 @@ class PartitionReviews:
         self._lifecycle = lifecycle
         self._phases: dict[int, ReviewPhase] = {}
         """The phase of each partition. One that is missing is NEWLY_LED, if it is led at all."""
-        self._deferred: dict[int, deque[DeferredRequest]] = {}
+        self._deferred: dict[int, OrderedDict[int, DeferredRequest]] = {}
+        """The queued requests of each partition by token, in their order of arrival."""
 
     # ---- partitions and their requests -----------------------------------------------------------
 
@@ -95,9 +103,18 @@ class PartitionReviews:
 
     def defer(self, partition: int, request: DeferredRequest) -> None:
         """Queue a request until its partition's rows are reviewed."""
-        self._deferred.setdefault(partition, deque()).append(request)
+        self._deferred.setdefault(partition, OrderedDict())[request.token] = request
 
-    def take_deferred(self) -> dict[int, deque[DeferredRequest]]:
+    def give_up(self, partition: int, token: int) -> None:
+        """Drop a queued lookup whose caller has stopped waiting, so that its repetitions do not pile up.
+
+        A request that changes a row stays, because its sender may have left and cannot repeat it.
+        """
+        requests = self._deferred.get(partition)
+        if requests is not None and token in requests and requests[token].is_read_only:
+            del requests[token]
+
+    def take_deferred(self) -> dict[int, OrderedDict[int, DeferredRequest]]:
         """Remove and return the queued requests by partition, since a new view may give them other leaders."""
         deferred = self._deferred
         self._deferred = {}
@@ -114,7 +131,8 @@ class PartitionReviews:
                 yield from self._review_row(row_ids.popleft(), rows, phase)
         self._phases[partition] = ReviewPhase.CATCHING_UP
         while requests := self._deferred.get(partition):
-            yield requests.popleft().handle()
+            _, oldest = requests.popitem(last=False)
+            yield oldest.handle()
         self._deferred.pop(partition, None)
         self._phases[partition] = ReviewPhase.SERVING
 

@@ -371,6 +371,32 @@ def test_an_abandoned_request_is_not_answered() -> None:
     assert token not in world.answers
 
 
+def test_an_abandoned_lookup_leaves_the_queue_of_a_review_and_a_change_stays() -> None:
+    after_join = World(FIVE)
+    rows = [a_row(f"/{n}") for n in range(40)]
+    row = next(row for row in rows if after_join.leader(row.id) == "e")
+    world = World(FIVE[:4])
+    world.claim(row)
+    host = world.host_of(row.id)
+    assert host is not None
+
+    # The new leader cannot review the partition until its rows have arrived.
+    world.install(view(2, *FIVE))
+    abandoned = [world.ask(row.id, "where", row.id) for _ in range(3)]
+    awaited = world.ask(row.id, "where", row.id)
+    del world.running[host][row.id]
+    ended = world.ask(row.id, "ended", row.id, (host, 1), "stopped")
+    world.install(view(3, *FIVE))
+    assert not world.answers.keys() & {*abandoned, awaited, ended}
+
+    for token in (*abandoned, ended):
+        world.members["e"].give_up(token, row.id)
+    world.run_until_quiet()
+    assert not world.answers.keys() & set(abandoned)
+    assert awaited in world.answers
+    assert world.holders_of(row.id) == []
+
+
 def test_stale_replies_to_orders_are_ignored() -> None:
     world = World(FIVE)
     world.claim(A)
