@@ -126,6 +126,32 @@ async def test_without_proof_the_survivor_waits_to_be_dissolved(
 
 
 @slow
+@pytest.mark.parametrize("remedy", ["start", "dissolve"])
+@simulated
+async def test_a_node_that_missed_its_removal_waits_for_peers_that_left_with_their_votes(remedy: str) -> None:
+    async with storeless_cluster(3, data_dir="/data") as c:
+        sleeper = c.node(2).node
+        await c.suspend(2)
+        await c.until(lambda: len(c.node(0).members) == 2, 20, "the removal")
+        await c.leave(0)
+        await c.leave(1)
+        await asyncio.sleep(5)
+        await c.resume(2)
+        await asyncio.sleep(40)
+        assert await keys_served(c, 2) == 0
+        command = f"ringcast dissolve --node {sleeper.address} {sleeper.id}"
+        assert any(command in line.values.get("waits_for", "") for line in c.sim.log)
+
+        async with asyncio.timeout(15):
+            if remedy == "start":
+                await asyncio.gather(c.start(0), c.start(1))
+            else:
+                sleeper._membership.dissolve("an operator says so")
+            await c.settled()
+        assert await keys_served(c, 2) == KEYS
+
+
+@slow
 @simulated
 async def test_with_continue_a_removed_node_serves_alone() -> None:
     async with storeless_cluster(3, split_brain="continue", config=NodeConfig(takeover_after=20)) as c:

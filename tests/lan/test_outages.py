@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from ringcast import Actor, DurableActor, Labels, NodeConfig, props, tell
+from ringcast.errors import StaleActivation
 from ringcast.testing import cluster, simulated
 
 events: list[str] = []
@@ -131,6 +132,35 @@ async def test_a_board_that_boots_with_an_old_clock_yields_to_the_survivor() -> 
         await c.heal()
         await c.settled()
         assert events == []
+
+
+class Tally(DurableActor[int], name="outages.Tally"):
+    async def add(self, amount: int) -> int:
+        self.state += amount
+        return self.state
+
+    async def total(self) -> int:
+        return self.state
+
+
+@pytest.mark.slow
+@simulated
+async def test_with_continue_an_actor_that_the_other_side_has_claimed_reloads_after_one_failed_save() -> None:
+    async with cluster(3, split_brain="continue") as c:
+        key = next(key for key in range(100) if c.owner(c.ref(Tally, key)) is c.node(0))
+        staying = c.node(0).ref(Tally, key)
+        await c.partition([0, 1], [2])
+        await c.until(lambda: len(c.node(2).members) == 1 and c.node(2).has_lease, 20, "the takeover")
+        await c.until(lambda: len(c.node(0).members) == 2, 20, "the removal")
+        assert await staying.add(1) == 1
+        assert await c.node(2).ref(Tally, key).add(10) == 11
+        await c.heal()
+        await c.settled()
+
+        assert await staying.total() == 1
+        with pytest.raises(StaleActivation):
+            await staying.add(100)
+        assert await staying.total() == 11
 
 
 @pytest.mark.parametrize(
