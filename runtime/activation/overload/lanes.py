@@ -63,6 +63,12 @@ class TurnLane(Generic[T]):
         """Return whether a timeout is similar to all those in this lane."""
         return self.longest / TIMEOUT_RATIO_MAX <= timeout <= self.shortest * TIMEOUT_RATIO_MAX
 
+    def distance(self, timeout: float) -> float:
+        """Return the factor by which a timeout lies outside the range of those in this lane, or 1 if it is inside."""
+        if self.shortest <= timeout <= self.longest:
+            return 1.0
+        return max(self.shortest / timeout, timeout / self.longest)
+
     def begin_slice(self, now: float) -> None:
         """Record that an actor has left the lane to run. That ends the measurement of the previous slice."""
         if self._was_busy:
@@ -103,9 +109,15 @@ class TurnLanes(Generic[T]):
     def for_new_call(self, handler: Hashable, timeout: float, now: float) -> TurnLane[T]:
         """Return the lane for work that has just arrived, and so has its whole timeout left."""
         timeout = max(timeout, ROUND_SECONDS)  # Calls that are about to expire need not be told apart.
-        for lane in reversed(self.lanes):
-            if lane.fits(timeout) and (timeout < math.inf or handler in lane.handlers):
-                break
+        fitting = [
+            lane
+            for lane in reversed(self.lanes)
+            if lane.fits(timeout) and (timeout < math.inf or handler in lane.handlers)
+        ]
+        if fitting:
+            # A timeout can fit two lanes. A call at the edge of one would soon be too old for it and wait in the other,
+            # so it would be admitted by the length of a lane in which it does not wait.
+            lane = min(fitting, key=lambda one: one.distance(timeout))
         else:
             lane = TurnLane[T](timeout, now)
             self.lanes.append(lane)
@@ -121,9 +133,12 @@ class TurnLanes(Generic[T]):
         It keeps to the lanes of its handler, because bulk calls must not become urgent by growing old.
         """
         known = [lane for lane in self.lanes if handler in lane.handlers]
-        fitting = (lane for lane in reversed(known) if lane.fits(seconds_left))
+        fitting = [lane for lane in known if lane.fits(seconds_left)]
+        # The time left only shrinks, so of two lanes that fit, the more urgent one that is long enough has admitted it.
+        long_enough = (lane for lane in fitting if seconds_left <= lane.longest)
         more_patient = (lane for lane in known if seconds_left < lane.longest < math.inf)
-        return next(chain(fitting, more_patient), None) or self.for_new_call(handler, seconds_left, now)
+        candidates = chain(long_enough, reversed(fitting), more_patient)
+        return next(candidates, None) or self.for_new_call(handler, seconds_left, now)
 
     def lane_of(self, actor: T) -> TurnLane[T]:
         """Return the lane of an actor that is waiting."""

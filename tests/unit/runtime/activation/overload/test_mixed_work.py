@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import pytest
 
 from benchmarks.overload.goodput import compute
-from ringcast import Actor, At, CallError, DurableActor, Node, handler, tell, using
+from ringcast import Actor, At, CallError, CallTimeout, DurableActor, Node, handler, tell, using
 from ringcast.testing import cluster, simulated
 
 SEEDS = int(os.environ.get("MIXTURE_SEEDS", "12"))
@@ -181,6 +181,28 @@ async def test_a_sent_message_passes_another_handler_that_keeps_the_loop_busy() 
     await check_mixture(
         [Flow("reminder", "recount", load=1.5, is_at_once=True), Flow("send", "save", 0.01, cost=0.002)]
     )
+
+
+@simulated
+async def test_a_call_with_a_longer_timeout_does_not_end_the_rejection_of_a_flood() -> None:
+    """A timeout of 1.5 s is similar both to 1.3 s and to 5.2 s, which are not similar to each other."""
+    timeouts = 0
+
+    async def call(node: Node, key: int, delay: float, seconds: float) -> None:
+        nonlocal timeouts
+        await asyncio.sleep(delay)
+        try:
+            await using(node.ref(Shelf, key), timeout=seconds).show(0, 0, 0.03)
+        except CallError as error:
+            timeouts += isinstance(error, CallTimeout) and delay > 3
+
+    async def flood(node: Node) -> None:
+        others = [call(node, -1, 1.5, seconds=1.3), call(node, -2, 2, seconds=5.2)]
+        await asyncio.gather(*others, *(call(node, number % 50, number / 100, seconds=1.5) for number in range(600)))
+
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.node(0).run(flood)
+    assert timeouts < 10
 
 
 def draw_bulk(rng: random.Random) -> list[Flow]:
