@@ -19,6 +19,7 @@ import pytest
 
 from ringcast import At, CallTimeout, DurableActor, Every, NodeConfig, handler, provided, using
 from ringcast._timing.clock import monotonic
+from ringcast.actors.turn import current_turn
 from ringcast.runtime.reports.attention import of_node
 from ringcast.testing import Cluster, cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeSession, FakeTables
@@ -54,6 +55,7 @@ class Shop:
     paid: dict[Any, bool] = field(default_factory=dict[Any, bool])
     """The orders that are paid, and whether each had written its row by then."""
     timeouts: int = 0
+    """The waits for a connection that were cancelled, other than by their actor's move."""
     asks: int = 0
     connections: int = CONNECTIONS
     seconds_to_connect: float = 0
@@ -89,7 +91,9 @@ class ConnectionPool:
         try:
             await self._free.acquire()
         except asyncio.CancelledError:
-            shop.timeouts += 1
+            # A join cancels a plain ask's turn after 2 s, whatever it waits for, and the ask is then repeated.
+            turn: Any = current_turn.get()
+            shop.timeouts += turn.cell.life.reason != "moved"
             raise
         if shop.seconds_to_connect:
             await asyncio.sleep(shop.seconds_to_connect)
@@ -372,7 +376,7 @@ def draw_work(rng: random.Random) -> tuple[str, str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", [*range(SEEDS), 317091476])
 @simulated
 async def test_a_generated_backlog_keeps_the_promise(seed: int) -> None:
     rng = random.Random(seed)
