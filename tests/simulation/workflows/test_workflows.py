@@ -100,6 +100,11 @@ def test_each_doubtful_step_is_warned_of_if_a_run_has_taken_two_patches() -> Non
 
 
 @pytest.mark.slow
+def test_a_step_that_is_replaced_during_another_tasks_stall_is_warned_of() -> None:
+    assert not rollbacks.violations(311288256)
+
+
+@pytest.mark.slow
 def test_an_unguarded_rollback_is_caught(monkeypatch: Patch) -> None:
     monkeypatch.setattr(RollbackGuard, "suspects", Mock(return_value=False))
     assert any("both-sides-acted" in dict(rollbacks.violations(seed)) for seed in range(5))

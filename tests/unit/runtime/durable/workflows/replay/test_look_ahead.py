@@ -182,3 +182,25 @@ async def test_a_step_may_be_added_before_steps_with_computed_names() -> None:
             await pack(trip)
 
     assert await outcome_of(first, second) == (["waiting"], ["other"])
+
+
+@pytest.mark.parametrize(("payment", "warned_of"), [(["old charge"], ["charge"]), (["audit", "charge"], [])])
+@simulated()
+async def test_a_replacement_is_noticed_beside_another_tasks_new_step(payment: list[str], warned_of: list[str]) -> None:
+    async def do_all(trip: Trip, *steps: str) -> None:
+        for step in steps:
+            await trip._do(step)
+
+    async def first(trip: Trip) -> None:
+        await trip.context.patched("provider")
+        await asyncio.gather(do_all(trip, "pack"), do_all(trip, "charge", "mail"))
+        await trip._do("ship")
+        await trip._wait("end")
+
+    async def second(trip: Trip) -> None:
+        await asyncio.gather(do_all(trip, "weigh", "pack"), do_all(trip, *payment, "mail"))
+        await do_all(trip, "label", "ship")
+        await trip._wait("end")
+
+    assert await outcome_of(first, second) == (["waiting"], ["weigh", payment[0], "label"])
+    assert [warning["recorded"] for warning in warnings] == warned_of
