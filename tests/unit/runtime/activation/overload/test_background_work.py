@@ -383,6 +383,30 @@ async def test_a_deletion_does_not_overtake_a_tell_in_a_burst(is_active: bool, m
         await c.node(0).run(delete)
 
 
+@pytest.mark.parametrize(("command", "count"), [("delete", 1), ("erase", 0)])
+@simulated
+async def test_only_an_erasure_waits_for_a_tell_on_an_overloaded_node(command: str, count: int) -> None:
+    async def remove(node: Node) -> None:
+        diary = node.ref(Diary, "last")
+        await diary.note(1)
+        for key in range(100):
+            await tell(node.ref(Inbox, key).note, 0, 0.02)
+        await asyncio.sleep(0.5)
+        await tell(diary.note, 2)
+        assert node._host.turn_queue.active_lanes is not None
+
+        actor_class = node._host.classes.named("background.Diary")
+        if command == "delete":
+            await node._parts.durable.stored_actor(actor_class, "last").delete()
+        else:
+            await node._parts.durable.erasure_of(actor_class, "last").run()
+        assert await diary.count() == count
+        assert handled["last"] == [1, 2]
+
+    async with cluster(1) as c:
+        await c.node(0).run(remove)
+
+
 @simulated
 async def test_a_turn_block_does_not_overtake_a_tell_in_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(told, "TASKS_MAX", 2)
