@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import job
+from ringcast import NodeConfig, job
 from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
 from ringcast.runtime.durable.workflows.run_queue.node_queues import NodeRunQueues
 from ringcast.testing import Cluster, cluster, simulated
@@ -45,6 +45,17 @@ async def sharing(number: int) -> dict[str, int]:
 @job(name="both.leaving_a_task")
 async def leaving_a_task() -> None:
     begun.append(asyncio.create_task(asyncio.sleep(3, "finished")))
+
+
+@job(name="both.cleaning_up", tries=1)
+async def cleaning_up(seconds: float) -> None:
+    begun.append("attempt")
+    if begun == ["attempt"]:
+        try:
+            await asyncio.sleep(100)
+        finally:
+            await asyncio.sleep(seconds)
+            begun.append("cleaned")
 
 
 @job(name="both.hardly_kept", keep=1)
@@ -157,3 +168,20 @@ async def test_a_message_that_outlives_keep_starts_no_second_job(monkeypatch: py
         await send(c, hardly_kept.using(idempotency_key="k"), "a")
         await asyncio.sleep(30)
         assert begun == ["a"]
+
+
+@pytest.mark.parametrize("seconds", [0.9, 2.5])
+@simulated
+async def test_a_job_that_outlasts_the_drain_gets_a_second_to_clean_up_and_runs_again(seconds: float) -> None:
+    async with cluster(1, hosts=[__name__], config=NodeConfig(drain_timeout=0.2)) as c:
+        handle = await c.enqueue(cleaning_up, seconds)
+        await asyncio.sleep(0.1)
+        node = c.node(0).node
+        leaving = asyncio.create_task(c.leave(0))
+        await c.until(lambda: node._instance.has_ended, 1.4, "the node's end")
+        assert ("cleaned" in begun) == (seconds < 1)
+
+        await leaving
+        await c.start(0)
+        await c.job_handle(cleaning_up, handle.id).result()
+        assert begun.count("attempt") == 2
