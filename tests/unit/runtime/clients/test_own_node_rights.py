@@ -148,6 +148,7 @@ async def test_a_limited_nodes_object_sends_jobs_as_that_node_does(tmp_path: Pat
         async with beside_a_vault({}, store=server.address, **limits) as node:
             plain, keyed = await run_in("object", node, send_jobs, server.address)
             assert await node.job_handle(square, plain).result() == 16
+            assert await node.job_handle(square, keyed).result() == 25
             async with await psycopg.AsyncConnection.connect(server.address) as connection:
                 assert await node.send(connection, square.using(idempotency_key="once"), 5) == keyed
 

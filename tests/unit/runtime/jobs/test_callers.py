@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -24,7 +27,11 @@ from ringcast import (
     job,
     start,
 )
-from ringcast.testing import cluster, sent_messages, simulated, wait_for_sent_work
+from ringcast.runtime.simulation.simulation import SECRET
+from ringcast.security.credential import issue
+from ringcast.security.private import write_private
+from ringcast.security.secret import Secret
+from ringcast.testing import Cluster, ClusterNode, cluster, sent_messages, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
 from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import counts
@@ -162,6 +169,50 @@ async def test_clients_reach_exposed_jobs_and_have_their_own_keys() -> None:
         with pytest.raises(UnknownRun):
             await bob.job_handle(plain, first.id).cancel()
         assert await ann.job_handle(plain, first.id).result() == await c.job_handle(plain, first.id).result()
+
+
+async def add_limited_node(c: Cluster, name: str, folder: Path) -> ClusterNode:
+    secret = Secret.parse(SECRET, "secret")
+    issued = issue(secret, "simulated", "node", name, now=time.time(), ttl=600, allow=[f"{on_loop.name}.*"])
+    write_private(folder / name, issued.render())
+    return await c.add(secret=folder / name, hosts=[])
+
+
+async def send_keyed(node: Node, delay: float = 0) -> str:
+    session = FakeTables[int]()()
+    id = await node.send(session, on_loop.using(idempotency_key="same", delay=delay), "a")
+    await session.commit()
+    return id
+
+
+@simulated(tls=True)
+async def test_a_limited_node_finds_the_keyed_job_that_it_has_sent(tmp_path: Path) -> None:
+    async with cluster(1) as c:
+        edge = await add_limited_node(c, "edge", tmp_path)
+        other = await add_limited_node(c, "other", tmp_path)
+        id = await edge.run(send_keyed)
+        await edge.job_handle(on_loop, id).result()
+        again = await edge.enqueue(on_loop.using(idempotency_key="same"), "a")
+        await again.result()
+        assert again.id == id
+        assert attempts == [("a", 1)]
+        assert await other.job_handle(on_loop, id).status() is None
+
+
+@pytest.mark.parametrize("delay", [0, 10], ids=["ended", "waiting"])
+@simulated(tls=True)
+async def test_a_keyed_job_that_a_node_sent_under_its_id_is_not_repeated(delay: float, tmp_path: Path) -> None:
+    async def send_as_release_0_10(node: Node) -> None:
+        with mock.patch.object(node._host, "job_key_prefix", node._host.job_key_owner):
+            await send_keyed(node, delay)
+
+    async with cluster(1) as c:
+        edge = await add_limited_node(c, "edge", tmp_path)
+        await edge.run(send_as_release_0_10)
+        await asyncio.sleep(3)
+        await edge.run(send_keyed)
+        await asyncio.sleep(15)
+        assert attempts == [("a", 1)]
 
 
 @simulated
