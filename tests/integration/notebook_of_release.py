@@ -47,6 +47,7 @@ from ringcast import (
 )
 
 ON_WORKER = Labels(role="worker")
+CONFIG = NodeConfig(profile="wan", task_slots=0, ask_timeout=120)
 FOLLOWED = {"followed": True} if "followed" in inspect.signature(stored_list).parameters else {}
 
 
@@ -154,6 +155,7 @@ def air(room: str) -> str:
         raise LookupError("no window")
     this = current_job()
     assert this is not None
+    assert CONFIG.task_slots == 0  # The worker pickles this global again, for the job's process.
     if this.attempt == 1:
         raise OSError("the window sticks")
     return room.upper()
@@ -192,8 +194,7 @@ async def use_jobs(node: Node, sensor: Sensor, worker: str) -> None:
 
 
 async def main(cluster: str, seed: str, store: str) -> None:
-    config = NodeConfig(profile="wan", task_slots=0, ask_timeout=120)
-    options = {"cluster": cluster, "listen": "127.0.0.1:0", "store": store, "config": config}
+    options = {"cluster": cluster, "listen": "127.0.0.1:0", "store": store, "config": CONFIG}
     async with Node(discovery=[Seeds([seed])], bootstrap="join", **options) as node:
         sensor = node.ref(Sensor, "one")
         worker = await sensor.record(21.5)

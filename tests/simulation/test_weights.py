@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
+import pickle
 import random
 from collections import Counter
 from typing import Any
@@ -59,6 +61,21 @@ def shares(c: Cluster) -> list[float]:
 def test_an_invalid_weight_is_refused(weight: Any) -> None:
     with pytest.raises(ConfigError, match=r"NodeConfig\(weight=.*\): it takes a number from 0.01 to 1000"):
         NodeConfig(weight=weight)
+
+
+@dataclasses.dataclass(frozen=True)
+class ConfigWithRoom(NodeConfig):
+    room: str = "cellar"
+
+
+@pytest.mark.parametrize("config", [NodeConfig(ask_timeout=3), ConfigWithRoom(ask_timeout=3, room="attic")])
+def test_a_pickled_config_keeps_its_weight_and_one_from_0_10_gets_the_default(config: Any) -> None:
+    weighted = dataclasses.replace(config, weight=4)
+    assert pickle.loads(pickle.dumps(weighted)) == weighted
+
+    unpickled = object.__new__(type(config))
+    unpickled.__setstate__([getattr(config, each.name) for each in dataclasses.fields(config) if each.name != "weight"])
+    assert unpickled == config
 
 
 def test_the_weight_can_be_given_as_a_setting() -> None:
