@@ -79,14 +79,20 @@ def node_bytes(workers: Collection[int], *, splits_shared: bool) -> int:
 
 
 def node_bytes_without(workers: Collection[int]) -> int:
-    """Return the memory of this process and its descendants, apart from `workers` and theirs. This is quick."""
+    """Return the memory of this process and its descendants, apart from `workers` and theirs.
+
+    A page that forks share counts once. What the workers share with their servers is included.
+    """
     me = os.getpid()
     if sys.platform == "win32":
         return working_set_of(me)
     else:
         families = process_groups.families_of([me, *workers])
         members = set(families.pop(me)).difference(*families.values())
-        return sum(_process_bytes(member, splits_shared=False) for member in members)
+        descendants = process_groups.families_of(members - {me})
+        # A server counts in full, because the workers' parts of its pages would be missing.
+        servers = {pid for pid, family in descendants.items() if not families.keys().isdisjoint(family)}
+        return sum(_process_bytes(member, splits_shared=member not in servers) for member in members)
 
 
 def unshared_bytes(pids: Collection[int]) -> dict[int, int]:

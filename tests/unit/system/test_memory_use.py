@@ -100,5 +100,15 @@ def test_a_fork_adds_only_what_it_does_not_share_with_its_server() -> None:
         assert 55 * MIB < node_bytes_without([fork]) - node_bytes_without([server.pid]) < 80 * MIB
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux says which pages are shared")
+def test_pages_that_the_other_descendants_of_a_node_share_count_once() -> None:
+    before = node_bytes_without([])
+    command = [sys.executable, "-S", "-c", FORKING]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        assert parent.stdout is not None
+        parent.stdout.readline()
+        assert 75 * MIB < node_bytes_without([]) - before < 110 * MIB
+
+
 def test_this_process_has_a_size() -> None:
     assert family_bytes([os.getpid()], splits_shared=False)[os.getpid()] > 5 * MIB
