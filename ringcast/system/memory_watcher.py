@@ -42,6 +42,8 @@ It tells such a limit, also if a subprocess has inherited it, from one that the 
 """
 
 _SIZES = re.compile(rb"\n(RssAnon|VmData|VmSwap):\s+(\d+) kB")
+_CAUGHT_SIGNALS = re.compile(rb"\nSigCgt:\s+([0-9a-f]+)")
+"""A mask whose lowest bit stands for signal 1."""
 
 
 class MemoryWatcher:
@@ -141,7 +143,7 @@ class MemoryWatcher:
             if now >= rule.spin_check_at:
                 rule.on_cpu_times(*_cpu_times_of(pid), now)
             is_limit_ours = self._move_limit(pid, rule.data_limit)
-            if verdict is MemoryVerdict.INTERRUPT and not has_noticed:
+            if verdict is MemoryVerdict.INTERRUPT and not has_noticed and _has_handler(pid):
                 os.kill(pid, BEYOND_LIMIT)
             elif verdict is MemoryVerdict.KILL and (is_worker or is_limit_ours):
                 os.kill(pid, signal.SIGKILL)
@@ -198,6 +200,12 @@ def _sample_of(pid: int) -> MemorySample | None:
     if b"RssAnon" not in sizes:
         return None
     return MemorySample(sizes[b"VmData"], sizes[b"RssAnon"] + sizes.get(b"VmSwap", 0))
+
+
+def _has_handler(pid: int) -> bool:
+    """Return whether a worker still handles `BEYOND_LIMIT`. That signal would kill a job that has reset all signals."""
+    caught = _CAUGHT_SIGNALS.search(_read(f"/proc/{pid}/status"))
+    return caught is None or bool(int(caught[1], 16) & 1 << (BEYOND_LIMIT - 1))
 
 
 def _cpu_times_of(pid: int) -> tuple[int, int]:

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 LIMIT_MIB = 100
 
 APPLICATION = """
-import asyncio, ctypes, mmap, multiprocessing, os, pathlib, resource, subprocess, sys, threading, time
+import asyncio, ctypes, mmap, multiprocessing, os, pathlib, resource, signal, subprocess, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from ringcast import Actor, current_job, job, own_node
 
@@ -122,6 +122,11 @@ def hold(seconds):
     except MemoryError:
         time.sleep(seconds)
     return len(kept)
+
+def hold_without_handlers(seconds):
+    for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
+        signal.signal(number, signal.SIG_DFL)
+    return hold(seconds)
 
 def hold_in_a_pool(seconds):
     with multiprocessing.get_context("fork").Pool(1) as pool:
@@ -233,6 +238,11 @@ async def test_a_job_can_catch_the_error_and_clean_up(app: Any, node: Node, how:
 @pytest.mark.parametrize("how", ["hold", "hold_in_a_pool"])
 async def test_code_that_has_caught_the_error_may_work_on_with_its_data(app: Any, node: Node, how: str) -> None:
     assert await result_of(node, app.evaluate, f"{how}({GRACE_SECONDS + 1})") > LIMIT_MIB / 2
+
+
+@pytest.mark.slow
+async def test_a_job_that_has_reset_all_signals_gets_the_error_from_an_allocation(app: Any, node: Node) -> None:
+    assert await result_of(node, app.evaluate, "hold_without_handlers(0.3)") > LIMIT_MIB / 2
 
 
 @pytest.mark.slow
