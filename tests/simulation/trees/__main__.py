@@ -8,8 +8,9 @@ from . import mass_loss, spreading, story
 
 
 def check(seed: int) -> None:
-    """Run a seed of the tree story. Odd seeds also spread a tree, and every fourth loses three or more hosts."""
+    """Run a seed of the tree story, twice. Odd seeds also spread a tree, and every fourth loses three or more hosts."""
     story.check(seed)
+    story.check(seed, replaces_supervisors=True)
     if seed % 2:
         spreading.check(seed)
     if seed % 4 == 0:

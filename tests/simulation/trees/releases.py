@@ -12,10 +12,14 @@ from .model import LEAVES, ON_LOSS, SUPERVISORS, Line, Release
 
 
 class Author:
-    """Writes the releases of one program. A name that begins with "k" keeps its class in all of them."""
+    """Writes the releases of one program. A name that begins with "k" keeps its class in all of them.
 
-    def __init__(self, rng: Random) -> None:
+    With `replaces_supervisors`, many inner supervisors get another class, and keep the names of their children.
+    """
+
+    def __init__(self, rng: Random, *, replaces_supervisors: bool = False) -> None:
         self._rng = rng
+        self._replaces_supervisors = replaces_supervisors
         self._numbers = itertools.count()
 
     def word(self) -> str:
@@ -45,6 +49,11 @@ class Author:
         self._fill(release, f"{path}/{line.name}", cls)
         return line
 
+    def _other_class(self, cls: str) -> str:
+        """Return another class of supervisor that may have the same children."""
+        family = ON_LOSS if cls in ON_LOSS else SUPERVISORS
+        return self._rng.choice([other for other in family if other != cls])
+
     def next(self, old: Release, cls: str, *, changes_supervisors: bool) -> Release:
         """Return a release that adds, drops, reorders and changes some children."""
         new: Release = {}
@@ -60,6 +69,8 @@ class Author:
                     if other.cls != line.cls:
                         lines.append(other)
                         continue
+                if self._replaces_supervisors and line.cls not in LEAVES and rng.random() < 0.6:
+                    line = replace(line, cls=self._other_class(line.cls))
                 if change == "word" and (changes_supervisors or line.cls in LEAVES):
                     line = replace(line, word=self.word())
                 if change == "policy" and line.cls in LEAVES and line.restart is not TEMPORARY:

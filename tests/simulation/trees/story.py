@@ -38,9 +38,9 @@ CONFIG = NodeConfig(root=OneForOne(1000, backoff=QUICK), task_slots=0)
 class Story:
     """The steps of one seed. `history` has a line for each."""
 
-    def __init__(self, c: Cluster, rng: Random, history: list[str]) -> None:
+    def __init__(self, c: Cluster, rng: Random, history: list[str], *, replaces_supervisors: bool = False) -> None:
         self._cluster, self._rng, self._history = c, rng, history
-        self._stage, self._author = Stage(c), Author(rng)
+        self._stage, self._author = Stage(c), Author(rng, replaces_supervisors=replaces_supervisors)
         self._cls = rng.choice(SUPERVISORS)
         self._release = self._author.first(self._cls)
         self._stage.releases = {node.name: self._release for node in c.nodes}
@@ -268,13 +268,13 @@ class Story:
                     await self._check_below(kid, below, new, is_rough=is_rough)
 
 
-def check(seed: int) -> None:
+def check(seed: int, *, replaces_supervisors: bool = False) -> None:
     """Run one seed. Raise `AssertionError`, with the steps as notes, if the tree and the model part."""
     rng, history = Random(seed), list[str]()
 
     async def main() -> None:
         async with cluster(rng.choice((2, 2, 3)), config=CONFIG, hosts=[Watcher.__module__]) as c:
-            await Story(c, rng, history).tell()
+            await Story(c, rng, history, replaces_supervisors=replaces_supervisors).tell()
 
     try:
         run(main, seed, profile=CALM)

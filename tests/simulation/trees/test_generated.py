@@ -16,6 +16,11 @@ def test_a_tree_is_what_the_model_says_after_each_healing(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(2))
+def test_a_supervisor_of_another_class_gets_its_children_under_their_former_names(seed: int) -> None:
+    check(seed, replaces_supervisors=True)
+
+
+@pytest.mark.parametrize("seed", range(2))
 def test_leaves_spread_evenly_and_the_tree_stays_what_the_model_says(seed: int) -> None:
     spreading.check(2 * seed + 1)  # the command that replays it takes odd seeds
 
