@@ -34,6 +34,12 @@ from .waiting_requests import RowRequestKind, WaitingRequests
 PLACE_AGAIN = 1.0
 """Seconds until placement is retried for a row that found no host, or whose host refused it."""
 
+ENDS_WITH_CHILDREN: Identity = "", 0
+"""Stands for the host in the ended row of an actor whose children the leader stops, because it has no node to do that.
+
+The row is deleted after theirs, also by a later leader. Earlier releases reject new fields, and ignore this one.
+"""
+
 
 def outlives_its_host(row: RegistryRow) -> bool:
     """Return whether an actor restarts elsewhere if its node is lost. A TEMPORARY or node-local one ends instead."""
@@ -83,6 +89,8 @@ class RowLifecycle:
 
     def place(self, row: RegistryRow) -> list[Effect]:
         """Ask for a new host for a row. If its supervisor is restarting too, wait, since a tree starts from the top."""
+        if self._must_end_with_parent(row):
+            return self.end_without_host(row)
         parent = self._parent_of(row)
         if parent is not None and parent.ended is None and not self._pending.is_running(parent.id):
             self._pending.enter(row.id, RowPhase.WAITING)
@@ -178,7 +186,7 @@ class RowLifecycle:
         assert row is not None, "a row is not deleted before it is committed"
         assert row.version == committed.version, "only the latest write commits"
         if row.ended is not None:
-            return self._delete(row)
+            return self._on_end_committed(row)
         # Each write has the whole row, so it also commits all earlier changes to the notes.
         effects = self._waiting.answer(row.id, Noted(), RowRequestKind.NOTES)
         match self._pending.phase(row.id):
@@ -216,7 +224,7 @@ class RowLifecycle:
         self._pending.finish(row.id)
         effects = self._waiting.answer_spawns(row)
         effects += self._waiting.answer(row.id, Located(host), RowRequestKind.LOOKUP, RowRequestKind.HANDOVER)
-        if self.is_orphan(row):
+        if self.is_orphan(row) or self._must_end_with_parent(row):
             effects.append(Stopping(row))  # an earlier order to stop may have reached its node before the actor did
         return effects + self._resume_children(row)
 
@@ -236,14 +244,33 @@ class RowLifecycle:
 
     def end(self, row: RegistryRow, reason: str) -> list[Effect]:
         """End an actor permanently. Waiting spawns are told to retry, because its name is about to become free."""
-        self._retry_at.pop(row.id, None)
-        redirected = self._waiting.answer(row.id, Moved(), RowRequestKind.SPAWN)
-        return redirected + self.write_end(self.next_version(row, host=row.host, ended=reason))
+        return self._begin_end(self.next_version(row, host=row.host, ended=reason))
+
+    def _begin_end(self, ended: RegistryRow) -> list[Effect]:
+        self._retry_at.pop(ended.id, None)
+        redirected = self._waiting.answer(ended.id, Moved(), RowRequestKind.SPAWN)
+        return redirected + self.write_end(ended)
 
     def write_end(self, row: RegistryRow) -> list[Effect]:
         """Replicate an ended row in the phase ENDING, so that it is deleted after the commit."""
         self._pending.enter(row.id, RowPhase.ENDING).forget_attempt()
-        return self.replicate(row)
+        effects = self.replicate(row)
+        if row.host == ENDS_WITH_CHILDREN:
+            # A new view writes the end again, and so repeats a sweep that it has interrupted.
+            effects += self._sweeps.add(self.stop_children(row, named_too=True))
+        return effects
+
+    def _on_end_committed(self, row: RegistryRow) -> list[Effect]:
+        """Delete an ended row, or keep it until the children that the leader stops have ended too.
+
+        Its stop must not return before theirs. A successor of another class would take them for its own, since they
+        have its path, and then lose them. Lookups are answered at once, because a stopping child may call its parent.
+        """
+        if row.host != ENDS_WITH_CHILDREN or not self._replicas.children(row):
+            return self._delete(row)
+        self._pending.enter(row.id, RowPhase.ENDED)
+        kinds = RowRequestKind.LOOKUP, RowRequestKind.HANDOVER, RowRequestKind.NOTES
+        return self._waiting.answer(row.id, Gone(row.ended), *kinds)
 
     def _delete(self, row: RegistryRow) -> list[Effect]:
         """Delete a row whose end is committed, and let the requests and the children that wait for it continue."""
@@ -251,17 +278,21 @@ class RowLifecycle:
         replies = self._waiting.answer(row.id, Gone(row.ended), *kinds)
         self._replicas.forget(row)
         self._pending.finish(row.id)
-        return replies + self._resume_children(row)
+        effects = replies + self._resume_children(row)
+        parent = self._parent_of(row)
+        is_last_child = parent is not None and not self._replicas.children(parent)
+        if parent is not None and is_last_child and self._pending.phase(parent.id) is RowPhase.ENDED:
+            effects += self._delete(parent)
+        return effects
 
     def end_without_host(self, row: RegistryRow) -> list[Effect]:
         """Stop an actor that waits for a host. The leader does so, because no node runs the actor.
 
         An actor inside a tree takes all its children along. Those of a top-level actor are left to run.
         """
-        effects: list[Effect] = []
-        if row.parent is not None:
-            effects += self._sweeps.add(self.stop_children(row, named_too=True))
-        return effects + self.end(row, "stopped")
+        if row.parent is None:
+            return self.end(row, "stopped")
+        return self._begin_end(self.next_version(row, host=ENDS_WITH_CHILDREN, ended="stopped"))
 
     # ---- parents and children --------------------------------------------------------------------
 
@@ -269,6 +300,11 @@ class RowLifecycle:
         """Return the row of an actor's supervisor; None if that is not a spawned actor, or its row is gone."""
         parent_id = row.parent_id
         return None if parent_id is None else self._replicas.row(parent_id)
+
+    def _must_end_with_parent(self, row: RegistryRow) -> bool:
+        """Return whether the leader has stopped an actor's parent, whose row now waits for this actor's end."""
+        parent = self._parent_of(row)
+        return parent is not None and parent.host == ENDS_WITH_CHILDREN
 
     def is_orphan(self, row: RegistryRow) -> bool:
         """Return whether an actor is an unnamed child that must end, because its parent's activation was lost.
@@ -292,12 +328,18 @@ class RowLifecycle:
             child = rows.get(listed.id)  # it may have changed while the sweep paused
             if child is None or child.ended is not None or (child.is_named and not named_too):
                 yield []
+            elif self._must_end_with_parent(child) and not self._has_host(child):
+                yield self.end_without_host(child)
             elif child.host in self.members:
                 yield [Stopping(child)]  # the actor stops its own children and reports its end
             else:
                 # Descendants come first. If a new view interrupts the sweep, the child's row still leads to them.
                 yield from self.stop_children(child, named_too=True)
                 yield self.end(child, "stopped")
+
+    def _has_host(self, row: RegistryRow) -> bool:
+        """Return whether a member has an actor, or is about to. A row that was handed over still names the last one."""
+        return row.host in self.members and not self._pending.awaits_host(row.id)
 
     def _resume_children(self, parent: RegistryRow) -> list[Effect]:
         """Begin to place the children that have waited for a supervisor, which is now running or has ended."""

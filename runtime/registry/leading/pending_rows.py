@@ -12,6 +12,7 @@
                         '-----------------------------------' host refuses
 
     any phase ---> ENDING ---> deleted, once the end is committed
+                     '-------> ENDED ---> deleted, once the children that the leader stops are deleted
 
 A write is *committed* when all replicas have it. A row whose next host is already known, as in rebalancing, goes
 straight to WRITING. Most rows are RUNNING, and have no record here, which saves memory.
@@ -36,6 +37,7 @@ class RowPhase(enum.Enum):
     RUNNING = "it runs"
     NOTING = "it runs, and its notes are being replicated"
     ENDING = "its end is being replicated"
+    ENDED = "it has ended, and its children are being stopped"
 
 
 _WITHOUT_HOST = (RowPhase.WAITING, RowPhase.PLACING)

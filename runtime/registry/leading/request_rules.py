@@ -32,7 +32,7 @@ from ..decisions import Ancestor, BetweenHosts, Effect, Gone, Located, Moved, No
 from ..move_marks import MoveMark
 from ..replicas import Replicas
 from ..rows import Notes, RegistryRow, RowId
-from .lifecycle import RowLifecycle
+from .lifecycle import ENDS_WITH_CHILDREN, RowLifecycle
 from .pending_rows import PendingRows, RowPhase
 from .start_orders import StartOrders
 from .waiting_requests import RowRequestKind, WaitingRequests
@@ -93,15 +93,22 @@ class RowRequestRules:
         """Reply with an actor's host once it runs, or with `Gone` once it has ended.
 
         A caller that wants to stop the actor passes `or_end`, so that it need not wait for a host that may never come.
+        If the leader stops the actor's children for it, that caller also waits for their ends.
         """
         row = self._replicas.row(row_id)
         if row is None:
             return [ReplyEffect(token, Gone(None))]
         if self._pending.is_running(row_id):
             return _reply_with_host(token, row)
-        self._waiting.add(RowRequestKind.LOOKUP, token, row_id)
         if or_end and self._is_stranded(row):
+            self._waiting.add(RowRequestKind.END, token, row_id)
             return self._lifecycle.end_without_host(row)
+        if or_end and row.host == ENDS_WITH_CHILDREN:
+            self._waiting.add(RowRequestKind.END, token, row_id)
+            return []
+        if self._pending.phase(row_id) is RowPhase.ENDED:
+            return [ReplyEffect(token, Gone(row.ended))]
+        self._waiting.add(RowRequestKind.LOOKUP, token, row_id)
         return []
 
     def look_up_named(self, token: int, row_id: RowId) -> list[Effect]:

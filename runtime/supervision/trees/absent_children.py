@@ -142,5 +142,6 @@ class AbsentChildren:
             return host, reason
 
         host, reason = await self._node_calls.repeat(look_up, RETRY_DELAY)
-        if host is None:
+        # A pending stop reports the end itself, and only once the child's own children have ended too.
+        if host is None and children.stopping != child:
             self._supervision.report_handler.handle_event(parent, children, child, ChildEvent.GONE, reason or "lost")

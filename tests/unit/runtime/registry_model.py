@@ -18,6 +18,7 @@ from ringcast.runtime.registry.decisions import (
     Stopping,
 )
 from ringcast.runtime.registry.leader import Leader
+from ringcast.runtime.registry.leading.lifecycle import ENDS_WITH_CHILDREN
 from ringcast.runtime.registry.messages import Message, from_wire, to_wire
 from ringcast.runtime.registry.replicas import REPEAT
 from ringcast.runtime.registry.replication.effects import SendToMember
@@ -50,6 +51,7 @@ class World:
     answers: dict[int, Reply] = field(default_factory=dict[int, Reply])
     begun: list[tuple[str, RowId]] = field(default_factory=list[tuple[str, RowId]])
     stopped: list[RowId] = field(default_factory=list[RowId])
+    slow_to_stop: set[RowId] = field(default_factory=set[RowId])
     unplaceable: set[RowId] = field(default_factory=set[RowId])
     homeless: set[RowId] = field(default_factory=set[RowId])
     refused: set[RowId] = field(default_factory=set[RowId])
@@ -98,9 +100,19 @@ class World:
                 case Begin():
                     self.begin(node, effect)
                 case Stopping(row):
-                    self.stopped.append(row.id)
+                    self.stop(node, row)
                 case _:
                     pass  # the model does not follow reports of lost rows
+
+    def stop(self, node: str, row: RegistryRow) -> None:
+        """Record an order to stop. Carry it out if a parent's stop waits for it, unless the actor is `slow_to_stop`."""
+        self.stopped.append(row.id)
+        parent = None if row.parent_id is None else self.members[node].replicas.row(row.parent_id)
+        host = self.host_of(row.id)
+        is_awaited = parent is not None and parent.host == ENDS_WITH_CHILDREN
+        if is_awaited and host is not None and row.id not in self.slow_to_stop:
+            del self.running[host][row.id]
+            self.ask(row.id, "ended", row.id, (host, 1), "stopped")
 
     def begin(self, node: str, order: Begin) -> None:
         core = self.members[node]

@@ -242,3 +242,25 @@ async def test_a_waiting_notice_survives_a_node_that_steps_aside_without_its_sto
         await c.node(0).stop(quarry)
         await c.cut_store(c.node(2))
         await notices(c, "ended")
+
+
+@pytest.mark.parametrize("seconds_after_join", [0.0, 0.001, 0.003, 1.0])
+@simulated
+async def test_only_a_watcher_that_is_moving_can_miss_the_exact_reason(seconds_after_join: float) -> None:
+    async with cluster(2) as c:
+        quarry = await c.node(0).spawn(props(Quarry), name="q")
+        hunters = [c.ref(Hunter, key) for key in range(12)]
+        for hunter in hunters:
+            await hunter.watch(quarry)
+        joining = asyncio.create_task(c.add())
+        while len(c.node(0).members) < 3:  # noqa: ASYNC110
+            await asyncio.sleep(0.0005)  # in virtual time; a watch moves within a few round trips
+        await asyncio.sleep(seconds_after_join)
+        await c.node(0).stop(quarry)
+        newcomer = await joining
+        await asyncio.sleep(2)  # long enough to see a second notice as well
+
+        assert sorted(key for key, _ in NOTICES) == list(range(len(hunters)))
+        for key, reason in NOTICES:
+            was_moving = c.owner(hunters[key]) is newcomer and seconds_after_join < 1.0
+            assert reason == "stopped" or (was_moving and reason == "ended")
