@@ -11,7 +11,7 @@ from collections import deque
 
 from .clock import monotonic
 
-__all__ = ["publish_delays", "slow_loop_reason"]
+__all__ = ["publish_delays", "seconds_held_up", "slow_loop_reason"]
 
 SLOW = 0.3
 """A loop that was late for this fraction of a timeout may have caused it."""
@@ -24,12 +24,18 @@ def publish_delays(loop: asyncio.AbstractEventLoop, delays: deque[tuple[float, f
     _delays[loop] = delays
 
 
-def slow_loop_reason(timeout: float) -> str | None:
-    """Return a sentence that blames the running loop, if it was slow during a timeout that has just ended."""
+def seconds_held_up(timeout: float) -> float | None:
+    """Return how late the running loop was during a timeout that has just ended; None if too little to be the cause."""
     began = monotonic() - timeout
     delays = _delays.get(asyncio.get_running_loop(), ())
     late = sum(min(delay, at - began) for at, delay in delays if at > began)
-    if late < SLOW * timeout:
+    return None if late < SLOW * timeout else late
+
+
+def slow_loop_reason(timeout: float) -> str | None:
+    """Return a sentence that blames the running loop, if it was slow during a timeout that has just ended."""
+    late = seconds_held_up(timeout)
+    if late is None:
         return None
     return (
         f"This node's event loop was held up for {late:.0f} s of that time, so the server may have answered in time. "

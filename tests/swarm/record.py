@@ -536,6 +536,8 @@ class Record:
         """The most members that one view has removed."""
         self.leaving: dict[str, float] = {}
         self.gone: dict[str, float] = {}
+        self.relayed_until: dict[str, float] = {}
+        """By leaving process: when its last turn of a relay ended."""
         self.unfinished: Counter[tuple[str, str]] = Counter()
         """By process and activity: how many are under way."""
         self.outliving: list[tuple[str, str]] = []

@@ -5,15 +5,23 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from ringcast import NodeConfig
+
 from ..record import record
 from ..switches import HARSH, LASTING
 from ..workload.ballast import ROWS
 from ..workload.ends import WALK
+from ..workload.operations import TIMEOUT
 from ..workload.supervision import SHUTDOWN
 from .promises import Violation
 
 LEAVE = 25.0
-"""Seconds for a leave. The workload's turns end well before, and `drain_timeout` does not."""
+"""Seconds for a leave. The workload's turns end well before, apart from a relay's, and `drain_timeout` does not."""
+
+DRAIN_TIMEOUT = NodeConfig().drain_timeout
+BUSY_PEERS = 10.0
+WITHOUT_MAJORITY = 12.0
+"""The seconds that each of these may add to a leave, according to docs/reference/semantics.md."""
 
 SEARCHES_PER_ERASURE = 2
 
@@ -22,6 +30,7 @@ OF_THE_STORE = re.compile("StoreError|StaleActivation|VersionConflict")
 CUT_OFF = re.compile(r"process of (Sensor|Device) .* was stopped: node \w+ (has lost its lease|was declared lost)")
 OF_THE_DISK = re.compile("(votes|checkpoints) cannot be written.*Read-only file system")
 TIMED_OUT = re.compile("on_stop failed .*/extra.* exc_info='TimeoutError'")
+SPAWN_TIMED_OUT = re.compile(r"actor could not be started .*CallTimeout: \S+ was not started within \S+ s: node (\w+)")
 
 
 def rest() -> Iterator[Violation]:
@@ -40,8 +49,15 @@ def rest() -> Iterator[Violation]:
         if value:
             yield Violation(f"gauge:{gauge.partition(' ')[0]}", f"{gauge} is {value}")
     for process, began in record.leaving.items():
-        if record.gone[process] - began > LEAVE:
+        if record.gone[process] > _end_of_leave(process, began):
             yield Violation("slow-leave", f"{process} from {began:.3f} to {record.gone[process]:.3f}")
+
+
+def _end_of_leave(process: str, began: float) -> float:
+    """Return the time by which a node must have left. A relay's turn makes many calls, and may need the whole drain."""
+    turns_ended = min(record.relayed_until.get(process, began), began + DRAIN_TIMEOUT)
+    extra = BUSY_PEERS + (WITHOUT_MAJORITY if record.was_harsh else 0.0)
+    return max(began + LEAVE, turns_ended + extra)
 
 
 def chores() -> Iterator[Violation]:
@@ -55,6 +71,16 @@ def chores() -> Iterator[Violation]:
 def _was_frozen_throughout(machine: str, now: float) -> bool:
     """Return whether a machine stood still for the time that an added child has to stop, which ends at `now`."""
     return all(record.was_frozen(machine, now - ago, now - ago) for ago in (0.01, SHUTDOWN / 2, SHUTDOWN - 0.1))
+
+
+def _blames_a_slow_node(text: str, now: float) -> bool:
+    """Return whether a supervisor's start has failed for a spawn's timeout, which names a node with a slow loop."""
+    timeout = SPAWN_TIMED_OUT.search(text)
+    if timeout is None:
+        return False
+    named = {entry.machine for entry in record.cluster.sim.log if entry.values.get("node") == timeout[1]}
+    # The error is logged after the supervisor's other children have stopped, which a slow loop delays as well.
+    return any(record.was_frozen(machine, now - 2 * TIMEOUT, now) for machine in named)
 
 
 def errors() -> Iterator[Violation]:
@@ -72,6 +98,8 @@ def errors() -> Iterator[Violation]:
             continue
         text = str(entry)
         if TIMED_OUT.search(text) and _was_frozen_throughout(entry.machine, entry.now):
+            continue
+        if _blames_a_slow_node(text, entry.now):
             continue
         if OF_THE_DISK.search(text) and record.had("disk"):
             continue

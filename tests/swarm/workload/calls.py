@@ -27,8 +27,12 @@ class Relay(Plain):
         """Send some messages to one actor, one after the other."""
         rng = Random(seed)
         target, sender = rng.choice(record.targets), f"{self._life.process}/relay-{self._life.born}"
-        for _ in range(rng.choice([1, 3, 10])):
-            await send(self.context, rng, target, sender=sender)
+        try:
+            for _ in range(rng.choice([1, 3, 10])):
+                await send(self.context, rng, target, sender=sender)
+        finally:
+            if self._life.process in record.leaving:
+                record.relayed_until[self._life.process] = record.now
 
     @handler(expose=True)
     async def tree(self) -> dict[str, Any]:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any
 
 import pytest
 
-from ringcast import MAYBE_EXECUTED, Actor, CallTimeout, NodeConfig, props
+from ringcast import MAYBE_EXECUTED, Actor, CallTimeout, ChildSpec, Node, NodeConfig, Supervisor, props
 from ringcast.actors.placement import Near
 from ringcast.runtime.registry.rows import partition_of_path
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
@@ -27,6 +28,15 @@ class Worker(Actor):
 
     async def here(self) -> str:
         return "here"
+
+
+class Team(Supervisor):
+    async def on_start(self) -> None:
+        STARTED.append("team")
+        await asyncio.sleep(1)
+
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Worker), "worker")]
 
 
 @pytest.fixture(autouse=True)
@@ -126,3 +136,33 @@ async def test_a_spawn_goes_on_when_a_blocked_replica_is_lost(position: int) -> 
         found: Any = await spawning
         assert await found.here() == "here"
         assert (workers(c), STARTED) == (["/worker"], ["worker"])
+
+
+@pytest.mark.parametrize("position", [1, 2])
+@simulated
+async def test_a_node_with_a_slow_loop_names_itself_and_not_the_leader(position: int) -> None:
+    async def compute(node: Node) -> None:
+        for _ in range(20):
+            time.sleep(1)  # noqa: ASYNC251
+            await asyncio.sleep(0)
+
+    async with cluster(3, config=NodeConfig(ask_timeout=3.0)) as c:
+        leader = holders(c)[0]
+        slow = holders(c)[position]
+        computing = asyncio.create_task(slow.run(compute))
+        with pytest.raises(CallTimeout, match=rf"node {slow.id} spawns it, and was held up for") as error:
+            await slow.spawn(props(Worker), name="worker")
+        assert error.value.node == slow.id
+        assert leader.id not in str(error.value)
+        await computing
+
+
+@simulated
+async def test_a_supervisor_whose_declared_child_times_out_is_restarted() -> None:
+    async with cluster(3, config=NodeConfig(ask_timeout=3.0)) as c:
+        team: Any = await c.node(0).spawn(props(Team), name="team", on=near(c, c.node(0)))
+        await c.block(2, 6.0)
+        await c.until(lambda: len(STARTED) == 3, 20, "the worker's start")
+        assert STARTED == ["team", "team", "worker"]
+        worker = await team.child("worker")
+        assert await worker.here() == "here"
