@@ -6,8 +6,11 @@ The nodes run in virtual time. A simulation turns the collector off, and hides a
 from __future__ import annotations
 
 import asyncio
+import copyreg
 import gc
+import importlib
 from functools import partial
+from types import TracebackType
 
 import pytest
 
@@ -23,6 +26,14 @@ UNTIL_ALL_HAVE_GONE = 20.0
 """Seconds after which the work's actors have been deactivated."""
 
 
+@pytest.fixture(autouse=True)
+def without_tblib(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Undo what another test's import of Dask has registered. The frames that tblib makes up for a copy are cycles."""
+    for cls, reducer in list(copyreg.dispatch_table.items()):
+        if reducer.__module__.startswith("tblib"):
+            monkeypatch.delitem(copyreg.dispatch_table, cls)
+
+
 @pytest.mark.parametrize("place", ["local", pytest.param("remote", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("kind", work.KINDS)
 @simulated
@@ -36,6 +47,19 @@ async def test_work_leaves_no_cycles(kind: str, place: str) -> None:
             assert work.active_actors(c.node(0).node) == []
         cycles = collect_cycles()
         assert not cycles, "\n".join(cycles)
+
+
+@pytest.mark.slow  # tblib comes with Dask, in the extra `dev`
+@simulated
+async def test_a_collection_frees_the_exceptions_that_tblib_has_pickled(monkeypatch: pytest.MonkeyPatch) -> None:
+    tblib = importlib.import_module("tblib.pickling_support")
+    monkeypatch.setitem(copyreg.dispatch_table, work.Refused, tblib.pickle_exception)
+    monkeypatch.setitem(copyreg.dispatch_table, TracebackType, tblib.pickle_traceback)
+    async with cluster(1, hosts=[work.__name__]) as c:
+        await c.node(0).run(partial(work.failed_task, number=0))
+        await asyncio.sleep(UNTIL_ALL_HAVE_GONE)
+        gc.collect()
+        assert not [each for each in gc.get_objects() if type(each) is work.Refused]
 
 
 @simulated
