@@ -35,12 +35,8 @@ class JobMessage(NamedTuple):
 class JobTarget:
     """The base class of `JobFunction`, which ``send`` and ``step`` accept in place of a ref's method."""
 
-    def _to_send(self, ref: RefFactory, kwargs: dict[str, Any], owner: str = "", prefix: str = "") -> JobMessage:
-        """Return the message that ``send`` stores.
-
-        An idempotency key is hashed with `owner` to give the job's id, and stored with `prefix`, or else with `owner`.
-        The two differ for a limited node: `owner` has the node's id, and `prefix` the name in its credential.
-        """
+    def _to_send(self, ref: RefFactory, kwargs: dict[str, Any], owner: str = "") -> JobMessage:
+        """Return the message that ``send`` stores. `owner` is the prefix of the caller's idempotency keys."""
         raise NotImplementedError
 
     def _as_step(self, workflow: Any, name: str, call: partial[Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:

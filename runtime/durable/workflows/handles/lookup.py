@@ -77,12 +77,28 @@ def key_prefix_of(envelope: Envelope) -> str | None:
     client = caller_of(envelope)
     if client is not None:
         return None if client.signed_by == HTTP_SIGNER else f"client {client.name}: "
-    # If the message has an idempotency key, an `IdempotentCall` wraps its reply target.
-    reply_to = envelope.reply_to.first if isinstance(envelope.reply_to, IdempotentCall) else envelope.reply_to
-    node = getattr(reply_to, "identity", None)  # Only the link to another node has one.
+    node = getattr(_reply_target(envelope), "identity", None)  # Only the link to another node has one.
     # The certificate of a limited node lists what it may call. That of a full member has no such list.
     is_limited_node = node is not None and node.allow is not None
     return f"node {node.name}: " if node is not None and is_limited_node else MEMBER
+
+
+def _reply_target(envelope: Envelope) -> Any:
+    """Return a message's reply target, without the `IdempotentCall` that wraps it if the message has a key."""
+    return envelope.reply_to.first if isinstance(envelope.reply_to, IdempotentCall) else envelope.reply_to
+
+
+def _own_prefixes(runner: WorkflowRunner, envelope: Envelope) -> list[str | None]:
+    """Return the prefixes under which to search for the sender's own idempotency keys, in order.
+
+    A limited node has two for jobs: ``enqueue`` stores the name in its credential, and ``send`` its id. Neither can
+    change, because earlier releases would then run a repeated job again.
+    """
+    prefix = key_prefix_of(envelope)
+    is_limited_node = prefix is not None and prefix.startswith("node ")
+    if is_limited_node and is_job_class(runner.cell.actor_class.actor.cls):
+        return [prefix, f"node {_reply_target(envelope).peer}: "]
+    return [prefix]
 
 
 async def find_run(runner: WorkflowRunner, handler: Message, id: object, envelope: Envelope) -> Found | None:
@@ -93,14 +109,19 @@ async def find_run(runner: WorkflowRunner, handler: Message, id: object, envelop
     """
     if not isinstance(id, str) or len(id.removeprefix(FOR_HTTP_USER)) > ID_MAX:
         return None
-    return await _Search(runner, handler, id, key_prefix_of(envelope)).find()
+    for prefix in _own_prefixes(runner, envelope):
+        found = await _Search(runner, handler, id, prefix).find()
+        if found is not None:
+            return found
+    return None
 
 
 def find_own_live_run(runner: WorkflowRunner, handler: Message, id: object, envelope: Envelope) -> WorkflowRun | None:
     """Return the live run that has this unique id, or this idempotency key of the sender's own. It reads no store."""
     if not isinstance(id, str):
         return None
-    run = _Search(runner, handler, id, key_prefix_of(envelope)).own_live()
+    runs = (_Search(runner, handler, id, prefix).own_live() for prefix in _own_prefixes(runner, envelope))
+    run = next((run for run in runs if run is not None), None)
     # A unique id finds a run of any workflow, so check that it is of this one, under its name or an alias.
     return (
         run if run is not None and run.header.method in runner.cell.actor_class.actor.names_of(handler.name) else None

@@ -72,14 +72,6 @@ def is_of_member(key: str) -> bool:
     return _OWNER_PREFIX.match(key) is None and _KEY_OF_HTTP_USER.fullmatch(key) is None
 
 
-def has_id_for_name(stored: str, key: str) -> bool:
-    """Return whether a stored key is a limited node's `key`, but with the id of such a node in place of its name."""
-    name = key.partition(": ")[0].removeprefix("node ")
-    # A node's id begins with the name in its credential, unless that is the wildcard.
-    beginning = "node " if name == "*" else f"node {name}."
-    return stored.startswith(beginning) and bare_key(stored) == bare_key(key)
-
-
 def bare_key(key: str) -> str:
     """Return a stored idempotency key without the prefix that names its owner, such as ``client ann: ``."""
     prefix = _OWNER_PREFIX.match(key)

@@ -9,7 +9,6 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 
@@ -31,7 +30,7 @@ from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret
-from ringcast.testing import Cluster, ClusterNode, cluster, sent_messages, simulated, wait_for_sent_work
+from ringcast.testing import cluster, sent_messages, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
 from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import counts
@@ -171,11 +170,11 @@ async def test_clients_reach_exposed_jobs_and_have_their_own_keys() -> None:
         assert await ann.job_handle(plain, first.id).result() == await c.job_handle(plain, first.id).result()
 
 
-async def add_limited_node(c: Cluster, name: str, folder: Path) -> ClusterNode:
+def limited_credential(name: str, folder: Path) -> Path:
     secret = Secret.parse(SECRET, "secret")
     issued = issue(secret, "simulated", "node", name, now=time.time(), ttl=600, allow=[f"{on_loop.name}.*"])
     write_private(folder / name, issued.render())
-    return await c.add(secret=folder / name, hosts=[])
+    return folder / name
 
 
 async def send_keyed(node: Node, delay: float = 0) -> str:
@@ -185,34 +184,42 @@ async def send_keyed(node: Node, delay: float = 0) -> str:
     return id
 
 
-@simulated(tls=True)
-async def test_a_limited_node_finds_the_keyed_job_that_it_has_sent(tmp_path: Path) -> None:
-    async with cluster(1) as c:
-        edge = await add_limited_node(c, "edge", tmp_path)
-        other = await add_limited_node(c, "other", tmp_path)
-        id = await edge.run(send_keyed)
-        await edge.job_handle(on_loop, id).result()
-        again = await edge.enqueue(on_loop.using(idempotency_key="same"), "a")
-        await again.result()
-        assert again.id == id
-        assert attempts == [("a", 1)]
-        assert await other.job_handle(on_loop, id).status() is None
-
-
 @pytest.mark.parametrize("delay", [0, 10], ids=["ended", "waiting"])
 @simulated(tls=True)
-async def test_a_keyed_job_that_a_node_sent_under_its_id_is_not_repeated(delay: float, tmp_path: Path) -> None:
-    async def send_as_release_0_10(node: Node) -> None:
-        with mock.patch.object(node._host, "job_key_prefix", node._host.job_key_owner):
-            await send_keyed(node, delay)
-
+async def test_only_a_limited_node_itself_finds_the_keyed_job_that_it_has_sent(delay: float, tmp_path: Path) -> None:
     async with cluster(1) as c:
-        edge = await add_limited_node(c, "edge", tmp_path)
-        await edge.run(send_as_release_0_10)
+        edge = await c.add(secret=limited_credential("edge", tmp_path), hosts=[])
+        other = await c.add(secret=limited_credential("other", tmp_path), hosts=[])
+        id = await edge.run(partial(send_keyed, delay=delay))
         await asyncio.sleep(3)
-        await edge.run(send_keyed)
-        await asyncio.sleep(15)
+        assert await other.job_handle(on_loop, id).status() is None
+        await edge.job_handle(on_loop, id).result()
+        assert await edge.run(send_keyed) == id
+        await asyncio.sleep(3)
         assert attempts == [("a", 1)]
+
+
+@simulated(tls=True)
+async def test_a_limited_node_cancels_the_keyed_job_that_it_has_sent(tmp_path: Path) -> None:
+    async with cluster(1) as c:
+        edge = await c.add(secret=limited_credential("edge", tmp_path), hosts=[])
+        id = await edge.run(partial(send_keyed, delay=10))
+        await asyncio.sleep(3)
+        await edge.job_handle(on_loop, id).cancel()
+        assert await edge.job_handle(on_loop, id).status() == "cancelled"
+
+
+@simulated(tls=True)
+async def test_limited_nodes_share_no_keys_with_each_other_or_between_send_and_enqueue(tmp_path: Path) -> None:
+    async with cluster(1) as c:
+        credential = limited_credential("edge", tmp_path)
+        first = await c.add(secret=credential, hosts=[])
+        second = await c.add(secret=credential, hosts=[])
+        for node in (first, second):
+            await node.job_handle(on_loop, await node.run(send_keyed)).result()
+        enqueued = await first.enqueue(on_loop.using(idempotency_key="same"), "a")
+        await enqueued.result()
+        assert attempts == [("a", 1)] * 3
 
 
 @simulated
