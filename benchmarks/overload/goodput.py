@@ -36,7 +36,7 @@ MEASURED = 4.0
 RECOVERED = 0.99
 """The goal at half load, and after any burst."""
 GOALS = {(2.0, 0.0): 0.85, (2.0, 5.0): 0.6, (10.0, 0.0): 0.6}
-"""The goals during a burst, by load and milliseconds of other work."""
+"""The goals during a burst, by load and milliseconds of other work. None counts beyond `Trial.sustainable`."""
 
 
 def compute(seconds: float) -> None:
@@ -154,6 +154,16 @@ class Trial:
         self._good: Counter[str] = Counter()
         self._is_over = False
 
+    @property
+    def sustainable(self) -> float:
+        """The share of the capacity that is left once the callers have computed `route` for every offered call.
+
+        For the row "route" at ten times the capacity, that takes half of the loop, and leaves 0.53. A result exceeds it
+        only by the calls that are answered after the burst, whose number depends on the queue's length at that moment.
+        """
+        route_share = self.workload.route / self.workload.turn
+        return (1 - self.load * route_share) / (1 - route_share)
+
     async def measure(self) -> Goodput:
         """Play the trial. It must run in virtual time."""
         async with cluster(1) as nodes:
@@ -216,7 +226,7 @@ def meets_goals(trial: Trial, goodput: Goodput) -> bool:
     if trial.load <= 0.5:
         return min(goodput) >= RECOVERED
     goal = 0.0 if trial.retries else GOALS.get((trial.load, trial.other_work * 1000), 0.0)
-    return goodput.burst >= goal and goodput.after >= RECOVERED
+    return goodput.burst >= min(goal, trial.sustainable) and goodput.after >= RECOVERED
 
 
 def plot(loads: tuple[float, ...] = (0.25, 0.5, 1.0, 1.5, 2.0, 5.0, 10.0)) -> str:
