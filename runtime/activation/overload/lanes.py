@@ -43,6 +43,7 @@ class TurnLane(Generic[T]):
         measured_slices: On how many slices that pace rests.
         arriving: The idle actors that have just got an ask, and join it in the next iteration.
         newest_deadline, newest_timeout: Those of the newest ask.
+        pinned: The deadlines of the admitted calls that must stay in it, in order of arrival; see `TurnLanes.admit`.
     """
 
     def __init__(self, timeout: float, now: float) -> None:
@@ -56,6 +57,7 @@ class TurnLane(Generic[T]):
         self.arriving = 0
         self.newest_deadline = 0.0
         self.newest_timeout = math.inf
+        self.pinned: OrderedDict[float, None] = OrderedDict()
         self._was_busy = False
         """Whether others were waiting when the last slice began, so that the time since was spent on that slice."""
 
@@ -63,11 +65,11 @@ class TurnLane(Generic[T]):
         """Return whether a timeout is similar to all those in this lane."""
         return self.longest / TIMEOUT_RATIO_MAX <= timeout <= self.shortest * TIMEOUT_RATIO_MAX
 
-    def distance(self, timeout: float) -> float:
-        """Return the factor by which a timeout lies outside the range of those in this lane, or 1 if it is inside."""
-        if self.shortest <= timeout <= self.longest:
-            return 1.0
-        return max(self.shortest / timeout, timeout / self.longest)
+    def pin(self, deadline: float, now: float) -> None:
+        """Remember that the call with this deadline belongs here, and forget the oldest calls if they have expired."""
+        while self.pinned and next(iter(self.pinned)) < now:
+            self.pinned.popitem(last=False)
+        self.pinned[deadline] = None
 
     def begin_slice(self, now: float) -> None:
         """Record that an actor has left the lane to run. That ends the measurement of the previous slice."""
@@ -109,15 +111,9 @@ class TurnLanes(Generic[T]):
     def for_new_call(self, handler: Hashable, timeout: float, now: float) -> TurnLane[T]:
         """Return the lane for work that has just arrived, and so has its whole timeout left."""
         timeout = max(timeout, ROUND_SECONDS)  # Calls that are about to expire need not be told apart.
-        fitting = [
-            lane
-            for lane in reversed(self.lanes)
-            if lane.fits(timeout) and (timeout < math.inf or handler in lane.handlers)
-        ]
-        if fitting:
-            # A timeout can fit two lanes. A call at the edge of one would soon be too old for it and wait in the other,
-            # so it would be admitted by the length of a lane in which it does not wait.
-            lane = min(fitting, key=lambda one: one.distance(timeout))
+        for lane in reversed(self.lanes):
+            if lane.fits(timeout) and (timeout < math.inf or handler in lane.handlers):
+                break
         else:
             lane = TurnLane[T](timeout, now)
             self.lanes.append(lane)
@@ -133,12 +129,25 @@ class TurnLanes(Generic[T]):
         It keeps to the lanes of its handler, because bulk calls must not become urgent by growing old.
         """
         known = [lane for lane in self.lanes if handler in lane.handlers]
-        fitting = [lane for lane in known if lane.fits(seconds_left)]
-        # The time left only shrinks, so of two lanes that fit, the more urgent one that is long enough has admitted it.
-        long_enough = (lane for lane in fitting if seconds_left <= lane.longest)
+        fitting = (lane for lane in reversed(known) if lane.fits(seconds_left))
         more_patient = (lane for lane in known if seconds_left < lane.longest < math.inf)
-        candidates = chain(long_enough, reversed(fitting), more_patient)
-        return next(candidates, None) or self.for_new_call(handler, seconds_left, now)
+        return next(chain(fitting, more_patient), None) or self.for_new_call(handler, seconds_left, now)
+
+    def admit(self, lane: TurnLane[T], deadline: float, now: float) -> None:
+        """Record that a lane has admitted a call, and pin the call to it if a more urgent lane fits too.
+
+        Such a call may soon have too little time left for its own lane. If it then moved to the other, a flood would be
+        admitted by the length of a lane that stays empty, and nothing would be rejected.
+        """
+        if any(other.longest < lane.longest and other.fits(deadline - now) for other in self.lanes):
+            lane.pin(deadline, now)
+
+    def for_waiting_call(self, handler: Hashable, deadline: float, now: float) -> TurnLane[T]:
+        """Return the lane for a message in a mailbox: the one to which it is pinned, or else by its time left."""
+        for lane in self.lanes:
+            if deadline in lane.pinned:
+                return lane
+        return self.for_older_call(handler, deadline - now, now)
 
     def lane_of(self, actor: T) -> TurnLane[T]:
         """Return the lane of an actor that is waiting."""

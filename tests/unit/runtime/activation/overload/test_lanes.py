@@ -94,13 +94,15 @@ def test_the_time_in_which_a_lane_is_empty_is_not_taken_for_a_slice() -> None:
     assert lane.line.wait(1) <= 0.01
 
 
-@pytest.mark.parametrize("timeout", [1.49, 1.5, 1.51])
-def test_a_call_that_fits_two_lanes_waits_in_the_one_that_has_admitted_it(timeout: float) -> None:
+def test_a_call_that_fits_two_lanes_waits_in_the_one_that_has_admitted_it() -> None:
     lanes = TurnLanes[str]()
     urgent = lanes.for_new_call("show", 1.3, now=0)
-    lanes.for_new_call("show", 1.5, now=0)
     patient = lanes.for_new_call("show", 5, now=0)
-    assert lanes.for_new_call("show", timeout, now=0) is urgent
-    assert lanes.for_older_call("show", timeout - 0.01, now=0.01) is urgent
-    assert lanes.for_new_call("show", 4, now=0) is patient
-    assert lanes.for_older_call("show", 2, now=2) is patient
+    assert lanes.for_new_call("show", 1.5, now=0) is patient
+    lanes.admit(patient, deadline=1.5, now=0)
+    lanes.admit(urgent, deadline=1.3, now=0)
+    assert lanes.for_waiting_call("show", deadline=1.5, now=0.2) is patient
+    assert lanes.for_waiting_call("show", deadline=1.3, now=0.2) is urgent
+
+    lanes.admit(patient, deadline=3.5, now=2)
+    assert list(patient.pinned) == [3.5]

@@ -183,8 +183,9 @@ async def test_a_sent_message_passes_another_handler_that_keeps_the_loop_busy() 
     )
 
 
+@pytest.mark.parametrize(("method", "keys"), [("show", 50), ("save", 600)])
 @simulated
-async def test_a_call_with_a_longer_timeout_does_not_end_the_rejection_of_a_flood() -> None:
+async def test_a_call_with_a_longer_timeout_does_not_end_the_rejection_of_a_flood(method: str, keys: int) -> None:
     """A timeout of 1.5 s is similar both to 1.3 s and to 5.2 s, which are not similar to each other."""
     timeouts = 0
 
@@ -192,17 +193,40 @@ async def test_a_call_with_a_longer_timeout_does_not_end_the_rejection_of_a_floo
         nonlocal timeouts
         await asyncio.sleep(delay)
         try:
-            await using(node.ref(Shelf, key), timeout=seconds).show(0, 0, 0.03)
+            await getattr(using(node.ref(class_of(method), key), timeout=seconds), method)(0, 0, 0.03)
         except CallError as error:
             timeouts += isinstance(error, CallTimeout) and delay > 3
 
     async def flood(node: Node) -> None:
         others = [call(node, -1, 1.5, seconds=1.3), call(node, -2, 2, seconds=5.2)]
-        await asyncio.gather(*others, *(call(node, number % 50, number / 100, seconds=1.5) for number in range(600)))
+        await asyncio.gather(*others, *(call(node, number % keys, number / 100, seconds=1.5) for number in range(600)))
 
     async with cluster(1, hosts=[__name__]) as c:
+        await c.degrade_store(delay=0.004)  # A call grows older while its actor is loaded.
         await c.node(0).run(flood)
     assert timeouts < 10
+
+
+@simulated
+async def test_a_flood_that_fits_two_lanes_leaves_the_urgent_one_free() -> None:
+    """A timeout of 1.5 s fits both lanes, and is nearer to that of the calls with 1.3 s."""
+
+    async def call(node: Node, key: int, delay: float, seconds: float) -> bool:
+        await asyncio.sleep(delay)
+        try:
+            await using(node.ref(Shelf, key), timeout=seconds).show(0, 0, 0.03)
+        except CallError:
+            return False
+        return True
+
+    async def calls(node: Node) -> None:
+        flood = asyncio.gather(*(call(node, number, number / 100, seconds=1.5) for number in range(500)))
+        await asyncio.gather(call(node, -1, 1.5, seconds=1.3), call(node, -2, 2, seconds=5.2))
+        assert all(await asyncio.gather(*(call(node, -1, delay, seconds=1.3) for delay in (1, 1.5, 2))))
+        await flood
+
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.node(0).run(calls)
 
 
 def draw_bulk(rng: random.Random) -> list[Flow]:
