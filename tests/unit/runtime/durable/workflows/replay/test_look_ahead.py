@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -204,3 +205,27 @@ async def test_a_replacement_is_noticed_beside_another_tasks_new_step(payment: l
 
     assert await outcome_of(first, second) == (["waiting"], ["weigh", payment[0], "label"])
     assert [warning["recorded"] for warning in warnings] == warned_of
+
+
+@simulated()
+async def test_a_tested_step_that_is_added_beside_another_tasks_new_step_gets_only_a_warning() -> None:
+    async def script(trip: Trip, *, is_new: bool) -> None:
+        async def pack() -> None:
+            if is_new:
+                await trip._do("weigh")
+            await trip._do("pack")
+
+        async def pay() -> None:
+            if is_new and await trip._do("screen") == "fraud":
+                return
+            await trip._do("charge", 0.1)
+
+        if not is_new:
+            await trip.context.patched("provider")
+        # The booking ends last, so no new step is waiting when the replay comes to the charge.
+        await asyncio.gather(pack(), pay(), trip._do("book", 1))
+        await trip._wait("end")
+
+    outcome = await outcome_of(partial(script, is_new=False), partial(script, is_new=True))
+    assert outcome == (["waiting"], ["weigh", "screen"])
+    assert [warning["recorded"] for warning in warnings] == ["charge"]
