@@ -92,22 +92,21 @@ class DuplicateId:
         other = self._other
         if other is None:
             return False
-        theirs = (
-            other.generation_status
-            if other.generation_status is not None and other.generation_status.is_serving
-            else None
-        )
+        theirs = other.generation_status
         their_seniority = other.claim.incarnation, other.claim.address
+        my_seniority = me.incarnation, me.address
         if mine is not None and mine.is_serving:
             # The duplicate may stop on hearing that this node serves. If the lease then ends, a message that is still
             # in flight must not stop this node too.
             other.grace_from = now
-            if theirs is None:
+            if theirs is None or not theirs.is_serving:
                 return False
-            return (*_rank(theirs), *their_seniority) < (*_rank(mine), me.incarnation, me.address)
+            # Both serve. The lower rank, which is the larger view, wins. Seniority breaks a tie.
+            return (_rank(theirs), their_seniority) < (_rank(mine), my_seniority)
         if now < other.grace_from + self._grace:
             return False
-        return theirs is not None or their_seniority < (me.incarnation, me.address)
+        is_duplicate_serving = theirs is not None and theirs.is_serving
+        return is_duplicate_serving or their_seniority < my_seniority
 
     def pop_unanswered(self, now: float) -> MemberClaim | None:
         """Remove and return the reported incarnation if it has not replied within the grace period."""
