@@ -78,6 +78,17 @@ def test_a_pickled_config_keeps_its_weight_and_one_from_0_10_gets_the_default(co
     assert unpickled == config
 
 
+def test_a_subclass_of_the_config_that_0_10_has_sent_by_value_keeps_its_own_fields() -> None:
+    # Such a class brings its table of fields along, which has no weight.
+    old_fields = {each.name: each for each in dataclasses.fields(ConfigWithRoom) if each.name != "weight"}
+    sent_class = type("SentConfig", (ConfigWithRoom,), {"__dataclass_fields__": old_fields})
+    config = ConfigWithRoom(ask_timeout=3, room="attic")
+
+    unpickled: Any = object.__new__(sent_class)
+    unpickled.__setstate__([getattr(config, name) for name in old_fields])
+    assert (unpickled.ask_timeout, unpickled.weight, unpickled.room) == (3, 1.0, "attic")
+
+
 def test_the_weight_can_be_given_as_a_setting() -> None:
     assert config_from_environment("weight=0.5").weight == 0.5
 
