@@ -138,7 +138,14 @@ class RowLifecycle:
                 # A slow replica still holds up the write of the row without a host. Nothing else would retry after it.
                 self._retry_at[row_id] = now + PLACE_AGAIN
         rows = [self._replicas.row(row_id) for row_id in due if self._pending.phase(row_id) is RowPhase.PLACING]
-        return [ChooseHost(row, is_new=False) for row in rows if row is not None]
+        effects: list[Effect] = []
+        for row in filter(None, rows):
+            if self._must_end_with_parent(row):
+                # It was created or refused after the sweep of its parent's children, and would hold up that stop.
+                effects += self.end_without_host(row)
+            else:
+                effects.append(ChooseHost(row, is_new=False))
+        return effects
 
     def next_retry_at(self) -> float:
         """Return the time at which `retry_placements` next has work; infinity if no placement has failed."""
@@ -280,8 +287,10 @@ class RowLifecycle:
         self._pending.finish(row.id)
         effects = replies + self._resume_children(row)
         parent = self._parent_of(row)
-        is_last_child = parent is not None and not self._replicas.children(parent)
-        if parent is not None and is_last_child and self._pending.phase(parent.id) is RowPhase.ENDED:
+        if parent is None or self._pending.phase(parent.id) is not RowPhase.ENDED:
+            return effects
+        # The parent's row was kept only for its children.
+        if not self._replicas.children(parent):
             effects += self._delete(parent)
         return effects
 

@@ -15,7 +15,8 @@ store notes     Gone      write                 write                write      
 ==============  ========  ====================  ===================  ==============  ======
 
 Capitalised entries are immediate replies; `Moved` makes the caller retry. In the other cases the request joins the
-`waiting_requests`, under the *token* that identifies it.
+`waiting_requests`, under the *token* that identifies it. In the phase ENDED, which otherwise equals ENDING, "look up"
+and "rebalance" get `Gone`.
 
 The last four requests come from the actor's host. Callers repeat a request until it is answered, so it may arrive after
 the actor has moved. These four therefore change nothing unless the row still names their sender.
@@ -104,9 +105,11 @@ class RowRequestRules:
             self._waiting.add(RowRequestKind.END, token, row_id)
             return self._lifecycle.end_without_host(row)
         if or_end and row.host == ENDS_WITH_CHILDREN:
+            # An earlier stop has ended it, and the leader is still stopping its children.
             self._waiting.add(RowRequestKind.END, token, row_id)
             return []
         if self._pending.phase(row_id) is RowPhase.ENDED:
+            # Waiting could deadlock, because the caller may be one of those children.
             return [ReplyEffect(token, Gone(row.ended))]
         self._waiting.add(RowRequestKind.LOOKUP, token, row_id)
         return []

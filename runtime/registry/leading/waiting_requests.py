@@ -15,7 +15,8 @@ The actor's end commits                     Gone     Gone      Gone   Gone
 The view ends                   Moved       Moved    Moved     Moved  Moved
 ==============================  ==========  =======  ========  =====  =====
 
-`Moved` makes the caller look up the leader and ask again. `lifecycle` reports the events.
+`Moved` makes the caller look up the leader and ask again. `lifecycle` reports the events. If the leader stops an
+actor's children, an END also waits until their rows are deleted.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class WaitingRequests:
     def give_up(self, token: int, row_id: RowId) -> None:
         """Drop a request whose caller has stopped waiting, so that its repetitions do not pile up.
 
-        An END stays. It is removed together with its row, which is about to be deleted.
+        An END stays. It is removed together with its row, which has ended and is going to be deleted.
         """
         for kind, by_row in self._by_kind.items():
             if kind is not RowRequestKind.END and row_id in by_row:

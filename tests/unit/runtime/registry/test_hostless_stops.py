@@ -94,3 +94,28 @@ def test_a_child_that_starts_during_the_stop_is_stopped_too() -> None:
 
     world.end(WORKER.id)
     assert world.answers[token] == STOPPED
+
+
+def test_a_late_child_that_no_node_fits_does_not_hold_up_the_stop() -> None:
+    world = team_without_host()
+    token = stop_team(world)
+    late = a_row("/top/team/late")
+    world.homeless.add(late.id)
+    world.claim(late)
+
+    world.end(WORKER.id)
+    assert world.answers.get(token) == STOPPED
+    assert world.holders_of(late.id) == []
+
+
+def test_a_child_whose_start_is_refused_during_the_stop_does_not_hold_it_up() -> None:
+    world = team_without_host()
+    refused = a_row("/top/team/refused")
+    world.refused.add(refused.id)
+    spawn = world.ask(refused.id, "claim", refused)
+    world.members[world.leader(refused.id)].give_up(spawn, refused.id)  # a spawn that waits would fail, and end it
+    token = stop_team(world)
+
+    world.end(WORKER.id)
+    assert world.answers.get(token) == STOPPED
+    assert world.holders_of(refused.id) == []
