@@ -73,7 +73,7 @@ def test_a_pickled_config_keeps_its_weight_and_one_from_0_10_gets_the_default(co
     weighted = dataclasses.replace(config, weight=4)
     assert pickle.loads(pickle.dumps(weighted)) == weighted
 
-    unpickled = object.__new__(type(config))
+    unpickled: Any = object.__new__(config.__class__)
     unpickled.__setstate__([getattr(config, each.name) for each in dataclasses.fields(config) if each.name != "weight"])
     assert unpickled == config
 
