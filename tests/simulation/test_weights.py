@@ -78,6 +78,12 @@ def test_a_pickled_config_keeps_its_weight_and_one_from_0_10_gets_the_default(co
     assert unpickled == config
 
 
+def test_a_pickled_config_begins_with_the_values_that_0_10_reads() -> None:
+    config = ConfigWithRoom(weight=4, room="attic")
+    values = [getattr(config, each.name) for each in dataclasses.fields(config) if each.name != "weight"]
+    assert config.__getstate__() == [*values, 4]
+
+
 def test_a_subclass_of_the_config_that_0_10_has_sent_by_value_keeps_its_own_fields() -> None:
     # Such a class brings its table of fields along, which has no weight.
     old_fields = {each.name: each for each in dataclasses.fields(ConfigWithRoom) if each.name != "weight"}
