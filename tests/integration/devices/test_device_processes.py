@@ -311,5 +311,6 @@ async def test_status_lists_the_holders_and_names_who_waits(app: Any, tmp_path: 
         assert "waiting for a device" in shown
         assert 'The job devices.transcribe waits for Device("gpu")' in shown
         found = json.loads((await invoke(*command, "--json")).stdout)
-        assert [one["rule"] for one in found["attention"]] == ["no_device"]
+        # The first isolation reads all modules that the tests have imported, which can stall a busy machine's loop.
+        assert [one["rule"] for one in found["attention"] if one["rule"] != "stall"] == ["no_device"]
         assert found["devices"][0]["holders"] == ["devices.Model(/chat)"]

@@ -26,14 +26,6 @@ UNTIL_ALL_HAVE_GONE = 20.0
 """Seconds after which the work's actors have been deactivated."""
 
 
-@pytest.fixture(autouse=True)
-def without_tblib(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Undo what another test's import of Dask has registered. The frames that tblib makes up for a copy are cycles."""
-    for cls, reducer in list(copyreg.dispatch_table.items()):
-        if reducer.__module__.startswith("tblib"):
-            monkeypatch.delitem(copyreg.dispatch_table, cls)
-
-
 @pytest.mark.parametrize("place", ["local", pytest.param("remote", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("kind", work.KINDS)
 @simulated

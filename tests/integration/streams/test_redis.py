@@ -11,11 +11,12 @@ from collections.abc import AsyncGenerator, Iterator
 from pathlib import Path
 
 import pytest
-from redis import Redis
+from redis import BusyLoadingError, Redis
 
 from examples.stream_consumer.redis_log import RedisLog
 from tests.project.test_docs import DOCS, ROOT, blocks
 from tests.servers import Server, redis_server
+from tests.unit.runtime.places import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -34,6 +35,13 @@ def write(server: Server, values: range, keep: int | None = None) -> None:
         for value in values:
             pipeline.xadd("readings:0", {"key": "pump", "value": value}, maxlen=keep, approximate=False)
         pipeline.execute()
+
+
+def has_loaded(server: Server) -> bool:
+    """Return whether Redis has read its files. It accepts connections before that."""
+    with Redis.from_url(server.address) as client, contextlib.suppress(BusyLoadingError):
+        return bool(client.ping())
+    return False
 
 
 @pytest.mark.smoke
@@ -102,6 +110,7 @@ async def test_the_example_outlives_a_kill_and_a_restart_of_redis(server: Server
         await read_reports(process, 400)
         server.kill()
         server.start()
+        await eventually(lambda: has_loaded(server), LIMIT)
         write(server, range(1_201, 1_230))
         await read_reports(process, 410)
         process.terminate()
