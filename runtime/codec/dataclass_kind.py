@@ -17,6 +17,7 @@ from typing import Any, cast
 
 from ringcast.interpreter.standard_library import GENERATED_GETSTATE
 
+from ..config import NodeConfig
 from .checked_calls import call_class, changed_in, construct_checked, constructor_of, refuse_changed
 from .extensions import Code
 from .record_kind import (
@@ -33,7 +34,8 @@ from .record_kind import (
 from .unknown_fields import Fields, carried, unknown_fields
 
 _BUILT_IN = (int, float, complex, str, bytes, bytearray, tuple, list, dict, set, frozenset)
-_PLAIN_STATES = (object.__getstate__, GENERATED_GETSTATE)
+# A config's own method only changes the order of its fields in a pickle.
+_PLAIN_STATES = (object.__getstate__, GENERATED_GETSTATE, NodeConfig.__getstate__)
 
 
 @dataclass(frozen=True, slots=True)
