@@ -14,6 +14,7 @@ import pytest
 
 from ringcast import Node
 from ringcast.system.memory_rule import GRACE_SECONDS
+from ringcast.system.memory_use import private_bytes
 from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, until
 from tests.unit.runtime.isolation.devices import is_running
 
@@ -343,10 +344,11 @@ async def test_an_error_that_the_limit_may_have_caused_gets_a_note_and_keeps_its
 
 
 async def test_a_process_is_retired_once_later_jobs_have_used_half_of_its_room(app: Any, node: Node) -> None:
-    # The first job leaves about 50 MiB of room.
-    pids = [await result_of(node, app.evaluate, f"leak({mib})") for mib in (30, 10, 5, 15, 0)]
-    assert pids[:4] == [pids[0]] * 4
-    assert pids[4] != pids[0]
+    first = await result_of(node, app.evaluate, "leak(20)")
+    room_mib = LIMIT_MIB - private_bytes(first) // MIB  # A free-threaded Python starts larger.
+    pids = [await result_of(node, app.evaluate, f"leak({room_mib * percent // 100})") for percent in (20, 10, 35, 0)]
+    assert pids[:3] == [first] * 3
+    assert pids[3] != first
 
 
 @pytest.mark.slow
