@@ -66,12 +66,21 @@ def test_a_greater_weight_or_a_new_node_only_takes_partitions(seed: int) -> None
         assert {new for old, new in changes if old != new} == {node}
 
 
+def overloaded_nodes(weights: dict[str, int], *, is_bounded: bool) -> list[str]:
+    limits = {node: math.ceil(1.15 * PARTITIONS * weight / sum(weights.values())) for node, weight in weights.items()}
+    counts = Counter(owners(weights, is_bounded=is_bounded))
+    return [node for node, count in counts.items() if count > limits[node]]
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_even_loads_bound_each_share_relative_to_its_weight(seed: int) -> None:
-    weights = drawn_weights(seed, 25)
-    limits = {node: math.ceil(1.15 * PARTITIONS * weight / sum(weights.values())) for node, weight in weights.items()}
-    assert all(count <= limits[node] for node, count in Counter(owners(weights, is_bounded=True)).items())
-    assert any(count > limits[node] for node, count in Counter(owners(weights)).items())
+    assert overloaded_nodes(drawn_weights(seed, 25), is_bounded=True) == []
+
+
+def test_the_weights_of_the_fixed_seeds_need_that_bound() -> None:
+    # A search draws other seeds for the test above, and a few of those stay within the bound by chance.
+    for seed in range(3):
+        assert overloaded_nodes(drawn_weights(seed, 25), is_bounded=False)
 
 
 def test_weights_apply_only_if_all_members_know_them() -> None:
