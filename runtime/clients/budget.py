@@ -100,6 +100,8 @@ class Budget:
 class ClientAccount(PeerAccount):
     """The account of one client connection. Every change also applies to the shared `Budget`."""
 
+    is_of_client = True
+
     def __init__(self, budget: Budget, total: InFlight, limit: int, hold: Callable[[bool], None]) -> None:
         """Create an empty account within `budget`; see `PeerAccount`."""
         self._budget = budget

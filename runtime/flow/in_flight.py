@@ -10,6 +10,10 @@ handlers await each other would deadlock until the calls time out. For the same 
 are not held back. A hold thus adds no deadlock to those that full mailboxes can already cause. A few messages per actor
 also pass, up to a quarter of the limit in total, so that idle actors stay reachable (see `trickle`).
 
+Clients' calls count towards the node's limit too, even while they only wait to be sent to another node. Two nodes that
+are full of such calls for each other must not hold each other for ever. So while only clients keep a node above its
+limit, a peer is released whenever its account is empty.
+
 One message counts as at most three quarters of the limit, so a single large message never blocks others. A peer that
 ignores HOLD is refused after a further twice the limit plus `EN_ROUTE`. One peer's messages therefore occupy less than
 four times the limit plus `EN_ROUTE`, or five messages if each exceeds the limit.
@@ -71,6 +75,9 @@ class Weight:
 
 class PeerAccount:
     """The bytes that one peer's messages occupy on this node."""
+
+    is_of_client = False
+    """Whether the peer is a client, whose messages may wait here for room on another node."""
 
     def __init__(self, total: InFlight, limit: int, hold: Callable[[bool], None]) -> None:
         """Create an empty account.
@@ -208,10 +215,20 @@ class InFlight:
                 if account.bytes and not account.is_held:
                     account.hold()
                 account.update_refusing()
+            self._release_drained_nodes()
             return
         self._is_over = self.is_flooded = False
         for account in list(self.accounts):
             if account.is_held and account.bytes * 4 <= account.limit * 3:
+                account.release()
+
+    def _release_drained_nodes(self) -> None:
+        """Release the nodes whose accounts are empty, if only clients keep the total high."""
+        of_nodes = [account for account in self.accounts if not account.is_of_client]
+        if sum(account.bytes for account in of_nodes) * 4 > self.limit * 3:
+            return
+        for account in of_nodes:
+            if account.is_held and not account.bytes:
                 account.release()
 
     def watch(self) -> None:

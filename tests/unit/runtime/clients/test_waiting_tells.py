@@ -120,3 +120,20 @@ async def test_a_client_waits_for_tells_that_are_stuck_only_for_an_ask_timeout()
         assert 4.5 < c.now - began < 6
         await client.close()
         await c.until(lambda: not c.node(0).stats()["clients"], 1, "the connection's end")
+
+
+@simulated(tls=True)
+async def test_two_nodes_that_are_full_of_their_clients_tells_for_each_other_pass_them_on() -> None:
+    async def send(client: Client, keys: range) -> list[int]:
+        for key in keys:
+            await tell(client.ref(Slow, key).work, 0.1, bytes(100_000))
+        return [await client.ref(Slow, key).work(0) for key in keys]
+
+    async with cluster(2, config=NodeConfig(in_flight_bytes=65536)) as c:
+        one = await c.client(c.node(0))
+        other = await c.client(c.node(1))
+        counts = await asyncio.gather(
+            one.run(lambda client: send(client, range(40))),
+            other.run(lambda client: send(client, range(40, 80))),
+        )
+        assert counts == [[2] * 40, [2] * 40]
