@@ -138,6 +138,25 @@ async def test_it_runs_again_without_a_message(
         assert not beats["b"]
 
 
+@simulated
+async def test_it_runs_again_if_its_next_node_is_lost_while_a_backup_still_hands_it_over() -> None:
+    keys = range(100)
+    async with cluster(5, hosts=HOSTS) as c:
+        for key in keys:
+            await c.ref(Plain, key).keep()
+        await c.cut(1, 2)  # so that some actors of node 1 have only the backup that is busy with their former record
+        await c.kill(0)
+        await c.until(lambda: starts.total() > len(keys), 5, "the first restart")
+        await asyncio.sleep(0.05)
+        await c.kill(1)
+        await c.heal()
+        await c.settled()
+        await asyncio.sleep(3)
+        beats.clear()
+        await asyncio.sleep(1)
+        assert sorted(beats) == list(keys)
+
+
 @both
 @pytest.mark.parametrize("how", ["keep(False)", "stop", slow("stop itself"), slow("stop in backoff")])
 @simulated

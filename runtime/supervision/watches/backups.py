@@ -64,7 +64,8 @@ class WatchBackups:
         """The records that this node has made."""
         self._stored: dict[HandoverId, BackupRecord] = {}
         """The records of which this node is a backup."""
-        self._handing_over: set[HandoverId] = set()
+        self._handing_over: set[tuple[HandoverId, Identity]] = set()
+        """Each handover under way, with its lost node. The new owner can be lost too before that handover has ended."""
         node_calls.serve(rpc.WITNESS, self._on_store)
         node_calls.serve(rpc.UNWITNESS, self._on_delete)
 
@@ -172,7 +173,7 @@ class WatchBackups:
                 del self._stored[record.id]
                 self._delete_from(record, [backup for backup in record.backups if backup != me])
         finally:
-            self._handing_over.discard(record.id)
+            self._handing_over.discard((record.id, record.made_by))
 
     async def _send_handover(self, record: BackupRecord, end_reason: str | None) -> None:
         """Repeat a handover until the actor's owner accepts it. This node takes it if the owner is limited.
@@ -250,8 +251,12 @@ class WatchBackups:
             if self._host.view is not view:
                 return  # the next view has its own job
             record = self._stored.get(handover_id)
-            if record is not None and record.made_by not in members and handover_id not in self._handing_over:
-                self._handing_over.add(handover_id)
+            if (
+                record is not None
+                and record.made_by not in members
+                and (handover_id, record.made_by) not in self._handing_over
+            ):
+                self._handing_over.add((handover_id, record.made_by))
                 self._host.background(self._hand_to_owner(record, members))
                 yield 3 * TASK
             yield CHECK
