@@ -229,20 +229,27 @@ class Story:
         for kid in () if is_rough else tree.top.walk():
             if kid.has_memory != (live[kid.path] is self._seen.get(kid.path)):
                 return f"{kid.path} should {'not ' if kid.has_memory else ''}have restarted"
-        # In a rough step, a successor cannot be told from an actor that should have ended, and has only restarted.
-        due = [path for path in tree.notices if path in heard or is_rough or not self._may_miss_end_of(path)]
+        due = [path for path in tree.notices if path in heard or not self._may_miss_end_of(path, is_rough=is_rough)]
         if sorted(due) != sorted(set(heard) if is_rough else heard):  # a watcher that is killed may hear twice
             return f"notices for {sorted(heard)} instead of {sorted(due)}"
         return ""
 
-    def _may_miss_end_of(self, path: str) -> bool:
+    def _may_miss_end_of(self, path: str, *, is_rough: bool) -> bool:
         """Return whether the watcher has just moved, and found another actor of the same class at this path.
 
         The watch can then attach to the successor; see "Watches" in docs/reference/supervision-rules.md.
         """
+        live = self._stage.live_when_watcher_started
         watched = self._seen[path]
-        found = self._stage.live_when_watcher_started.get(path, watched)
-        return found is not watched and found.cls == watched.cls
+        found = live.get(path, watched)
+        if found is watched or found.cls != watched.cls:
+            return False
+        if not is_rough:
+            return True
+        # The actor that was found may be one that should have ended, and has only restarted. It is certainly a
+        # successor only if a supervisor above it has been replaced by one of another class.
+        above = [life for life in self._seen.values() if path.startswith(f"{life.path}/")]
+        return any(live.get(life.path, life).cls != life.cls for life in above)
 
     async def _check_below(self, parent: Kid, ref: Any, new: list[Any], *, is_rough: bool) -> None:
         """Check the order of a supervisor's children, and of their starts. Collect the refs of unwatched ones."""
