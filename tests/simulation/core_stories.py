@@ -59,6 +59,18 @@ def run_story(seed: int, prepare: Callable[[World], None] | None = None, kind: t
 
 def recover(world: World, faults: list[str]) -> None:
     """Check that one stable generation serves in time. Act as the operator where the protocol needs one."""
+    _wait_for_recovery(world, faults)
+    world.run(1.0)
+    if world.hopeless():
+        # The nodes only seemed to have recovered: they were about to admit one that a fault had already killed.
+        _wait_for_recovery(world, faults)
+        world.run(1.0)
+    # A node may still be leaving.
+    if world.run(2.0, lambda: not world.trouble()) >= 2.0:
+        raise Stuck("the recovery did not last: " + "; ".join(world.trouble()))
+
+
+def _wait_for_recovery(world: World, faults: list[str]) -> None:
     if world.run(RECOVERY_SECONDS, lambda: not world.trouble()) >= RECOVERY_SECONDS:
         # If all nodes with a proof of death have died, the protocol needs an operator.
         for machine in world.hopeless():
@@ -66,10 +78,6 @@ def recover(world: World, faults: list[str]) -> None:
             world.dissolve(machine)
     if world.run(RECOVERY_SECONDS, lambda: not world.trouble()) >= RECOVERY_SECONDS:
         raise Stuck("; ".join(world.trouble()))
-    world.run(1.0)
-    # A node may still be leaving.
-    if world.run(2.0, lambda: not world.trouble()) >= 2.0:
-        raise Stuck("the recovery did not last: " + "; ".join(world.trouble()))
 
 
 class Story:
