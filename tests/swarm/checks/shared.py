@@ -30,11 +30,12 @@ def queue() -> Iterator[Violation]:
         is_misdated = job.taken and record.date_steps(job.sent - CLOCKS_APART, job.taken[0][0])
         if job.taken and job.taken[0][0] < job.sent + job.delay - CLOCKS_APART and not is_misdated:
             yield Violation("item-early", job)
-        # The id of a put lasts a day by the date, so a step of a day between two tries makes them two items.
-        is_put_twice = job.is_repeated and DAY in record.date_steps(job.sent, job.ended or record.now)
-        if job.done > 1 + is_put_twice and not loses_takers:
+        # The id of a put lasts a day by the date, so a step of a day or more between two tries makes them two items.
+        steps = record.date_steps(job.sent, job.ended or record.now)
+        items = 2 if job.is_repeated and max(steps, default=0) >= DAY else 1
+        if job.done > items and not loses_takers:
             yield Violation("item-twice", job)
-        if (job.raised > TRIES or (job.is_put_aside and job.raised < TRIES)) and not loses_takers:
+        if (job.raised > items * TRIES or (job.is_put_aside and job.raised < TRIES)) and not loses_takers:
             yield Violation("item-tries", job)
     if record.survey.waiting:
         yield Violation("item-left-waiting", f"{record.survey.waiting} items")
