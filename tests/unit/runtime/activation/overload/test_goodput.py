@@ -35,9 +35,8 @@ def test_each_kind_of_call_meets_its_goals(row: str, load: float, other_work: fl
     assert meets_goals(trial, goodput), goodput
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(20), 1002, 592042951, 605185680])
-def test_no_drawn_workload_collapses(seed: int) -> None:
+def check_drawn_workload(seed: int, *, stalling_turns: int) -> None:
+    """Check the calls that arrive after the burst's first turns, which start unmeasured and so stall the loop."""
     rng = random.Random(seed)
     workload = replace(
         ROWS[rng.choice(["many", "durable", "read-only", "shared-commits", "tasks", "nested"])],
@@ -46,8 +45,7 @@ def test_no_drawn_workload_collapses(seed: int) -> None:
         turn=rng.uniform(0.005, 0.03),
         is_remote=rng.random() < 0.5,
     )
-    # The first 100 turns start before one has been measured. The counted calls arrive after the stall that they cause.
-    burst = 6 + 100 * workload.turn
+    burst = 6 + stalling_turns * workload.turn
     trial = Trial(workload, rng.uniform(1.2, 6), rng.choice([0, rng.uniform(0.002, 0.012)]), burst=burst, seed=seed)
     goodput = run(trial.measure)
     assert goodput.burst >= 0.45, (trial, goodput)
@@ -55,11 +53,24 @@ def test_no_drawn_workload_collapses(seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("workload", [*range(20), 1002, 592042951, 605185680])
+def test_most_workloads_are_served_well_after_their_first_100_turns(workload: int) -> None:
+    check_drawn_workload(workload, stalling_turns=100)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [500976769])
+def test_no_drawn_workload_collapses(seed: int) -> None:
+    # A flood is recognized by 100 timed turns. With this seed, 173 others start before any turn is timed.
+    check_drawn_workload(seed, stalling_turns=300)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1002, 592042951])
 def test_a_planted_collapse_is_found(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TurnQueue, "_begin_overload", lambda *_: None)
     with pytest.raises(AssertionError, match=r">= 0\.45"):
-        test_no_drawn_workload_collapses(seed)
+        check_drawn_workload(seed, stalling_turns=300)
 
 
 async def overload(node: Node, keys: int = 400) -> None:
