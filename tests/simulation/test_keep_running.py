@@ -13,7 +13,7 @@ import pytest
 
 from ringcast import Actor, CallError, DurableActor, handler, props
 from ringcast.runtime.reports.rows import describe_cell
-from ringcast.testing import Cluster, ClusterNode, cluster, simulated
+from ringcast.testing import Cluster, ClusterNode, Quality, cluster, simulated
 
 beats: Counter[Any] = Counter()
 starts: Counter[Any] = Counter()
@@ -150,6 +150,26 @@ async def test_it_runs_again_if_its_next_node_is_lost_while_a_backup_still_hands
         await asyncio.sleep(0.05)
         await c.kill(1)
         await c.heal()
+        await c.settled()
+        await asyncio.sleep(3)
+        beats.clear()
+        await asyncio.sleep(1)
+        assert sorted(beats) == list(keys)
+
+
+@pytest.mark.slow
+@simulated
+async def test_it_survives_two_lost_nodes_after_a_move_from_a_node_whose_packets_come_late() -> None:
+    keys = range(100)
+    async with cluster(4, hosts=HOSTS) as c:
+        for key in keys:
+            await c.ref(Plain, key).keep()
+        for backup in range(3):
+            await c.degrade(3, backup, Quality(delay=0.2))  # so that its records arrive after those of the new node
+        joined = await c.add()
+        await asyncio.sleep(3)
+        await c.heal()
+        await asyncio.gather(c.kill(joined), c.kill(0))
         await c.settled()
         await asyncio.sleep(3)
         beats.clear()

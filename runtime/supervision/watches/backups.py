@@ -9,6 +9,9 @@ The first backup acts at once. The second acts a little later, unless it learns 
 a watch that the owner already has, or that has already fired, has no effect. A keyed target may have stopped while its
 notice could only go to the lost node, so each backup then asks the target's node (`recent_stops`).
 
+During a move, the former and the new node both send a record, and these can arrive in either order. A backup acts on
+the last one, but keeps the other until that is withdrawn too.
+
 A limited node has no backups, because no member would accept its records. It may not watch either, so a backup takes
 over the watch itself if the new owner is limited.
 
@@ -64,6 +67,8 @@ class WatchBackups:
         """The records that this node has made."""
         self._stored: dict[HandoverId, BackupRecord] = {}
         """The records of which this node is a backup."""
+        self._replaced: dict[HandoverId, list[BackupRecord]] = {}
+        """Other nodes' records that came before the one in `_stored`, and have not been withdrawn."""
         self._handing_over: set[tuple[HandoverId, Identity]] = set()
         """Each handover under way, with its lost node. The new owner can be lost too before that handover has ended."""
         node_calls.serve(rpc.WITNESS, self._on_store)
@@ -139,14 +144,39 @@ class WatchBackups:
     async def _on_store(self, records: list[list[Any]]) -> None:
         for parts in records:
             record = record_from_wire(parts)
-            self._stored[record.id] = record
+            others = self._records_of_others(record.id, record.made_by)
+            self._set_records(record.id, [*others, record])
 
     async def _on_delete(self, actor: ActorId, target: ActorId, made_by: list[Any]) -> None:
-        """Delete a record, unless another node than `made_by` has replaced it with its own."""
         handover_id = (actor[0], actor[1]), (target[0], target[1])
-        record = self._stored.get(handover_id)
-        if record is not None and record.made_by == (made_by[0], made_by[1]):
-            del self._stored[handover_id]
+        self._delete(handover_id, (made_by[0], made_by[1]))
+
+    def _delete(self, handover_id: HandoverId, made_by: Identity) -> None:
+        """Delete one node's record. If it had replaced that of another member, that one counts again."""
+        self._set_records(handover_id, self._records_of_others(handover_id, made_by))
+
+    def _records_of_others(self, handover_id: HandoverId, node: Identity) -> list[BackupRecord]:
+        """Return the records with this id that other nodes than `node` have made, in the order of their arrival."""
+        # A lost node cannot withdraw its replaced record, which would later revive a watch that has ended.
+        records = [record for record in self._replaced.get(handover_id, ()) if self._is_from_member(record)]
+        if handover_id in self._stored:
+            records.append(self._stored[handover_id])
+        return [record for record in records if record.made_by != node]
+
+    def _is_from_member(self, record: BackupRecord) -> bool:
+        node, _ = record.made_by
+        return self._registry.identity_of(node) == record.made_by
+
+    def _set_records(self, handover_id: HandoverId, records: list[BackupRecord]) -> None:
+        """Make these the only records with their id. The last one counts, and replaces the others."""
+        if records:
+            self._stored[handover_id] = records[-1]
+        else:
+            self._stored.pop(handover_id, None)
+        if len(records) > 1:
+            self._replaced[handover_id] = records[:-1]
+        else:
+            self._replaced.pop(handover_id, None)
 
     def stored_always_on(self) -> list[AlwaysOnHandover]:
         """Return the requests to be always on that this node stores for other nodes."""
@@ -170,7 +200,7 @@ class WatchBackups:
             if end_reason is not None:
                 await self._send_handover(record, end_reason)
             if self._stored.get(record.id) == record:
-                del self._stored[record.id]
+                self._delete(record.id, record.made_by)
                 self._delete_from(record, [backup for backup in record.backups if backup != me])
         finally:
             self._handing_over.discard((record.id, record.made_by))
@@ -215,6 +245,7 @@ class WatchBackups:
         """Drop all records because this node's incarnation has ended. Other members hand over or replace them."""
         self._own.clear()
         self._stored.clear()
+        self._replaced.clear()
         self._supervision.always_on.fenced()
 
     def view_changed(self, view: View) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from ringcast import PERMANENT, TEMPORARY, Actor, Restart, props, tell
-from ringcast.actors.placement import Near
-from ringcast.testing import Cluster, ClusterNode, cluster, simulated
+from ringcast.actors.placement import Labels, Near
+from ringcast.testing import Cluster, ClusterNode, Quality, cluster, simulated
 
 NOTICES: list[tuple[Any, str]] = []
 """The notices received by all watchers on all nodes."""
@@ -264,3 +264,49 @@ async def test_only_a_watcher_that_is_moving_can_miss_the_exact_reason(seconds_a
         for key, reason in NOTICES:
             was_moving = c.owner(hunters[key]) is newcomer and seconds_after_join < 1.0
             assert reason == "stopped" or (was_moving and reason == "ended")
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_late_record_from_a_watchers_former_node_leaves_it_two_backups() -> None:
+    async with cluster(4) as c:
+        quarry = await spawned(c, c.node(1), PERMANENT)
+        hunters = owned(c, Hunter, c.node(3))[:100]
+        for hunter in hunters:
+            await hunter.watch(quarry)
+        for backup in (0, 2):
+            await c.degrade(3, backup, Quality(delay=0.6))  # so that its records arrive after those of the new node
+        joined = await c.add()
+        await asyncio.sleep(5)
+        await c.heal()
+        await lose(c, joined, c.node(3))
+        await asyncio.sleep(2)
+        await c.node(1).stop(quarry)
+        await notices(c, *["stopped"] * len(hunters))
+
+
+class Picky(Fickle, idle_after=None, placement=Labels(role="watcher")):
+    """Runs on few nodes, so that its next owner is often no backup, and replaces the records on both."""
+
+
+@pytest.mark.slow
+@simulated
+async def test_the_record_of_a_lost_node_does_not_revive_a_watch_that_has_ended_on_the_next_one() -> None:
+    labels = {"role": "watcher"}
+    async with cluster(3) as c:
+        quarry = await spawned(c, c.node(1), PERMANENT)
+        first_host = await c.add(labels=labels)
+        await c.add(labels=labels)
+        await c.settled()
+        hunters = owned(c, Picky, first_host)[:20]
+        for hunter in hunters:
+            await hunter.watch(quarry)
+        await lose(c, first_host)
+        await asyncio.sleep(2)
+        for hunter in hunters:
+            await hunter.unwatch(quarry)
+        await asyncio.sleep(1)
+        await c.add(labels=labels)  # a new view starts handovers, and a new owner knows of no ended watch
+        await asyncio.sleep(2)
+        await c.node(1).stop(quarry)
+        await notices(c)
