@@ -241,7 +241,10 @@ class Story:
         """
         live = self._stage.live_when_watcher_started
         watched = self._seen[path]
-        found = live.get(path, watched)
+        if not live:
+            return False
+        # If no actor ran at this path when the watcher started, the successor may still have come before the watch.
+        found = live.get(path) or self._stage.live.get(path, watched)
         if found is watched or found.cls != watched.cls:
             return False
         if not is_rough:
