@@ -287,8 +287,11 @@ LIMITS = {
     ],
 )
 async def test_busy_nodes_count_the_connections_of_a_real_server(
-    server: Server, limit: str, parameters: str, is_held_back: bool
+    server: Server, limit: str, parameters: str, is_held_back: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # If a busy machine stalls the queue, the pool rightly takes a reserved connection. Those rules are tested above.
+    monkeypatch.setattr("ringcast.runtime.stores.connections.QUEUE_WATCHED_FOR", 60.0)
+    monkeypatch.setattr("ringcast.runtime.stores.connections.BLOCKED_AFTER", 60.0)
     async with contextlib.AsyncExitStack() as stack:
         admin = await asyncpg.connect(server.address)
         stack.push_async_callback(admin.close)
