@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, CallError, DurableActor, handler, props
+from ringcast.actors.placement import Labels
 from ringcast.runtime.reports.rows import describe_cell
 from ringcast.testing import Cluster, ClusterNode, Quality, cluster, simulated
 
@@ -72,6 +73,10 @@ class Plain(Beating, name="keep.Plain", idle_after=2):
 
 class Durable(Beating, DurableActor[int], name="keep.Durable", idle_after=2):
     pass
+
+
+class Labelled(Beating, name="keep.Labelled", idle_after=2, placement=Labels(role="beating")):
+    """Runs on few nodes, so that its former and its next node have the same backups."""
 
 
 both = pytest.mark.parametrize("cls", [Plain, Durable])
@@ -170,6 +175,35 @@ async def test_it_survives_two_lost_nodes_after_a_move_from_a_node_whose_packets
         await asyncio.sleep(3)
         await c.heal()
         await asyncio.gather(c.kill(joined), c.kill(0))
+        await c.settled()
+        await asyncio.sleep(3)
+        beats.clear()
+        await asyncio.sleep(1)
+        assert sorted(beats) == list(keys)
+
+
+@pytest.mark.slow
+@simulated
+async def test_it_survives_the_loss_of_its_new_node_between_a_late_record_and_its_withdrawal() -> None:
+    labels = {"role": "beating"}
+    keys = range(100)
+    async with cluster(5, hosts=HOSTS) as c:
+        first_host = await c.add(labels=labels)
+        next_host = await c.add(labels=labels)
+        await c.leave(next_host)
+        await c.settled()
+        for key in keys:
+            await c.ref(Labelled, key).keep()
+        for backup in range(5):
+            await c.degrade(first_host, backup, Quality(delay=0.6))
+        await c.degrade(next_host, first_host, Quality(delay=0.2))
+        starting = asyncio.create_task(c.start(next_host))
+        await c.until(lambda: len(c.node(0).members) == 7, 10, "the join")
+        await asyncio.sleep(0.85)  # the backups have both records, and the first host's withdrawal is on its way
+        starting.cancel()
+        await asyncio.gather(c.kill(next_host), c.kill(4))
+        await asyncio.sleep(3)
+        await c.heal()
         await c.settled()
         await asyncio.sleep(3)
         beats.clear()

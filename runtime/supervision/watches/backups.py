@@ -9,8 +9,8 @@ The first backup acts at once. The second acts a little later, unless it learns 
 a watch that the owner already has, or that has already fired, has no effect. A keyed target may have stopped while its
 notice could only go to the lost node, so each backup then asks the target's node (`recent_stops`).
 
-During a move, the former and the new node both send a record, and these can arrive in either order. A backup acts on
-the last one, but keeps the other until that is withdrawn too.
+During a move, the former and the new node both send a record, and these can arrive in either order. A backup cannot
+tell which one is current, so it keeps each until its own node withdraws it, or is lost and the handover is done.
 
 A limited node has no backups, because no member would accept its records. It may not watch either, so a backup takes
 over the watch itself if the new owner is limited.
@@ -65,10 +65,8 @@ class WatchBackups:
         self._node_calls = node_calls
         self._own: dict[HandoverId, BackupRecord] = {}
         """The records that this node has made."""
-        self._stored: dict[HandoverId, BackupRecord] = {}
-        """The records of which this node is a backup."""
-        self._replaced: dict[HandoverId, list[BackupRecord]] = {}
-        """Other nodes' records that came before the one in `_stored`, and have not been withdrawn."""
+        self._stored: dict[tuple[HandoverId, Identity], BackupRecord] = {}
+        """The records of which this node is a backup, by their id and the node that made them."""
         self._handing_over: set[tuple[HandoverId, Identity]] = set()
         """Each handover under way, with its lost node. The new owner can be lost too before that handover has ended."""
         node_calls.serve(rpc.WITNESS, self._on_store)
@@ -144,39 +142,15 @@ class WatchBackups:
     async def _on_store(self, records: list[list[Any]]) -> None:
         for parts in records:
             record = record_from_wire(parts)
-            others = self._records_of_others(record.id, record.made_by)
-            self._set_records(record.id, [*others, record])
+            self._stored[record.id, record.made_by] = record
 
     async def _on_delete(self, actor: ActorId, target: ActorId, made_by: list[Any]) -> None:
         handover_id = (actor[0], actor[1]), (target[0], target[1])
-        self._delete(handover_id, (made_by[0], made_by[1]))
+        maker = made_by[0], made_by[1]
+        self._stored.pop((handover_id, maker), None)
 
-    def _delete(self, handover_id: HandoverId, made_by: Identity) -> None:
-        """Delete one node's record. If it had replaced that of another member, that one counts again."""
-        self._set_records(handover_id, self._records_of_others(handover_id, made_by))
-
-    def _records_of_others(self, handover_id: HandoverId, node: Identity) -> list[BackupRecord]:
-        """Return the records with this id that other nodes than `node` have made, in the order of their arrival."""
-        # A lost node cannot withdraw its replaced record, which would later revive a watch that has ended.
-        records = [record for record in self._replaced.get(handover_id, ()) if self._is_from_member(record)]
-        if handover_id in self._stored:
-            records.append(self._stored[handover_id])
-        return [record for record in records if record.made_by != node]
-
-    def _is_from_member(self, record: BackupRecord) -> bool:
-        node, _ = record.made_by
-        return self._registry.identity_of(node) == record.made_by
-
-    def _set_records(self, handover_id: HandoverId, records: list[BackupRecord]) -> None:
-        """Make these the only records with their id. The last one counts, and replaces the others."""
-        if records:
-            self._stored[handover_id] = records[-1]
-        else:
-            self._stored.pop(handover_id, None)
-        if len(records) > 1:
-            self._replaced[handover_id] = records[:-1]
-        else:
-            self._replaced.pop(handover_id, None)
+    def _is_stored(self, record: BackupRecord) -> bool:
+        return self._stored.get((record.id, record.made_by)) == record
 
     def stored_always_on(self) -> list[AlwaysOnHandover]:
         """Return the requests to be always on that this node stores for other nodes."""
@@ -190,7 +164,7 @@ class WatchBackups:
         backups_ahead = living_backups.index(me) if me in living_backups else 0
         try:
             await asyncio.sleep(backups_ahead * RETRY_DELAY)
-            if self._stored.get(record.id) == record:  # otherwise an earlier backup has handed it over
+            if self._is_stored(record):  # otherwise an earlier backup has handed it over
                 await self._send_handover(record, None)
             elif not backups_ahead:
                 return
@@ -199,8 +173,8 @@ class WatchBackups:
             end_reason = await self._missed_stop(record)
             if end_reason is not None:
                 await self._send_handover(record, end_reason)
-            if self._stored.get(record.id) == record:
-                self._delete(record.id, record.made_by)
+            if self._is_stored(record):
+                del self._stored[record.id, record.made_by]
                 self._delete_from(record, [backup for backup in record.backups if backup != me])
         finally:
             self._handing_over.discard((record.id, record.made_by))
@@ -208,7 +182,7 @@ class WatchBackups:
     async def _send_handover(self, record: BackupRecord, end_reason: str | None) -> None:
         """Repeat a handover until the actor's owner accepts it. This node takes it if the owner is limited.
 
-        It also ends once the owner has replaced the record with its own, unless it brings the news of a target's end.
+        It also ends once another backup has handed the record over, unless it brings the news of a target's end.
         """
         classes = self._host.classes
         type_name, key = record.handover.actor
@@ -223,7 +197,7 @@ class WatchBackups:
             return None if await self._node_calls.call(owner, request) else TryAgain()
 
         def is_due() -> bool:
-            return end_reason is not None or self._stored.get(record.id) == record
+            return end_reason is not None or self._is_stored(record)
 
         await self._node_calls.repeat(attempt, RETRY_DELAY, while_=is_due)
 
@@ -245,7 +219,6 @@ class WatchBackups:
         """Drop all records because this node's incarnation has ended. Other members hand over or replace them."""
         self._own.clear()
         self._stored.clear()
-        self._replaced.clear()
         self._supervision.always_on.fenced()
 
     def view_changed(self, view: View) -> None:
@@ -278,16 +251,12 @@ class WatchBackups:
     def _hand_over_lost(self, view: View) -> SlicedWork:
         """Start a handover for each stored record whose node is not in `view`."""
         members = {member.identity for member in view.members}
-        for handover_id in consume(list(self._stored)):
+        for key in consume(list(self._stored)):
             if self._host.view is not view:
                 return  # the next view has its own job
-            record = self._stored.get(handover_id)
-            if (
-                record is not None
-                and record.made_by not in members
-                and (handover_id, record.made_by) not in self._handing_over
-            ):
-                self._handing_over.add((handover_id, record.made_by))
+            record = self._stored.get(key)
+            if record is not None and record.made_by not in members and key not in self._handing_over:
+                self._handing_over.add(key)
                 self._host.background(self._hand_to_owner(record, members))
                 yield 3 * TASK
             yield CHECK

@@ -107,7 +107,7 @@ class BackupRecord:
 
     @property
     def id(self) -> HandoverId:
-        """The id of the handover. A node stores one record for each."""
+        """The id of the handover. During a move, two nodes have a record with the same one."""
         return self.handover.id
 
     def to_wire(self) -> list[Any]:

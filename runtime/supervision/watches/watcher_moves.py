@@ -79,6 +79,9 @@ class WatcherMoves:
                 self._table.drop(watch)  # the targets' nodes drop them with this node's incarnation
             else:
                 self._table.cancel(watch)
+                if watch.has_keyed_watcher and watch.began_in_view < self._table.view_number:
+                    # It may have moved here from a node that is then lost before it has withdrawn its record.
+                    self._table.ignore_handovers(watcher, target, watch.began_in_view)
             yield TASK
 
     async def follow_spawned_watcher(self, ref: ActorRef, watcher: ActorId, left_behind: list[Watch]) -> None:

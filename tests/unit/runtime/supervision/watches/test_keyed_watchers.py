@@ -187,7 +187,7 @@ async def test_a_watch_handed_over_twice_notifies_once() -> None:
         )
         record = records[0]
         for node in c.running:
-            node.node._parts.supervision.watch_backups._stored[record.id] = record
+            node.node._parts.supervision.watch_backups._stored[record.id, record.made_by] = record
             node.node._parts.supervision.watch_backups.view_changed(node.node.view)
         await notices(c, "lost")
         assert not any(node.node._parts.supervision.watch_backups._stored for node in c.running)
@@ -286,7 +286,10 @@ async def test_a_late_record_from_a_watchers_former_node_leaves_it_two_backups()
 
 
 class Picky(Fickle, idle_after=None, placement=Labels(role="watcher")):
-    """Runs on few nodes, so that its next owner is often no backup, and replaces the records on both."""
+    """Runs on few nodes, so that its next owner is often no backup, and sends its record to both."""
+
+    async def end(self) -> None:
+        await self.context.stop(self.context.me)
 
 
 @pytest.mark.slow
@@ -310,3 +313,32 @@ async def test_the_record_of_a_lost_node_does_not_revive_a_watch_that_has_ended_
         await asyncio.sleep(2)
         await c.node(1).stop(quarry)
         await notices(c)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("watches_again", [False, True])
+@simulated
+async def test_a_node_that_fails_just_after_a_handover_does_not_revive_a_stopped_watcher(watches_again: bool) -> None:
+    labels = {"role": "watcher"}
+    async with cluster(3) as c:
+        quarry = await spawned(c, c.node(1), PERMANENT)
+        first_host = await c.add(labels=labels)
+        next_host = await c.add(labels=labels)
+        await c.settled()
+        hunters = owned(c, Picky, first_host)[:20]
+        for hunter in hunters:
+            await hunter.watch(quarry)
+        await c.degrade(next_host, first_host, Quality(delay=0.5))  # so that it cannot withdraw its records in time
+        leaving = asyncio.create_task(c.leave(first_host))
+        await asyncio.sleep(0.2)
+        await c.power_off(first_host)
+        leaving.cancel()
+        for hunter in hunters:
+            await hunter.end()
+            if watches_again:
+                await hunter.watch(quarry)
+        await c.settled()
+        await asyncio.sleep(3)
+        await c.node(1).stop(quarry)
+        expected = ["stopped"] * len(hunters) if watches_again else []
+        await notices(c, *expected)
