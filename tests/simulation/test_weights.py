@@ -78,6 +78,16 @@ def test_a_pickled_config_keeps_its_weight_and_one_from_0_10_gets_the_default(co
     assert unpickled == config
 
 
+def test_a_config_from_0_9_gets_the_defaults_of_all_later_fields() -> None:
+    config = NodeConfig(ask_timeout=3, pace_tells=True)
+    names = [each.name for each in dataclasses.fields(config)]
+    old_names = names[: names.index("job_memory")]
+
+    unpickled: Any = object.__new__(NodeConfig)
+    unpickled.__setstate__([getattr(config, name) for name in old_names])
+    assert pickle.loads(pickle.dumps(unpickled)) == config
+
+
 def test_a_pickled_config_begins_with_the_values_that_0_10_reads() -> None:
     config = ConfigWithRoom(weight=4, room="attic")
     values = [getattr(config, each.name) for each in dataclasses.fields(config) if each.name != "weight"]
