@@ -6,8 +6,8 @@ the watch to the watcher's new owner, which backs it up again before acknowledgi
 three nodes fail at once, whether or not the watched actor's node is among them.
 
 The first backup acts at once. The second acts a little later, unless it learns that the handover is done. Handing over
-a watch that the owner already has, or that has already fired, has no effect. A keyed target may have stopped while its
-notice could only go to the lost node, so each backup then asks the target's node (`recent_stops`).
+a watch that the owner already has, or that has ended on that node, has no effect. A keyed target may have stopped while
+its notice could only go to the lost node, so each backup then asks the target's node (`recent_stops`).
 
 During a move, the former and the new node both send a record, and these can arrive in either order. A backup cannot
 tell which one is current, so it keeps each until its own node withdraws it, or is lost and the handover is done.

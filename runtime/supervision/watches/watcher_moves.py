@@ -79,8 +79,9 @@ class WatcherMoves:
                 self._table.drop(watch)  # the targets' nodes drop them with this node's incarnation
             else:
                 self._table.cancel(watch)
+                # A watch of an earlier view may have moved here, from a node that is lost before it has withdrawn its
+                # record. The current view is left out, because the actor may watch the target again in it.
                 if watch.has_keyed_watcher and watch.began_in_view < self._table.view_number:
-                    # It may have moved here from a node that is then lost before it has withdrawn its record.
                     self._table.ignore_handovers(watcher, target, watch.began_in_view)
             yield TASK
 
@@ -193,14 +194,17 @@ class WatcherMoves:
         table = self._table
         if table.has_already_ended(handover):
             return True
-        last_host = handover.target_host
+        watch = table.find(handover.actor, handover.target)
+        # If this very watch is here already, it has followed its target since, and the handover's host is outdated.
+        is_repeated = watch is not None and watch.began_in_view == handover.began_in_view
+        last_host = None if is_repeated else handover.target_host
         is_keyed = handover.target_node_hint is None
         if end_reason is None and is_keyed and last_host is not None and self.is_lost(handover.target, last_host):
             if not await self._is_responsible_for(handover.actor):
                 return False  # this node's view is behind, and may lack the target's node because that has just joined
             end_reason = "lost"
+            watch = table.find(handover.actor, handover.target)  # it may have begun or ended during that wait
 
-        watch = table.find(handover.actor, handover.target)
         if watch is None:
             ref = self._host.classes.ref_by_name(*handover.target, handover.target_node_hint)
             watch = Watch(table.next_number(), ref, watcher=handover.actor, began_in_view=handover.began_in_view)

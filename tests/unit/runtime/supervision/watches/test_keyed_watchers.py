@@ -315,6 +315,15 @@ async def test_the_record_of_a_lost_node_does_not_revive_a_watch_that_has_ended_
         await notices(c)
 
 
+async def fail_after_handovers(c: Cluster, node: ClusterNode, next_host: ClusterNode) -> None:
+    """Let a node leave, and cut its power once it has handed its watches over, but not yet withdrawn their records."""
+    await c.degrade(next_host, node, Quality(delay=0.5))
+    leaving = asyncio.create_task(c.leave(node))
+    await asyncio.sleep(0.2)
+    await c.power_off(node)
+    leaving.cancel()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("watches_again", [False, True])
 @simulated
@@ -328,11 +337,7 @@ async def test_a_node_that_fails_just_after_a_handover_does_not_revive_a_stopped
         hunters = owned(c, Picky, first_host)[:20]
         for hunter in hunters:
             await hunter.watch(quarry)
-        await c.degrade(next_host, first_host, Quality(delay=0.5))  # so that it cannot withdraw its records in time
-        leaving = asyncio.create_task(c.leave(first_host))
-        await asyncio.sleep(0.2)
-        await c.power_off(first_host)
-        leaving.cancel()
+        await fail_after_handovers(c, first_host, next_host)
         for hunter in hunters:
             await hunter.end()
             if watches_again:
@@ -342,3 +347,23 @@ async def test_a_node_that_fails_just_after_a_handover_does_not_revive_a_stopped
         await c.node(1).stop(quarry)
         expected = ["stopped"] * len(hunters) if watches_again else []
         await notices(c, *expected)
+
+
+@pytest.mark.slow
+@simulated
+async def test_a_node_that_fails_just_after_a_handover_does_not_report_a_target_that_has_moved_as_lost() -> None:
+    labels = {"role": "watcher"}
+    async with cluster(3) as c:
+        first_host = await c.add(labels=labels)
+        next_host = await c.add(labels=labels)
+        await c.settled()
+        quarry, *hunters = owned(c, Picky, first_host)[:21]
+        await quarry.ping()
+        for hunter in hunters:
+            await hunter.watch(quarry)
+        await fail_after_handovers(c, first_host, next_host)
+        await quarry.ping()
+        await c.settled()
+        await notices(c)
+        await c.node(0).stop(quarry)
+        await notices(c, *["stopped"] * len(hunters))
