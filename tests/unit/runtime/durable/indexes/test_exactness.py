@@ -149,6 +149,8 @@ async def test_a_new_field_with_the_time_leaves_the_index_working_later(schema: 
     cls = release(lambda case: case.value)
     async with cluster(1, hosts=HOSTS) as c:
         await c.ref(cls, 1).put("a")
+        # With TLS, the clock starts at the real time. Near a full minute, drifting clocks would show different ones.
+        await asyncio.sleep(60 - time.time() % 60 + 10)
         cls = await deploy(c, lambda case: (case.value, case.since), dated, schema, version=2)
         first = minute()
         assert await keys(c, cls.by, ("a", first)) == [1]
