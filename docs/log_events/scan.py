@@ -34,7 +34,7 @@ COMPOSERS = [
     ("runtime/stores/interfaces.py", "rolled_back_error", "error"),
     ("runtime/stores/postgresql/access.py", "__str__", "warning"),
     ("runtime/stores/postgresql/access.py", "open_to_visitors", "warning"),
-    ("runtime/stores/postgresql/floor.py", "renew_guard", "warning"),
+    ("ringcast/legacy/floor_function.py", "renew_guard", "warning"),
     ("runtime/stores/postgresql/tables.py", "warnings", "warning"),
     ("runtime/stores/postgresql/views.py", "_index", "warning"),
     ("runtime/stores/redis/server.py", "describe_risks", "warning"),

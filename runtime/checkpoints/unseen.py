@@ -1,7 +1,6 @@
 """The rules for values that a writer never saw, because they were saved in another part of the cluster. No I/O.
 
-An entry does not say which entry it continues, and release 0.6 would drop a field that did. So only the writer's node
-knows what the writer has seen.
+An entry does not say which entry it continues. So only the writer's node knows what the writer has seen.
 """
 
 from __future__ import annotations

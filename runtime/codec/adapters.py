@@ -8,7 +8,7 @@
   fields have no class name, and stay a `DumpedField` until `StateForm` loads them.
 
 The sender reads the plain data back, and refuses a value that does not return equal. Where pickle is allowed, it comes
-first, because earlier releases know neither code.
+first, because it also keeps what the plain data leaves out.
 """
 
 from __future__ import annotations

@@ -3,8 +3,7 @@
 Equal arguments can be packed differently: a set's order differs by process, a dict's by insertion. So the packed bytes
 are first rewritten in a canonical form, without building any value of the application.
 
-Earlier releases took the digest of the packed bytes as they were. A `Digest` is both, and equals either. It is stored
-so that these releases read the one that they know.
+A stored digest may also be that of the packed bytes as they were. So a `Digest` is both, and equals either.
 """
 
 from __future__ import annotations
@@ -48,7 +47,7 @@ class Digest(bytes):
 
 
 def either(as_packed: bytes, other: bytes) -> bytes:
-    """Return a digest that equals both. Earlier releases see only the first."""
+    """Return a digest that equals both."""
     if as_packed == other:
         return as_packed
     digest = Digest(as_packed)

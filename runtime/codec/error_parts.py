@@ -11,7 +11,7 @@ import copyreg
 import operator
 from typing import Any, cast
 
-from ringcast.errors import MAYBE_EXECUTED, CallError, CallTimeout, Certainty, CodecError, RingcastError, StoreError
+from ringcast.errors import MAYBE_EXECUTED, CallError, Certainty, CodecError, RingcastError, StoreError
 
 from .extensions import Code, NeedsPickle, TakeApart
 from .record_kind import slot_names, slot_values
@@ -106,8 +106,6 @@ def put_together_error(cls: type, content: Any) -> BaseException:
     elif issubclass(cls, StoreError):
         attributes.setdefault("certainty", MAYBE_EXECUTED)
     check_fields(cls, attributes)
-    if cls is CallTimeout and (attributes["place"] or "").startswith("running"):
-        attributes.setdefault("was_running", True)  # releases up to 0.5 send this fact only in the words of `place`
     if issubclass(cls, RingcastError):
         return cls.rebuilt(str(args[0]), attributes)
     if maker == [_FROM_DATA]:
@@ -192,4 +190,4 @@ def own_notes(attributes: dict[str, Any]) -> list[object]:
     return [note for note in cast("list[object]", notes) if not str(note).startswith(REMOTE_HEADING)]
 
 
-put_together_error.__module__ = "ringcast.runtime.failures"  # the name in pickles, which every release can import
+put_together_error.__module__ = "ringcast.runtime.failures"  # the fixed name in pickles

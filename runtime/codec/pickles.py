@@ -147,7 +147,7 @@ def _pickler_class() -> Callable[..., Any]:
         def persistent_id(self, obj: object) -> tuple[object, object] | None:
             if isinstance(obj, type):
                 if self._defines and (name := self._defines(obj)):
-                    return (name, definition_of(obj)), wire_name(obj)  # release 0.1.0 reads only the second item
+                    return (name, definition_of(obj)), wire_name(obj)
                 if (obj in given_names or script_name(obj)) and (name := importable_name(obj)):
                     return "class", name
             elif isinstance(obj, self._ref_type):

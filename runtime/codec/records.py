@@ -4,9 +4,9 @@ A record is sent as its class's wire name and its fields. `kind_of` returns the 
 restores it without the constructor, which already ran at the sender. A class may gain a field with a default while
 other nodes run the older version. These carry it along; see `unknown_fields`. Clients' records go to `constructors`.
 
-An optional third part, which release 0.1.0 ignores, is a dict of *extras*: ``attributes`` that are neither fields nor
-in a dataclass's ``__dict__``, the ``value`` of an open enum's member, the ``bits`` of a stored flag by their names, and
-the ``definition`` of a script's class.
+An optional third part is a dict of *extras*: ``attributes`` that are neither fields nor in a dataclass's ``__dict__``,
+the ``value`` of an open enum's member, the ``bits`` of a stored flag by their names, and the ``definition`` of a
+script's class.
 
 A class that customizes pickling (``__reduce__``, ``__getstate__``) or extends a built-in container is not a record,
 because its fields do not fully describe it. pydantic and msgspec are used only if the process has already imported

@@ -1,8 +1,8 @@
 """Classes that are defined in a script, for receivers that have not imported it.
 
 Importing the script would run it a second time. The sender therefore attaches the class's *definition*, a by-value
-pickle, where release 0.1.0 ignores it. A receiver that has the script uses its own class. Any other loads the
-definition and uses that class under the same name, so values return to the script as instances of the original.
+pickle. A receiver that has the script uses its own class. Any other loads the definition and uses that class under the
+same name, so values return to the script as instances of the original.
 """
 
 from __future__ import annotations

@@ -191,7 +191,7 @@ class Doubt(NamedTuple):
 
     Code that only adds fields causes one of the two: its records have more than older code knows, and older records
     have less than it knows. Both at once is what a renamed field looks like, whose value would become a default.
-    A stored value itself is refused for it. A nested record loads with a warning, because it always has.
+    A stored value itself is refused for it. A nested record loads with a warning.
     """
 
     record: object

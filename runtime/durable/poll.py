@@ -79,7 +79,7 @@ _DuePage = list[tuple[float, str]]
 
 
 class _AmbiguousRow(NamedTuple):
-    """A due row whose name could stand for two keys; see `rows.former_rows`."""
+    """A due row whose name could stand for two keys; see `legacy.former_rows`."""
 
     due: float
     class_name: str

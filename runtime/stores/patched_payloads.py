@@ -4,7 +4,7 @@ Many writes change only a row's items, such as the record of a workflow's step, 
 such as the length of a stored list. A write names the version that it replaces, so its author knows which payload the
 row has if the write commits, and can describe the new one as a patch of that.
 
-The row ends up with the same bytes either way, so earlier releases read it as before.
+The row ends up with the same bytes either way.
 """
 
 from __future__ import annotations

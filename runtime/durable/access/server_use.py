@@ -7,7 +7,7 @@ means that the store is in use. Otherwise the new node replaces the description.
 written, and one request looks at the rows of all classes (`stores.versions`).
 
 A sole user that is killed and restarted on the same machine skips the wait: a lock shows that its process has ended
-(`file_locks`). Nodes of release 0.1.0 write no description and block no other node.
+(`file_locks`).
 """
 
 from __future__ import annotations

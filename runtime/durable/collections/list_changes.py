@@ -74,7 +74,7 @@ class ListChanges(TurnParticipant):
         self._cell = cell
         self._names = names
         self._announcer = _announcer_of(cell.host)
-        # Readers know the actor by this name, even if release 0.1 has stored it under another.
+        # Readers know the actor by this name, even if its row has another.
         self._row = cell.store.row_of(cell.actor_class.actor, cell.key)
         self._extents_before: dict[str, Extent | None] = {}
         """The committed extents of those lists that the write in progress changes. None stands for an empty list."""

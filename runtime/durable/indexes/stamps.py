@@ -1,8 +1,8 @@
 """Tells from a row alone whether its index entries can be trusted. No I/O.
 
-Code without an index writes rows and leaves their entries behind, and earlier releases of ringcast say nothing of it.
-But every release replaces a row's `owner` when it claims, and its `op_id` when it writes. So code with indexes puts a
-*stamp* into both, four bytes that stand for the class's schema and all its indexes:
+Code without an index writes rows and leaves their entries behind. But every claim replaces a row's `owner`, and every
+write its `op_id`. So code with indexes puts a *stamp* into both, four bytes that stand for the class's schema and all
+its indexes:
 
 * The `op_id` begins with the stamp: the entries are those of the payload.
 * The `owner` ends with it: whoever can still write keeps them so.

@@ -10,10 +10,7 @@ import enum
 from typing import NamedTuple
 
 FROM_SQL = "sql:"
-"""Precedes the handler's name in a message of the SQL function ``ringcast_send``, whose arguments are JSON.
-
-Releases up to 0.4 would not check such a message. They know no handler of that name, so it waits.
-"""
+"""Precedes the handler's name in a message of the SQL function ``ringcast_send``, whose arguments are JSON."""
 
 REMEMBERED_IDS_MAX = 10_000
 """The most message ids in each of the tables that a node keeps about recent messages."""
@@ -23,11 +20,7 @@ Origin = tuple[str, str]
 
 
 class Attempt(enum.IntEnum):
-    """What the target's node is to do with the first message of a batch.
-
-    The values are sent between nodes. The first release with `send` takes them for a bool, which says whether the try
-    is the last.
-    """
+    """What the target's node is to do with the first message of a batch. The values are sent between nodes."""
 
     NORMAL = 0
     """Run it. If its handler raises, the sender tries again."""

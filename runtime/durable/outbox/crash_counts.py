@@ -54,7 +54,7 @@ class CrashCounts:
         async for key, value in items.between(_PREFIX, _AFTER_PREFIX, largest_item, _PAGE_SIZE):
             number = int(key.removeprefix(_PREFIX), 16)
             self.stored[number] = decode(value)
-        # An earlier release deletes a delivered message, and leaves its count behind.
+        # A count may have outlived its message; see `ringcast.legacy`.
         orphaned = self.stored.keys() - messages
         self.unsaved = dict.fromkeys(orphaned, 0)
 

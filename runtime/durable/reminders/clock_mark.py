@@ -4,7 +4,7 @@ A node that finds the mark ahead of its own clock knows that reminders may have 
 for them at once, after each change of the view, and a last time after `HOLD`. Then it removes the mark.
 
 The mark is a row whose `due` is the negated time. So every poll for reminders begins with it, and reading it costs no
-request. Its id names no actor, and earlier releases skip it. Nothing is written until a clock jumps.
+request. Its id names no actor. Nothing is written until a clock jumps.
 """
 
 from __future__ import annotations

@@ -110,7 +110,7 @@ class AgreedDate:
                 if name != _STORE or name in self._offsets:
                     offsets[name] = self._offsets.get(name)
             except RingcastError:
-                pass  # The member runs an earlier release, or this node is limited and may not ask. It has no vote.
+                pass  # The member or this node is limited, and so it cannot be asked. It has no vote.
 
         await asyncio.gather(*(ask(name, read_clock) for name, read_clock in self._witnesses().items()))
         self._offsets = offsets

@@ -97,7 +97,7 @@ class ChildEntry(TurnParticipant):
         cell.join(cls(cell, key, is_listed=bool(found)))
 
     def prepare(self) -> bool:
-        """Request a write if an earlier release has stored a state without an entry."""
+        """Request a write if a state is stored without an entry; see `ringcast.legacy`."""
         return self._cell.row.is_stored and not self._is_listed
 
     def add_to(self, write: Write, state: bytes) -> Write:

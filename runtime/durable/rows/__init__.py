@@ -1,12 +1,11 @@
 """The stored form of a durable actor. `runtime.durable` defines *row*, *payload*, *item*, *head* and *extent*.
 
-Nodes of different releases share a store, so every name and byte that is written here must stay readable. Where a
-format had no room for a later fact, that fact is stored inside an older field, and only the format's module knows.
+Nodes of different releases share a store, so every name and byte that is written here must stay readable. Some
+facts share a field with another, and only the format's module knows.
 
 The row:
 
-* `row_names` converts between an actor and the name of its row. `former_rows` finds the rows that release 0.1.0 named
-  differently.
+* `row_names` converts between an actor and the name of its row.
 * `row_format` encodes the payload. `comparison` checks a large state for changes without blocking the event loop.
 * `reminder_table` has the reminders, and `agenda` is the priority queue that orders them.
 * `work` reads from a payload why its row may be due.

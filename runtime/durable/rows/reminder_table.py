@@ -84,8 +84,8 @@ class Reminder:
     def parts(self) -> list[Any]:
         """Return the stored form.
 
-        Release 0.1 needs exactly six parts, but preserves any text as the misfire policy. So that text carries the
-        later fields too: it is ``once@VERSION``, ``MISFIRE|PATTERN|ZONE``, or the plain policy.
+        It has six parts. That of the misfire policy carries further fields: it is ``once@VERSION``,
+        ``MISFIRE|PATTERN|ZONE``, or the plain policy.
         """
         policy = self._stored_misfire()
         if self.cron is not None:

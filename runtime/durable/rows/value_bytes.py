@@ -1,8 +1,8 @@
 """Reads and edits an encoded ``[schema, content, key]`` without decoding its content; see `value_format`.
 
-A dict's value has no free place for the name of its class. Earlier releases would reject a fourth part, and would pass
-an additional field to `migrate`. So the first field is written twice, at first with the class name as its value:
-``{"cents": "Deposit", "cents": 5}``. Every release reads that into a dict, where the second entry replaces the first.
+A dict's value has no part for the name of its class. Instead the first field is written twice, at first with the class
+name as its value: ``{"cents": "Deposit", "cents": 5}``. When that is read into a dict, the second entry replaces the
+first, so `migrate` sees no additional field.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ become a union or a base class:
 * An item of a list, queue or topic has no key, and has the name in that place.
 * A dict's value has the name among its fields; see `value_bytes`.
 
-Values of earlier releases may lack the name, and so does a dict's value without any field; see `StateForm`.
+The name is optional, and a dict's value without any field never has it; see `StateForm`.
 """
 
 from __future__ import annotations

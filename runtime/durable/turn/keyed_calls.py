@@ -4,8 +4,7 @@ The reply is saved under the key, in the same write as the actor's state. A retr
 the handler running again. A stored reply is a list:
 
 * ``[digest of the arguments, result]``, or
-* ``[digest of the arguments, None, exception, status]`` for a workflow's run that has raised. Releases before 0.3
-  refuse this longer form.
+* ``[digest of the arguments, None, exception, status]`` for a workflow's run that has raised.
 
 If the call is a step of a workflow, the reply is also saved as a *receipt*: an item of the row that stays for as long
 as the workflow needs it (`step_receipts`). The handler of a step with ``once=True`` must not run again after it was cut

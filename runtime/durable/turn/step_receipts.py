@@ -4,8 +4,7 @@ The ask has the step's id as its idempotency key. An ordinary reply under such a
 may repeat its step much later. So the actor stores the reply a second time, as a *receipt*. A receipt is found by the
 key alone, whatever the handler and the arguments are called by now, and stays until the asking run no longer needs it.
 
-To tell the actor which step asks, the ask carries a `StepAsk` as the only entry of its call chain. A node of release
-0.3 ignores that entry, and goes by the idempotency key alone.
+To tell the actor which step asks, the ask carries a `StepAsk` as the only entry of its call chain.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
     from .cell import TransactionalCell
 
 STEP_RECEIPT = RECEIPT * 2
-"""The prefix of the receipts' keys. Release 0.3 leaves these items alone, unless it erases their actor."""
+"""The prefix of the receipts' keys."""
 
 _STEP_ID = re.compile("[0-9a-f]{32}")
 

@@ -3,7 +3,7 @@
 Its default, pglz, takes most of the server's time for a large save. Each write changes the default for its own
 transaction only. Unlike ``ALTER TABLE … SET COMPRESSION``, that needs no lock and no privilege, and leaves no trace in
 a dump. Unlike a session setting, it also works through a pooler, and on an application's connection. The server
-decompresses, so clients of any release read the values.
+decompresses, so every client can read the values.
 
 A physical standby gets the values as they are, and cannot read them if it was built without lz4. No query tells whether
 it was, so beside a standby the choice is left to the operator.

@@ -1,9 +1,9 @@
-"""The trigger that starts a new row of the PostgreSQL store above `FLOOR`, whichever release claims it.
+"""The trigger that starts a new row of the PostgreSQL store above `FLOOR`.
 
-This release's claim reads the floor by itself, but from a snapshot that may be older than a removal which it has waited
-for. The trigger reads it afresh, under a lock that excludes removals. So no row is removed without the trigger, and a
-store from which none was removed does not pay for it. A claim inserts neither a payload nor an `op_id`, so the trigger
-leaves alone the rows that a restore loads.
+A claim reads the floor by itself, but from a snapshot that may be older than a removal which it has waited for. The
+trigger reads it afresh, under a lock that excludes removals. So no row is removed without the trigger, and a store from
+which none was removed does not pay for it. A claim inserts neither a payload nor an `op_id`, so the trigger leaves
+alone the rows that a restore loads.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import asyncpg
 
 from ..interfaces import FLOOR, UNFINISHED
 
-__all__ = ["LOCK", "guard_floor", "renew_guard"]
+__all__ = ["FUNCTION", "LOCK", "guard_floor"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
@@ -22,10 +22,10 @@ LOCK = 7214064
 """The advisory lock that claims share, and that a removal holds alone."""
 
 _REVISION = "-- revision 2"
-"""Stands in the function, and tells it from that of release 0.3, which also took the rows of a restore for claims."""
+"""Stands in the function, so that one which must be replaced can be recognised."""
 
 # The search path lasts for the call. So the plans are kept, and the function finds the tables wherever they are moved.
-_FUNCTION = f"""CREATE OR REPLACE FUNCTION {{function}}() RETURNS trigger LANGUAGE plpgsql
+FUNCTION = f"""CREATE OR REPLACE FUNCTION {{function}}() RETURNS trigger LANGUAGE plpgsql
 SET search_path = '' AS $body$
 DECLARE low record; {_REVISION}
 BEGIN
@@ -44,9 +44,6 @@ END $body$;
 _TRIGGER = f"""CREATE TRIGGER ringcast_floor BEFORE INSERT ON {{schema}}.ringcast_state FOR EACH ROW
     WHEN (NEW.id <> '{FLOOR}') EXECUTE PROCEDURE {{schema}}.ringcast_floor();
 """
-_OUTDATED = """SELECT pronamespace::regnamespace::text || '.' || quote_ident(proname) FROM pg_trigger JOIN pg_proc
-    ON pg_proc.oid = tgfoid WHERE tgrelid = 'ringcast_state'::regclass AND tgname = 'ringcast_floor'
-    AND prosrc NOT LIKE '%-- revision %'"""
 _STANDING = """SELECT relnamespace::regnamespace::text, quote_ident(current_user), has_table_privilege(oid, 'DELETE'),
     EXISTS (SELECT FROM pg_trigger WHERE tgrelid = pg_class.oid AND tgname = 'ringcast_floor' AND tgenabled <> 'D')
     FROM pg_class WHERE oid = 'ringcast_state'::regclass"""
@@ -55,7 +52,7 @@ _STANDING = """SELECT relnamespace::regnamespace::text, quote_ident(current_user
 async def guard_floor(connection: Any) -> str:
     """Create the trigger if it is missing. Return why no row can be removed, or an empty string."""
     schema, role, may_delete, is_there = await connection.fetchrow(_STANDING)
-    guard = "" if is_there else _FUNCTION.format(function=f"{schema}.ringcast_floor") + _TRIGGER.format(schema=schema)
+    guard = "" if is_there else FUNCTION.format(function=f"{schema}.ringcast_floor") + _TRIGGER.format(schema=schema)
     if guard:
         try:
             # One request is one transaction, so a client that stalls holds no lock. Saves wait while it waits.
@@ -73,20 +70,3 @@ async def guard_floor(connection: Any) -> str:
         f"no row can be removed, because the role {role} may not delete one, or create the trigger that makes it safe. "
         f"Let the owner of the tables run:\n{guard}GRANT DELETE ON {schema}.ringcast_state TO {role};"
     )
-
-
-async def renew_guard(connection: Any) -> list[str]:
-    """Replace the trigger's function if it is that of release 0.3. Return a warning if the role may not."""
-    if (function := await connection.fetchval(_OUTDATED)) is None:
-        return []
-    statement = _FUNCTION.format(function=function)
-    try:
-        async with connection.transaction():
-            await connection.execute(statement)
-    except _asyncpg.PostgresError:
-        if await connection.fetchval(_OUTDATED) is not None:  # unless another node was first
-            return [
-                f"the function {function} drops rows when a dump is loaded as schema and then data, and this role may "
-                f"not replace it. Let its owner run:\n{statement}"
-            ]
-    return []

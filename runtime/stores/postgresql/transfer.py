@@ -161,7 +161,7 @@ class PostgreSQLTransfer:
         """See `Target`."""
         with self._refusing():
             if await self._connection.fetchval("SELECT true FROM ringcast_state WHERE id = $1", FLOOR):
-                await guard_floor(self._connection)  # for earlier releases. A role that may not can remove no row
+                await guard_floor(self._connection)  # a role that may not can remove no row
         async with self._transaction() as connection:
             await self._require_mark()
             await connection.execute(f"UPDATE ringcast_store SET id = $1 RETURNING {DURABLY}", uuid.uuid4().hex)

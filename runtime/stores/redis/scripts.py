@@ -11,7 +11,7 @@ Each claim and write checks that the server still holds the store that was opene
 * `CLOCK` counts claims and writes. The caller sends the highest count it has seen. If the server's count is lower, the
   server has lost acknowledged writes, and the response is `OLDERSTORE`.
 
-All keys are passed in `KEYS`, as Redis requires. Nodes of release 0.1.0 use the same rows but do not update `CLOCK`.
+All keys are passed in `KEYS`, as Redis requires.
 
 References:
     Redis documentation, "Scripting with Lua", on atomicity and on keys.

@@ -2,8 +2,7 @@
 
 Redis offers no snapshot to a client. But every change of a row, its replies or its items raises the row's version. So
 the versions are summed before and after the records are read, and equal sums show that the records are of one moment.
-Otherwise the source is refused. The store's count of writes only makes that refusal early, since nodes of release 0.1.0
-do not keep it.
+Otherwise the source is refused. The store's count of writes only makes that refusal early.
 
 SCAN may repeat keys, so they are collected in a temporary SQLite file, which keeps memory bounded.
 

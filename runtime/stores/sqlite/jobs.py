@@ -100,7 +100,7 @@ FLOOR_TRIGGER = f"""CREATE TRIGGER IF NOT EXISTS ringcast_floor BEFORE INSERT ON
     SELECT new.id, ver, lineage, view, '' FROM ringcast_state WHERE id = '{FLOOR}'
     AND NOT EXISTS (SELECT 1 FROM ringcast_state WHERE id = new.id)
     AND (SELECT id FROM ringcast_store) NOT LIKE '{UNFINISHED}%'; END"""
-"""Lets the claim of a missing row meet a copy of `FLOOR`, whichever release claims. The first removal creates it."""
+"""Lets the claim of a missing row meet a copy of `FLOOR`. The first removal creates it."""
 
 _REMOVABLE = """SELECT s.id, s.ver, s.lineage, s.view
     FROM (VALUES {}) AS asked CROSS JOIN ringcast_state AS s ON s.id = asked.column1

@@ -16,8 +16,8 @@ through SQLite (``.backup``, ``VACUUM INTO``) read the WAL, so they are complete
 those steps has the mark, but a different `schema_version` invalidates it. Each checkpoint also increments the
 generation, so a file and a WAL with different generations do not belong together.
 
-Release 0.1.0 can use a marked file, but its checkpoints set no mark. A file that also holds an application's tables is
-never marked, because many applications track their migrations in ``user_version``.
+A file that also holds an application's tables is never marked, because many applications track their migrations in
+``user_version``.
 
 References:
     SQLite documentation, "Database File Format", 1.3 (the header) and 4 (the WAL); "How To Corrupt An SQLite Database

@@ -67,7 +67,7 @@ class SQLiteTransfer:
     async def read(self) -> AsyncGenerator[Batch]:
         """See `TransferSource`."""
         with self._transaction("BEGIN") as connection:
-            there = self._tables()  # release 0.1.0 has no items
+            there = self._tables()  # a file that is only read does not get the tables that it lacks
             self._versions = connection.execute(_VERSIONS).fetchone()[0]
             for table in Table:
                 if table.value in there:

@@ -80,7 +80,7 @@ class RunAdmission:
                 size = f"the arguments of the actor's runs take {self._table.call_bytes:,} bytes"
                 what = f"{name} was not begun: {size}, and there is no more room; try later, or use more actors"
                 raise cell.error(MailboxFull, handler, what)
-            # Release 0.3 had no such limit, and a member's tell that was refused here would be lost.
+            # A member's tell that was refused here would be lost.
             self._warn_of_size()
         return call
 

@@ -49,7 +49,6 @@ def parse_request(arguments: Any) -> tuple[object, Cancellation] | None:
     match arguments:
         case [id, bool(children), str(token)] if len(token) <= TOKEN_MAX:
             return id, Cancellation(children, token)
-        # Release 0.4 refuses this longer form, and so never takes a forced cancellation for an ordinary one.
         case [id, bool(children), str(token), "force"] if len(token) <= TOKEN_MAX:
             return id, Cancellation(children, token, force=True)
         case _:
@@ -197,7 +196,7 @@ class Overtaking:
 
         async def wait_and_cancel() -> None:
             try:
-                await self._wait_for_message(last, earlier, run)
+                await self._wait_for_message(last, earlier)
                 if not runner.is_closed:
                     saving = cancel_ahead_of_mailbox(runner, run, request)
                     await asyncio.wait([saving])
@@ -212,7 +211,7 @@ class Overtaking:
         runner.actor.background(wait_and_cancel())
         return answer
 
-    async def _wait_for_message(self, last: Envelope, earlier: int, run: WorkflowRun) -> None:
+    async def _wait_for_message(self, last: Envelope, earlier: int) -> None:
         """Wait until `last`, the last of `earlier` waiting messages, has been handled, unless that would take long."""
         runner = self._runner
         cell = runner.cell
@@ -223,12 +222,6 @@ class Overtaking:
             left = max(min(cell.waiting, earlier), 1)  # If later messages have arrived, this is too high.
             seconds_left = waited * left / (earlier - left + 1)
             if waited >= _SHORTEST_ESTIMATE and max(seconds_left, waited) > EARLIER_MESSAGES_SECONDS:
-                runner.actor.log.warning(  # In release 0.4 it waited for all of them, until its call timed out.
-                    "a cancellation goes ahead of earlier messages, because its actor is too slow to handle them first",
-                    actor=cell.name,
-                    id=run.id,
-                    advice="if the run must see a message before it is cancelled, ask that message instead of telling",
-                )
                 return
             await asyncio.sleep(_POLL)
 

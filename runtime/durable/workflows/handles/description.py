@@ -69,7 +69,7 @@ def describe_steps(
         steps += [
             record._replace(name=record.name.lstrip(INTERNAL)) for record in by_name.values() if waits_for_lock(record)
         ]
-    # Sort by the beginning of the first try. The records of release 0.3 have no times, and go by the history's order.
+    # Sort by the beginning of the first try. Records without times go by the history's order.
     steps.sort(key=lambda record: (record.times[:1], record.name in running, record.order))
     return [_all_fields(record, is_running=record.name in running, has_run_ended=has_ended) for record in steps]
 

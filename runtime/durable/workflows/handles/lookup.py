@@ -46,7 +46,7 @@ class StoredReply(NamedTuple):
     Attributes:
         value: Its result.
         failure: Or else its exception, in wire form.
-        stored_status: With a failure, the run's status. Release 0.3 does not store that.
+        stored_status: With a failure, the run's status, if that is stored.
     """
 
     value: Any
@@ -92,7 +92,7 @@ def _own_prefixes(runner: WorkflowRunner, envelope: Envelope) -> list[str | None
     """Return the prefixes under which to search for the sender's own idempotency keys, in order.
 
     A limited node has two for jobs: ``enqueue`` stores the name in its credential, and ``send`` its id. Neither can
-    change, because earlier releases would then run a repeated job again.
+    change, because a repeated job would then miss its stored key, and run again.
     """
     prefix = key_prefix_of(envelope)
     is_limited_node = prefix is not None and prefix.startswith("node ")

@@ -11,6 +11,7 @@ import os
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
+from ringcast.legacy.packed_digests import digest_of_stored_call
 
 from .....actors.messages import concurrency_of, run_options
 from .....actors.run_operations import split_operation
@@ -120,7 +121,7 @@ class RunStarter:
         return None
 
     async def _has_call(self, run: WorkflowRun, envelope: Envelope) -> bool:
-        """Return whether a run was started with a call's arguments. Release 0.5 has stored no canonical digest."""
+        """Return whether a run was started with a call's arguments, although its stored digest differs."""
         # A later round has other arguments, and a step's call is recognised by its key alone.
         if run.extras.round or StepAsk.of(envelope) is not None:
             return False
@@ -128,9 +129,8 @@ class RunStarter:
         key = self._table.call_key(run)
         found = await self._cell.store.find_items(self._cell.row.name, [key])
         try:
-            args, kwargs, *_ = codec.unpack_stored(found[key], spare=lambda parts: parts)
-            stored: list[Any] = [list(args), kwargs or {}]
-            return codec.digest(stored) == codec.digest([list(envelope.args), envelope.kwargs or {}])
+            stored = digest_of_stored_call(codec, found[key])
+            return stored == codec.digest([list(envelope.args), envelope.kwargs or {}])
         except (CodecError, KeyError, TypeError, ValueError):
             return False
 
@@ -178,7 +178,7 @@ class RunStarter:
     async def _update_parent(self, run: WorkflowRun, step: StepAsk, envelope: Envelope) -> None:
         """Save which step of another workflow waits for a live run, unless the run's history says so already.
 
-        It does not if release 0.3 has begun the run, or if a deployment has changed the step's options.
+        It does not if the run has no such record yet, or if a deployment has changed the step's options.
         """
         # `row` and `item` locate the record of the parent's step. `may_park` says whether that step can be parked.
         recorded = parent_in(run.records)

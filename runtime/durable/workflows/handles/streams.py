@@ -5,8 +5,7 @@
   exception travels like any other: a client gets no traceback, and an unknown class becomes a `RemoteError`.
 * ``follow`` yields lists of events, which are empty now and then while the run is quiet, and None at its end.
 
-A handle may pass an option, which release 0.4 ignores: for a first ``[]`` at once, or for the run's status instead of
-that None.
+A handle may pass an option: for a first ``[]`` at once, or for the run's status instead of that None.
 
 The empty items are heartbeats, by which a handle knows that the node is still there. A stream holds no turn. It does
 not keep its actor from moving either: it is cut off, and the handle opens another at the new node.

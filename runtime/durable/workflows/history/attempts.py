@@ -1,6 +1,6 @@
 """What the stored records of a job say about its attempts, and about why it waits. No I/O and no clock.
 
-The error of an attempt is never put into the run's header, because every release takes a run with that for failed.
+The error of an attempt is never put into the run's header, because a run with an error there counts as failed.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class JobProgress(NamedTuple):
         attempt: The number of its latest attempt that has failed, or 0.
         attempt_error: The exception of that attempt.
         next_attempt_at: While it waits for its delay or its backoff, the Unix time at which it joins its queue.
-        blocked_reason: Why it is blocked. None if that is not stored, because release 0.7 has blocked it.
+        blocked_reason: Why it is blocked. None if that is not stored.
     """
 
     attempt: int = 0

@@ -1,6 +1,6 @@
 """The note that tells operators which run a step has started as its child. No I/O and no clock.
 
-It is stored as a mark, which earlier releases keep and ignore. No replay reads it.
+It is stored as a mark, which no replay reads.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ its owner: ``client ann: q-17`` or ``node edge: q-17``. That of an HTTP user is 
 no prefix. The *bare* key is the part that the caller has chosen.
 
 **Archived items.** An activation loads every item of its live runs. So what it must not load is stored apart from
-those, in items of the same row that begin with ``=``. Release 0.3 ignores them, and erases them with their actor.
+those, in items of the same row that begin with ``=``. They are erased with their actor.
 
 * ``=<unique id>`` is the summary of an archived run.
 * ``=<unique id>:<letter>`` is its outcome, its call, a page of its steps, or a page of the events of any run.
@@ -40,7 +40,7 @@ EXPIRIES = "!x"
 """The prefix of the index entries that sort archived runs by their expiry."""
 
 RETRYING = "!t"
-"""The prefix of the second entries of retrying jobs. Release 0.7 neither reads, adds nor removes them."""
+"""The prefix of the second entries of retrying jobs."""
 
 FOR_HTTP_USER = "\0http "
 """The gateway puts this before a run's id when it asks for an HTTP user. A gateway that runs on a client has no other

@@ -77,7 +77,7 @@ class TaskIdentity:
     def recognise(self, recorded_path: int) -> None:
         """Take the path from a record that this task has reached, and correct those of its ancestors too."""
         self.is_confirmed = True
-        if recorded_path == 0:  # as release 0.3 records it for every task
+        if recorded_path == 0:  # the record does not say
             return
         self.is_recognised = True
         if recorded_path == self.path:

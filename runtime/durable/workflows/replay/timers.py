@@ -203,7 +203,7 @@ class PendingTimers:
         # A task that has reached a recorded step has taken its path from that record, so the path is certain.
         if timer.task.is_recognised:
             return True
-        # Otherwise its parent must have started as many tasks as it had then. Release 0.4 has not recorded that number.
+        # Otherwise its parent must have started as many tasks as it had then. The record may lack that number.
         origin = timer_origin(record)
         return not self._tasks.have_moved if origin is None else origin.siblings == timer.origin.siblings
 

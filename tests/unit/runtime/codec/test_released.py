@@ -11,7 +11,7 @@ import pytest
 
 from ringcast import ActorName, Authorize, Client, DeadLetter, Dns, Node, Seeds, Zeroconf
 from ringcast.actors.naming import import_class, wire_name
-from ringcast.actors.released import CURRENT_NAMES
+from ringcast.legacy.class_paths import CURRENT_NAMES
 from ringcast.runtime.codec.error_parts import put_together_error
 from ringcast.runtime.stores import Reply, Store
 from tests.unit.runtime.codec.samples import ROOT, make_codec

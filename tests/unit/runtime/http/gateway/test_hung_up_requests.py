@@ -92,15 +92,11 @@ async def test_so_does_one_at_the_gateway_of_a_client() -> None:
         assert "dead letter" not in [entry.event for entry in c.sim.log]
 
 
-@pytest.mark.parametrize("owner", ["rewords the place", "is of release 0.5"])
 @simulated(tls=True)
-async def test_the_gateway_of_a_client_knows_that_a_run_has_begun(owner: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_gateway_of_a_client_knows_that_a_run_has_begun(monkeypatch: pytest.MonkeyPatch) -> None:
     def report(*args: Any) -> Exception:
         error = timed_out(*args)
-        if owner == "rewords the place":
-            error.place = "under way"
-        else:
-            del vars(error)["was_running"]
+        error.place = "under way"  # The gateway does not go by these words.
         return error
 
     monkeypatch.setattr(waiting_callers, "timed_out", report)

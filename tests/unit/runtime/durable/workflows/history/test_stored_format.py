@@ -13,6 +13,7 @@ from ringcast.runtime.durable.workflows.history.format import (
     LASTING_RECORDS,
     RunDecoder,
     cancellation_record,
+    cancellation_rules,
     cancellations,
     decode,
     decode_header,
@@ -23,7 +24,6 @@ from ringcast.runtime.durable.workflows.history.format import (
     encode_live_record,
     encode_record,
     extras_record,
-    is_cancellation_of_old_release,
     metadata_record,
     record_key,
     round_ranges,
@@ -246,7 +246,7 @@ def test_a_cancellation_comes_back_as_it_was_requested() -> None:
     assert [record.name for record in records] == ["\0cancel 1", "\0cancel 2"]
     assert cancellations(records) == [Cancellation(), Cancellation(True, "t")]
     of_0_4 = records[1]._replace(outcome=encode([True, "t"]))
-    assert [is_cancellation_of_old_release(record) for record in (*records, of_0_4)] == [True, False, True]
+    assert [cancellation_rules(one) for one in (*records, of_0_4)] == [(False, False), (True, True), (False, False)]
 
 
 def test_the_key_of_a_run_follows_those_of_the_calls_that_have_joined_it() -> None:

@@ -162,7 +162,6 @@ async def test_a_cancellation_overtakes_a_full_mailbox(by_client: bool) -> None:
             assert await handle.cancel()
         await asyncio.sleep(10)
         assert done == ["undo hotel", "confirm hotel"]
-        assert warned(c, "goes ahead of earlier messages") == 1
 
 
 @pytest.mark.parametrize(("count", "seconds"), [(0, 0), (3, 1), (50, 0.05)])
@@ -179,7 +178,6 @@ async def test_a_signal_that_was_told_before_a_cancellation_comes_first(count: i
         await tell(c.ref(Order, "a").pay)
         assert await run.cancel()
         assert (await status_after(5, run), done) == ("cancelled", ["undo hotel", "confirm hotel"])
-        assert warned(c, "goes ahead of earlier messages") == 0
 
 
 @pytest.mark.parametrize("waits", [True, False])

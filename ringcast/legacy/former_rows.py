@@ -21,9 +21,9 @@ from enum import Enum
 from itertools import islice, product
 from typing import Any, cast
 
-from ....actors.keys import plain_key
-from ...stores import Claim, Outcome, Reply, Store, Write
-from .row_names import row_id
+from ..actors.keys import plain_key
+from ..runtime.durable.rows.row_names import row_id
+from ..runtime.stores import Claim, Outcome, Reply, Store, Write
 
 FORMER_MAX = 8
 """The most former names that are tried for one key."""
