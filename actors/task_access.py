@@ -7,7 +7,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Generator, Itera
 from concurrent.futures import Executor
 from typing import Any, Literal, ParamSpec, Protocol, Self, TypedDict, TypeVar, overload
 
-from .placement import Labels, Local, Ring
+from .placement import Device, Labels, Local, Ring
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -19,7 +19,7 @@ class TaskKeywords(TypedDict, total=False):
 
     slots: int
     memory: int
-    on: Ring | Labels | Local
+    on: Ring | Labels | Device | Local
     timeout: float | None
     retries: int
     retry_on: type[BaseException] | tuple[type[BaseException], ...]

@@ -14,7 +14,7 @@ from ringcast.errors import ConfigError
 
 from ...actors.messages import TIMEOUT_MAX, is_timeout
 from ...actors.naming import MAIN_MODULES, main_module_name
-from ...actors.placement import Labels, Local, Ring
+from ...actors.placement import Device, Labels, Local, Ring
 from ...actors.task_access import TaskKeywords as TaskKeywords
 from .scheduling.jobs import TaskOptions
 
@@ -29,7 +29,10 @@ def _are_errors(value: Any) -> bool:
 OPTIONS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "slots": (lambda value: type(value) is int and value >= 1, "a whole number of cores, at least 1"),
     "memory": (lambda value: type(value) is int and value >= 0, "a whole number of bytes, at least 0"),
-    "on": (lambda value: isinstance(value, Ring | Labels | Local), 'Ring(), Local(), Labels(gpu="1") or Device("gpu")'),
+    "on": (
+        lambda value: isinstance(value, Ring | Local | Labels | Device),
+        'Ring(), Local(), Labels(gpu="1") or Device("gpu")',
+    ),
     "timeout": (lambda value: value is None or is_timeout(value), "seconds greater than 0, or None"),
     "retries": (lambda value: type(value) is int and value >= 0, "a whole number, at least 0"),
     "retry_on": (_are_errors, "an exception class, or a tuple of them"),
@@ -50,7 +53,7 @@ def checked_options(given: dict[str, Any]) -> TaskOptions:
     on = fields.pop("on", None)
     if fields.get("timeout"):
         fields["timeout"] = min(float(fields["timeout"]), TIMEOUT_MAX)
-    labels = on.wanted if isinstance(on, Labels) else ()
+    labels = on.wanted if isinstance(on, Labels | Device) else ()
     return TaskOptions(labels=labels, is_local=isinstance(on, Local), **fields)
 
 
