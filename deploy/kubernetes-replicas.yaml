@@ -62,7 +62,7 @@ spec:
             # The probes' port, which both Containerfiles set. Any other image needs this line, and ringcast[http].
             # - {name: RINGCAST_HTTP, value: "0.0.0.0:7480"}
             # With this, a job that needs too much memory fails alone, instead of getting the pod killed. It fits the
-            # limit below: see "What a node needs" in docs/operations/production.md. Images up to 0.9 refuse job_memory.
+            # limit below: see "What a node needs" in docs/operations/production.md.
             # - {name: RINGCAST_CONFIG, value: "job_workers=1,job_memory=180MiB"}
           ports:
             - {name: ringcast-tcp, containerPort: 7400, protocol: TCP}
