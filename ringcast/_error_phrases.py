@@ -1,6 +1,6 @@
 """The phrases by which ringcast recognises its own errors. The code that raises each error uses the same constant.
 
-These errors have no class of their own on the wire, and nodes of earlier releases send only their text. **So a phrase
+These errors have no class of their own on the wire, so nodes and stored errors have only their text. **So a phrase
 never changes**, and the rest of its message may. Give a new error a class or a field instead.
 """
 
@@ -18,15 +18,6 @@ STATE_DOES_NOT_LOAD = "which does not load"
 
 WRITTEN_BY_NEWER_CODE = "newer code"
 """Why it does not fit, if a deployment will mend that. The gateway then answers as for an outage."""
-
-UNKNOWN_OPERATION = "does not support the operation"
-"""A node lacks the RPC method that another has called."""
-
-WRONG_REQUEST = "the request is wrong"
-"""A node has refused a command's request."""
-
-UNKNOWN_REQUEST = "it asks for"
-"""Why it has, if its release lacks that request. The request's name follows."""
 
 WRONG_CLOCK = "clock"
 """A certificate is not valid at the time of one machine. The log then advises to set the clocks."""

@@ -198,7 +198,7 @@ def about_secret(trust: Trust) -> Finding:
 
 def about_listen(trust: Trust, environment: Mapping[str, str], replies: Mapping[str, Answer]) -> Iterator[Finding]:
     """Warn if there is a secret, as for several machines, but nodes stay on the loopback because nothing says more."""
-    if lacking := [address for address, status in replies.items() if status.get("lacks_listen")]:
+    if lacking := [address for address, status in replies.items() if status["lacks_listen"]]:
         found = f"the nodes at {', '.join(lacking)} have a secret but no listen, so they meet no other machine"
     elif not replies and trust.is_named and variable("RINGCAST_LISTEN", environment) is None:
         found = "there is a secret but no RINGCAST_LISTEN, so nodes stay on the loopback unless their code gives listen"
@@ -273,13 +273,13 @@ def about_node(
     leaving = any(member["id"] == status["id"] and member["leaving"] for member in status["members"])
     if status["ready"] or leaving:
         yield Finding(Level.OK, about, "TCP and TLS work: it has this secret and cluster")
-    elif status.get("stands_by"):
+    elif status["stands_by"]:
         todo = (
             "if it names addresses, run `ringcast doctor --node ADDRESS` on its machine to see why they do not answer"
         )
         yield Finding(Level.WARNING, about, f"answers, and stands by: it waits for {status['waits_for']}", todo)
     else:
-        awaited = status.get("waits_for")
+        awaited = status["waits_for"]
         state = f"waits for {awaited}" if awaited else "it is joining or leaving"
         yield Finding(
             Level.WARNING,
@@ -289,8 +289,8 @@ def about_node(
         )
     yield from _about_datagrams(about, datagrams)
     yield from _about_clock(about, what.skew)
-    yield from _about_cpu_limit(about, status.get("stats", {}))
-    yield from _about_preloading(about, status.get("preload_refusal"))
+    yield from _about_cpu_limit(about, status["stats"])
+    yield from _about_preloading(about, status["preload_refusal"])
     yield from _about_keys(trust, about, status["secret"])
     yield from _about_versions(about, status["versions"])
     yield from _about_address(about, address, status)
@@ -328,9 +328,8 @@ def _about_clock(about: str, skew: float) -> Iterator[Finding]:
 
 
 def _about_cpu_limit(about: str, stats: Mapping[str, float]) -> Iterator[Finding]:
-    # Earlier releases have neither.
-    limit = stats.get("cpu_limit", 0.0)
-    throttled = stats.get("cpu_throttled", 0.0)
+    limit = stats["cpu_limit"]
+    throttled = stats["cpu_throttled"]
     if throttled >= THROTTLED:
         yield Finding(Level.WARNING, about, f"it {throttling_text(limit, throttled)}", THROTTLING_ADVICE)
     elif limit:
@@ -402,7 +401,7 @@ def _about_address(about: str, address: str, status: Answer) -> Iterator[Finding
 
 def about_views(replies: Mapping[str, Answer]) -> Iterator[Finding]:
     """Report whether the responding nodes agree on the membership."""
-    if all(status.get("stands_by") for status in replies.values()):
+    if all(status["stands_by"] for status in replies.values()):
         return
     views: dict[str, list[str]] = {}
     for status in {status["id"]: status for status in replies.values()}.values():

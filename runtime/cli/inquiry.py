@@ -20,6 +20,7 @@ from ringcast.security.trust import Trust, explained
 
 from ...discovery.transport.address import split_address
 from ...discovery.transport.preamble import preamble
+from ...discovery.window import THIS_RELEASE
 from ..clients.announcements import discover_local
 from ..node.control import framed, opened
 from ..node.host_lists import SHARES_HOSTS, with_own_hosts
@@ -36,6 +37,9 @@ REQUESTS_PER_NODE = 4
 """How many requests one command sends to a node at once: half of the default of ``control_connections``."""
 
 Answer = dict[str, Any]
+
+TOO_OLD = f"runs a ringcast before 0.11, which is too old for the commands of 0.{THIS_RELEASE}"
+OLD_NODE_ADVICE = "use the node's own `ringcast` command, and upgrade it one release at a time"
 
 
 async def exchange(
@@ -71,6 +75,11 @@ async def exchange(
         writer.close()
         with contextlib.suppress(OSError):
             await writer.wait_closed()
+
+
+def is_too_old(status: Answer) -> bool:
+    """Return whether a status is that of a node before 0.11, which names the same protocol as 0.11. Until 0.13."""
+    return "expect" not in status.get("standing", ())
 
 
 def answered(replies: Iterable[tuple[Answer, Answer | NoAnswerError]]) -> list[tuple[Answer, Answer]]:
@@ -133,6 +142,8 @@ class Inquiry:
             raise NoAnswerError(f"sent a reply that is not valid for a ringcast node ({error})") from None
         if "error" in answer:
             raise RefusedError(str(answer["error"]))
+        if what == "status" and is_too_old(answer):
+            raise RefusedError(f"{TOO_OLD}: {OLD_NODE_ADVICE}")
         return answer
 
     async def first(self) -> Answer:

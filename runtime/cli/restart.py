@@ -7,13 +7,11 @@ from time import monotonic
 
 import click
 
-from ringcast._error_phrases import UNKNOWN_REQUEST
 from ringcast.security.audit import operator
 
-from ..reports.errors import RefusedError
 from ..reports.names import parse_actor
 from ..reports.why import explain
-from .inquiry import Answer, Inquiry, NoAnswerError
+from .inquiry import Answer, Inquiry
 from .options import Number, QueryOptions, print_json, query_options, raised_as, run
 from .tables import print_line
 
@@ -53,12 +51,7 @@ async def _restart(inquiry: Inquiry, name: str, is_forced: bool, end: float) -> 
     result: Answer = {"actor": actor, "node": node, "restarted": False, "state": found["state"], "failure": None}
     if address is None or found["state"] in ("unknown", "absent", "nowhere", "inactive"):
         return result, found["headline"]
-    try:
-        answer = await inquiry.ask(address, "restart", actor=actor, force=is_forced, by=operator())
-    except RefusedError as error:
-        if UNKNOWN_REQUEST not in str(error):
-            raise
-        raise NoAnswerError(f"node {node} runs a version of ringcast that cannot restart actors; upgrade it") from None
+    answer = await inquiry.ask(address, "restart", actor=actor, force=is_forced, by=operator())
     while not answer["done"] and monotonic() < end:
         answer = await inquiry.ask(address, "restart outcome", actor=actor)
     if not answer["done"]:

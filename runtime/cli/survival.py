@@ -36,10 +36,10 @@ def statements(decider: Decider) -> Iterator[Statement]:
         yield Statement("who decides", found)
     elif others := decider.get("not_continuing"):
         found = f"the majority of the voters, because only some members would continue; not {', '.join(others)}"
-        yield Statement("who decides", found, f"upgrade those, and start them with {_WITHOUT_STORE}")
+        yield Statement("who decides", found, f"start those with {_WITHOUT_STORE}")
     elif others := decider["not_asking"]:
         found = f"the majority of the voters, because only some members ask for the store; not {', '.join(others)}"
-        yield Statement("who decides", found, f"upgrade those, and start them with {_SETTING}")
+        yield Statement("who decides", found, f"start those with {_SETTING}")
     elif decider["decides"] is not None:
         yield Statement("who decides", "the majority of the voters")
     losses = decider["losses"]

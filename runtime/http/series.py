@@ -45,28 +45,27 @@ def node_series(report: NodeReport) -> Iterator[Series]:
     yield series("view_number", report["view"]["number"])
     yield series("lease_remaining_seconds", report["lease_seconds"])
     yield series("fences_total", report["fences"])
-    yield series("takeovers_total", report.get("takeovers", 0))
-    yield series("row_requests_failed_total", report.get("row_requests_failed", 0))
+    yield series("takeovers_total", report["takeovers"])
+    yield series("row_requests_failed_total", report["row_requests_failed"])
     yield series("calls_pending", report["calls_pending"])
     yield series("peers_held", report["peers_held"])
     yield series("in_flight_bytes", report["in_flight_bytes"])
     yield series("actors_without_node", report["actors_without_node"])
-    without_node = report.get("tasks_without_node", [])
+    without_node = report["tasks_without_node"]
     yield series("tasks_without_node", sum(tasks["count"] for tasks in without_node))
     yield series("tasks_without_node_oldest_seconds", max((tasks["age"] for tasks in without_node), default=0.0))
-    yield series("cpu_throttled_ratio", report.get("cpu_throttled", 0.0))
+    yield series("cpu_throttled_ratio", report["cpu_throttled"])
     yield series("dead_letters_total", report["dead_total"])
     yield series("store_save_duration_seconds", *_flat(report["store"]["save_seconds"]))
     yield series("store_errors_total", report["store"]["errors"])
     yield series("store_conflicts_total", report["store"]["conflicts"])
-    yield series("store_connections_held_back_total", report["store"].get("connections_held_back", 0))
-    yield series("states_expired_total", report["store"].get("expired", 0))
-    if "outbox" in report:
-        yield series("sent_messages", report["outbox"]["waiting"], state="waiting")
-        yield series("sent_messages", report["outbox"]["put_aside"], state="put_aside")
-        yield series("sent_messages_delivered_total", report["outbox"]["delivered"])
-        yield series("enqueued_messages", report["outbox"].get("enqueued", 0))
-        yield series("enqueued_oldest_seconds", report["outbox"].get("enqueued_seconds", 0.0))
+    yield series("store_connections_held_back_total", report["store"]["connections_held_back"])
+    yield series("states_expired_total", report["store"]["expired"])
+    yield series("sent_messages", report["outbox"]["waiting"], state="waiting")
+    yield series("sent_messages", report["outbox"]["put_aside"], state="put_aside")
+    yield series("sent_messages_delivered_total", report["outbox"]["delivered"])
+    yield series("enqueued_messages", report["outbox"]["enqueued"])
+    yield series("enqueued_oldest_seconds", report["outbox"]["enqueued_seconds"])
     yield from _queue_series(report)
     yield from _device_series(report)
     for state, count in report["members"].items():
@@ -79,13 +78,13 @@ def node_series(report: NodeReport) -> Iterator[Series]:
 
 def _device_series(report: NodeReport) -> Iterator[Series]:
     """Yield the series of a node that has devices."""
-    devices = report.get("devices", [])
+    devices = report["devices"]
     for row in devices:
         yield series("device_size", row["size"], device=row["device"])
         yield series("device_free", row["free"], device=row["device"])
         yield series("device_waiters", len(row["waiting"]), device=row["device"])
     if devices:
-        ages = [wait["age"] for wait in report.get("device_waits", ())]
+        ages = [wait["age"] for wait in report["device_waits"]]
         yield series("device_oldest_wait_seconds", max(ages, default=0.0))
 
 
@@ -93,19 +92,19 @@ def _queue_series(report: NodeReport) -> Iterator[Series]:
     """Yield the series of the queues that the node owns, and of those whose failed or waiting jobs it has."""
     blocked: Counter[str] = Counter()
     retrying: Counter[str] = Counter()
-    for queue in report.get("run_queues", ()):
+    for queue in report["run_queues"]:
         yield series("run_queue_running", queue["running"], queue=queue["name"])
         yield series("run_queue_queued", queue["queued"], queue=queue["name"])
         yield series("run_queue_oldest_wait_seconds", queue["oldest_wait_seconds"], queue=queue["name"])
         yield series("run_queue_paused", int(queue.get("paused", False)), queue=queue["name"])
         blocked[queue["name"]] += queue["blocked"]
-    for waiting in report.get("waiting_jobs", ()):
+    for waiting in report["waiting_jobs"]:
         blocked[waiting["name"]] += waiting["blocked"]
         retrying[waiting["name"]] += waiting["retrying"]
     for name, count in blocked.items():
         yield series("run_queue_blocked", count, queue=name)
         yield series("run_queue_retrying", retrying[name], queue=name)
-    for jobs in report.get("failed_jobs", ()):
+    for jobs in report["failed_jobs"]:
         yield series("run_queue_failed", jobs["failed"], queue=jobs["name"])
 
 
@@ -247,10 +246,8 @@ def _counters(one: ClassReport) -> Iterator[tuple[str, list[float]]]:
     yield "turns_total", [one["turns"]]
     yield "handler_loop_seconds_total", [one["loop_seconds"]]
     yield "actor_failures_total", [one["failures"]]
-    if "limit_deactivations" in one:
-        yield "actor_limit_deactivations_total", [one["limit_deactivations"]]
-    if "errors" in one:
-        yield "handler_errors_total", [one["errors"]]
+    yield "actor_limit_deactivations_total", [one["limit_deactivations"]]
+    yield "handler_errors_total", [one["errors"]]
     if one["calls"] is not None:
         yield "call_duration_seconds", _flat(one["calls"])
 

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgpack
 
-from ringcast._error_phrases import WRONG_REQUEST
 from ringcast.errors import HandshakeRefused, RingcastError
 from ringcast.security.channels import CONTROL
 from ringcast.security.streams import accepted
@@ -137,5 +136,5 @@ class Control:
         try:
             return framed(await self._requests.answer(opened(data), asker, who))
         except Exception as error:
-            why = str(error) if isinstance(error, RingcastError) else f"{WRONG_REQUEST}: {error}"
+            why = str(error) if isinstance(error, RingcastError) else f"the request is wrong: {error}"
             return framed({"error": why})

@@ -44,7 +44,6 @@ class Decider(TypedDict):
     not_continuing: NotRequired[list[str]]
     """The members that lack ``split_brain="continue"``; present only if others have it."""
     losses: list[LossRow]
-    """Empty if all members that answer are of earlier releases."""
     shortfall: NotRequired[Shortfall]
     """Present only if there are fewer members than expected."""
 
@@ -68,16 +67,15 @@ def standing_of(view: View, *, may_found: bool, expect: int | None = None) -> di
 def decider_of(statuses: Iterable[Mapping[str, Any]]) -> Decider:
     """Judge by the nodes' answers to ``status``, and by the latest view among those of ready members."""
     members = [status for status in statuses if status["view"]["number"]]
-    telling = [status for status in members if "standing" in status]  # earlier releases omit it, and never ask
-    if not telling:
-        return {"decides": "majority" if members else None, "not_asking": [], "losses": []}
-    latest = max(telling, key=lambda status: (status["ready"], status["view"]["number"]))
-    founders = {status["id"] for status in telling if status["standing"]["may_found"]}
+    if not members:
+        return {"decides": None, "not_asking": [], "losses": []}
+    latest = max(members, key=lambda status: (status["ready"], status["view"]["number"]))
+    founders = {status["id"] for status in members if status["standing"]["may_found"]}
     if latest["standing"]["store_decides"]:
         decider = _with_store(latest, founders)
     else:
-        decider = _without_store(latest, telling, founders)
-    expect = max(status["standing"].get("expect") or 0 for status in telling)  # releases up to 0.10 omit it
+        decider = _without_store(latest, members, founders)
+    expect = max(status["standing"]["expect"] or 0 for status in members)
     if len(latest["members"]) < expect:
         decider["shortfall"] = Shortfall(members=len(latest["members"]), expect=expect)
     return decider
@@ -95,16 +93,14 @@ def _with_store(latest: Mapping[str, Any], founders: set[str]) -> Decider:
     return {"decides": "store", "not_asking": [], "losses": [judged(loss) for loss in standing["losses"]]}
 
 
-def _without_store(latest: Mapping[str, Any], telling: list[Mapping[str, Any]], founders: set[str]) -> Decider:
+def _without_store(latest: Mapping[str, Any], members: list[Mapping[str, Any]], founders: set[str]) -> Decider:
     """Judge a cluster in which the majority decides, unless all members go on without one."""
     standing = latest["standing"]
     ids = [member["id"] for member in latest["members"]]
-    # A node of release 0.4 or earlier does not say who continues, so all answers count.
-    continuing = {one for status in telling for one in status["standing"].get("continuing", ())}
-    not_continuing = [one for one in ids if one not in continuing]
+    not_continuing = [one for one in ids if one not in standing["continuing"]]
     if not not_continuing:
         # A member behind a firewall does not answer the command. Assume the default, with which it may found.
-        founders = founders | (set(ids) - {status["id"] for status in telling})
+        founders = founders | (set(ids) - {status["id"] for status in members})
 
         def judged(loss: LossRow) -> LossRow:
             """Without a majority, a member must remain that may found a generation."""

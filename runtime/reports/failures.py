@@ -64,13 +64,13 @@ def waiting_jobs_of_node(
 
 def failures_in(reports: Iterable[NodeReport]) -> list[FailureGroup]:
     """Merge the failures of all nodes, and put the most frequent first."""
-    rows = [row for report in reports for row in report.get("failures", ())]
+    rows = [row for report in reports for row in report["failures"]]
     return _merged_groups(rows, ["--dead-lettered"])
 
 
 def retrying_in(reports: Iterable[NodeReport]) -> list[FailureGroup]:
     """Merge the retrying jobs of all nodes in the same way. A group's command makes their next attempts at once."""
-    rows = [row for report in reports for row in report.get("retrying", ())]
+    rows = [row for report in reports for row in report["retrying"]]
     return _merged_groups(rows, ["--status", "waiting"])
 
 

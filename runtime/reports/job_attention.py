@@ -19,10 +19,9 @@ HELD_BACK_AFTER = 60.0
 """Seconds for which a limit may keep a job from idle processes before that is reported."""
 
 
-def of_jobs(reports: list[NodeReport], *, for_scripts: bool) -> Iterator[Attention]:
-    """Apply all rules about jobs. Scripts get one ``failed_runs``, for the largest group, as in release 0.7."""
-    failures = failures_in(reports)
-    yield from map(_failed, _by_exception(failures[:1] if for_scripts else failures))
+def of_jobs(reports: list[NodeReport]) -> Iterator[Attention]:
+    """Apply all rules about jobs."""
+    yield from map(_failed, _by_exception(failures_in(reports)))
     yield from map(_retrying, _by_exception(retrying_in(reports)))
     yield from _refused(reports)
     yield from _lost_nodes(reports)
@@ -71,7 +70,7 @@ def _refused(reports: list[NodeReport]) -> Iterator[Attention]:
     """Report the jobs that never became runs. `ringcast runs` cannot find them, so the advice is about messages."""
     by_queue: dict[str, list[RefusedJobsRow]] = {}
     for report in reports:
-        for row in report.get("refused_jobs", ()):
+        for row in report["refused_jobs"]:
             by_queue.setdefault(row["name"], []).append(row)
     for name, rows in sorted(by_queue.items()):
         jobs = counted(sum(row["count"] for row in rows), "job")
@@ -88,7 +87,7 @@ def _refused(reports: list[NodeReport]) -> Iterator[Attention]:
 
 def _lost_nodes(reports: list[NodeReport]) -> Iterator[Attention]:
     """Report each job that may be what kills its nodes, the one that has lost most first."""
-    rows = {row["id"]: (row, report["id"]) for report in reports for row in report.get("lost_node_jobs", ())}
+    rows = {row["id"]: (row, report["id"]) for report in reports for row in report["lost_node_jobs"]}
     for row, node in sorted(rows.values(), key=lambda found: -found[0]["lost_nodes"]):
         id = clipped(row["id"])
         function = clipped(row.get("task", row["name"]))
@@ -131,7 +130,7 @@ def _held_back(queue: RunQueueRow, reports: list[NodeReport]) -> Iterator[Attent
     blocked_holders = queue["blocked"] - queue.get("blocked_without_slot", 0)
     if queue["running"] < limit or blocked_holders >= limit:
         return  # Its jobs wait for `per_group`, or for blocked ones.
-    of_nodes = [report["idle_processes"] for report in reports if "idle_processes" in report]
+    of_nodes = [report["idle_processes"] for report in reports]
     idle = sum(processes["count"] for processes in of_nodes if queue["name"] in processes["queues"])
     if not idle:
         return

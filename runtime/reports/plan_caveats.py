@@ -31,7 +31,7 @@ def caveats_of(plan: Plan, reports: Mapping[str, NodeReport], members: Sequence[
         )
     if plan["tasks"] is not None:
         yield _about_tasks(plan["tasks"])
-    limits = [limit for report in reports.values() if 0 < (limit := report.get("cpu_limit", 0.0)) < 1]
+    limits = [limit for report in reports.values() if 0 < (limit := report["cpu_limit"]) < 1]
     if limits:
         yield (
             f"The plan assumes a whole core for each node, but {counted(len(limits), 'node has', 'nodes have')} a "
@@ -43,11 +43,6 @@ def _about_remote_calls(plan: Plan) -> Iterator[str]:
     remote = plan["remote"]
     remote_after = plan["remote_after"]
     if remote is None or remote_after is None:
-        if plan["turns"]:
-            yield (
-                "A node of an earlier release does not count its remote messages. "
-                f"{_REMOTE_PRICE}, so with more nodes the loops may be busier than predicted."
-            )
         return
     if abs(remote_after - remote) < NOTABLE_CHANGE:
         return

@@ -95,7 +95,7 @@ class Plan(TypedDict):
     saturated: list[Saturated]
     remote: float | None
     remote_after: float | None
-    """The fraction of messages that cross between nodes, now and after the change; None if it is not known."""
+    """The fraction of messages that cross between nodes, now and after the change; None if there were no messages."""
     tasks: PlannedTasks | None
     caveats: list[str]
 
@@ -185,11 +185,11 @@ def make_plan(
 
 
 def _remote_fraction(loads: Collection[Load]) -> float | None:
-    """Return the fraction of all messages that came from another node, if there were any and every node counts it."""
+    """Return the fraction of all messages that came from another node, if there were any."""
     rate = sum(load.rate for load in loads)
-    if not rate or any(load.remote_rate is None for load in loads):
+    if not rate:
         return None
-    return sum(load.remote_rate or 0.0 for load in loads) / rate
+    return sum(load.remote_rate for load in loads) / rate
 
 
 def _remote_fraction_after(remote: float, now: Prediction, outcomes: Sequence[Prediction]) -> float:
@@ -220,7 +220,7 @@ def _add_high_estimates(nodes: list[PlannedNode], loads: Collection[Load], remot
 def _planned_tasks(loads: dict[str, Load], added: int, remove: Collection[str]) -> PlannedTasks | None:
     """Sum up the tasks, or return None if there are none. A new node is taken to have the mean number of slots."""
     rows = cluster_usage("tasks", [load.report for load in loads.values()])
-    slots = {node: counts for node, load in loads.items() if (counts := load.report.get("task_slots"))}
+    slots = {node: counts for node, load in loads.items() if (counts := load.report["task_slots"])}
     used = sum(counts["used"] + counts["lent"] for counts in slots.values())
     if not rows and not used:
         return None
@@ -232,7 +232,7 @@ def _planned_tasks(loads: dict[str, Load], added: int, remove: Collection[str]) 
         "slots_used": None,
         "slots_after": None,
     }
-    if slots and all("task_slots" in load.report for load in loads.values()):  # earlier releases do not tell
+    if slots:
         total = sum(counts["total"] for counts in slots.values())
         removed = sum(counts["total"] for node, counts in slots.items() if node in remove)
         tasks["slots"] = total

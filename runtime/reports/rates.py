@@ -51,7 +51,7 @@ class Load:
             )
         self.rate = sum(one.rate for one in self.classes.values())
         self.remote_rate = _remote_rate(before, after, self.classes, per_second)
-        """The part of `rate` that came from other nodes; None if the node's release does not count it."""
+        """The part of `rate` that came from other nodes."""
         self.handlers = min(sum(one.loop for one in self.classes.values()), 1.0)
         cpu = (after["loop_cpu_seconds"] - before["loop_cpu_seconds"]) * per_second
         self.busy = min(max(cpu, self.handlers), 1.0)
@@ -62,14 +62,10 @@ class Load:
         return self.classes[class_name].turn_seconds if class_name in self.classes else None
 
 
-def _remote_rate(
-    before: NodeReport, after: NodeReport, classes: dict[str, ClassLoad], per_second: float
-) -> float | None:
-    earlier = {one["name"]: one.get("remote_messages", 0) for one in before["classes"]}
+def _remote_rate(before: NodeReport, after: NodeReport, classes: dict[str, ClassLoad], per_second: float) -> float:
+    earlier = {one["name"]: one["remote_messages"] for one in before["classes"]}
     rate = 0.0
     for one in after["classes"]:
-        if "remote_messages" not in one:
-            return None
         arrived = max(one["remote_messages"] - earlier.get(one["name"], 0), 0)
         rate += min(arrived * per_second, classes[one["name"]].rate)  # some still wait, or were forwarded
     return rate

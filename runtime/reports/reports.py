@@ -180,6 +180,7 @@ class Reports:
             classes = [actor.name for actor in self.store.hosted if actor.run_operations]
             queues = self.durable.run_queue_owners() if details.get("queues") else []
             jobs = {actor.name: has_schedule(actor.cls) for actor in self.store.hosted if is_job_class(actor.cls)}
+            # The commands of 0.11 still look for these. Until 0.13.
             abilities = {"has_selector": True, "has_batches": True, "finds_jobs": True}
             return {"classes": classes, "queues": queues, "jobs": jobs, **abilities}
         if what in ("runs", "run"):

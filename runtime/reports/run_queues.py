@@ -33,26 +33,26 @@ def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
     latest_last = sorted(reports, key=lambda report: report["at"])
     queues: dict[str, RunQueueRow] = {}
     for report in latest_last:
-        for queue in report.get("run_queues", ()):
+        for queue in report["run_queues"]:
             queues[queue["name"]] = _idle_queue(queue["name"], queue["limit"]) | queue
     # A queue that has no queued or running job leaves memory, so that no node reports it.
     for report in latest_last:
-        for failed in report.get("failed_jobs", ()):
+        for failed in report["failed_jobs"]:
             queue = queues.setdefault(failed["name"], _idle_queue(failed["name"], failed["limit"]))
             queue["failed"] = queue.get("failed", 0) + failed["failed"]
-        for waiting in report.get("waiting_jobs", ()):
+        for waiting in report["waiting_jobs"]:
             queue = queues.setdefault(waiting["name"], _idle_queue(waiting["name"], waiting["limit"]))
             queue["retrying"] = queue.get("retrying", 0) + waiting["retrying"]
             queue["blocked"] += waiting["blocked"]
             queue["blocked_without_slot"] = queue.get("blocked_without_slot", 0) + waiting["blocked"]
-        for wait in report.get("device_waits", ()):
+        for wait in report["device_waits"]:
             if "queue" in wait and wait["queue"] in queues:
                 queue = queues[wait["queue"]]
                 queue["running"] = max(queue["running"] - wait.get("jobs", 0), 0)
                 queue["waiting_for_device"] = queue.get("waiting_for_device", 0) + wait.get("jobs", 0)
     # These come last, because the node of a sender does not know the queue's limit.
     for report in latest_last:
-        for refused in report.get("refused_jobs", ()):
+        for refused in report["refused_jobs"]:
             queue = queues.setdefault(refused["name"], _idle_queue(refused["name"], None))
             queue["refused"] = queue.get("refused", 0) + refused["count"]
     return sorted(queues.values(), key=lambda queue: (-queue["queued"], queue["name"]))
@@ -99,7 +99,7 @@ def queue_activity_in(reports: list[NodeReport]) -> list[QueueActivity]:
     queues = {queue["name"]: queue for queue in run_queues_in(reports)}
     ended: dict[str, list[EndedJobsRow]] = {}
     for report in reports:
-        for row in report.get("ended_jobs", ()):
+        for row in report["ended_jobs"]:
             ended.setdefault(row["name"], []).append(row)
             queues.setdefault(row["name"], _idle_queue(row["name"], row["limit"]))
     rows = [_activity(queue, ended.get(name, [])) for name, queue in queues.items()]
@@ -146,5 +146,5 @@ def _median(of_nodes: list[EndedJobsRow]) -> float | None:
 def schedules_in(reports: Iterable[NodeReport]) -> list[ScheduleRow]:
     """Return the schedules, the next one first. One that has just moved counts once."""
     latest_last = sorted(reports, key=lambda report: report["at"])
-    schedules = {row["name"]: row for report in latest_last for row in report.get("schedules", ())}
+    schedules = {row["name"]: row for report in latest_last for row in report["schedules"]}
     return sorted(schedules.values(), key=lambda row: (row["next_at"], row["name"]))

@@ -2,7 +2,7 @@
 
 Links and the control channel need the actors' loop, so this channel is served on the membership thread. It has no
 request. After the TLS handshake the node sends one line of JSON, a `StallReport`. A node whose loop runs closes the
-connection before the handshake, as do releases that do not know the channel.
+connection before the handshake.
 """
 
 from __future__ import annotations

@@ -15,10 +15,12 @@ from click.testing import CliRunner, Result
 
 import ringcast
 from ringcast import Node
+from ringcast.discovery.member import Member, View
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.cli import inquiry
 from ringcast.runtime.cli.commands import cli
 from ringcast.runtime.node.control import framed, opened
+from ringcast.runtime.reports.decider import standing_of
 from ringcast.security.channels import CONTROL
 from ringcast.security.trust import Trust
 
@@ -84,13 +86,19 @@ def member(name: str, address: str, **more: Any) -> Answer:
 
 
 def status_of(name: str, address: str, members: list[Answer], number: int = 3, ready: bool = True) -> Answer:
-    """Return the answer of a node of the oldest release. Add no field: the commands must work beside such nodes."""
+    """Return the answer of a node of the release before. Add no newer field: the commands must work beside it."""
     return {
         "id": name,
         "address": address,
         "cluster": "shop",
         "pid": 7,
         "ready": ready,
+        "waits_for": "",
+        "stands_by": False,
+        "standing": standing_of(
+            View("l", number, tuple(Member(one["id"], one["address"]) for one in members)), may_found=True
+        ),
+        "unfinished_indexes": [],
         "view": {"lineage": "l", "number": number},
         "secret": {"signs": "0a1b2c3d", "accepts": ["0a1b2c3d"]},
         "versions": {"ringcast": "1.2.3", "protocol": [1, 1], "python": "3.11.7"},
@@ -418,15 +426,6 @@ def test_the_views_of_all_that_are_found_are_looked_at(monkeypatch: pytest.Monke
     document = json.loads(result.stdout)
     assert [entry["id"] for entry in document["nodes"]] == ["one", "two"]
     assert not document["agreed"]
-
-
-def test_actors_of_nodes_that_know_no_filters_are_filtered_by_the_command() -> None:
-    listed = {"total": 2, "actors": [actor("shop:Cart['bob']", mailbox=2), actor("shop:Cart['cy']", mailbox=9)]}
-    with pair(lambda _: listed) as (one, _):
-        command = "actors", "--node", one.at, "--timeout", "30", "--waiting", "1", "--sort", "waiting", "--json"
-        assert [row["mailbox"] for row in json.loads(ringcast_(*command).stdout)["actors"]] == [9, 2]
-        listed["total"] = 20_000
-        assert "cannot sort or filter" in json.loads(ringcast_(*command).stdout)["silent"][0]["reason"]
 
 
 def test_status_warns_of_an_upgrade_that_does_not_end() -> None:

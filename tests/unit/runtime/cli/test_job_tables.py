@@ -14,6 +14,7 @@ from ringcast.runtime.reports.run_queues import present_queues_in
 def printed(capsys: pytest.CaptureFixture[str], queues: list[dict[str, Any]], **lists: Any) -> list[str]:
     idle = {"limit": 10, "running": 0, "blocked": 0, "queued": 0, "oldest_wait_seconds": 3.0}
     report: Any = {"at": 0, "run_queues": [idle | queue for queue in queues]}
+    report |= {"failed_jobs": [], "waiting_jobs": [], "device_waits": [], "refused_jobs": []}
     report["ended_jobs"] = [{"name": "quick.run", "limit": 10, "ended": [3, 4], "median_seconds": 0.1}]
     show_jobs({"run_queues": present_queues_in([report]), "failures": [], "retrying": [], "schedules": []} | lists)
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines() if line]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import types
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from datetime import timedelta
 from typing import Any
 
@@ -20,7 +20,6 @@ from ringcast.runtime.node.host_lists import with_own_hosts, with_shared_hosts
 from ringcast.runtime.reports import run_search
 from ringcast.runtime.reports.names import full_name
 from ringcast.runtime.reports.observer import ClusterObserver
-from ringcast.runtime.reports.reports import Reports
 from ringcast.security.trust import Trust
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import new_cluster
@@ -47,18 +46,10 @@ TASKS = [define_class(number) for number in range(CLASSES)]
 globals().update({cls.__name__: cls for cls in TASKS})
 
 
-@pytest.fixture(params=["batches", "short batches", "release 0.7"])
+@pytest.fixture(params=["batches", "short batches"])
 async def node(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     """A node whose runs are named by their order, and spread over all classes. Each fifth one has failed."""
-    answer = Reports.answer
-
-    async def answer_without_batches(self: Reports, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
-        found = await answer(self, what, {name: value for name, value in details.items() if name != "classes"})
-        return {name: value for name, value in found.items() if name != "has_batches"}
-
-    if request.param == "release 0.7":
-        monkeypatch.setattr(Reports, "answer", answer_without_batches)
-    elif request.param == "short batches":
+    if request.param == "short batches":
         monkeypatch.setattr(run_search, "CLASSES_PER_REQUEST", 5)
         monkeypatch.setattr(class_batches, "SEARCH_SECONDS", 0.0)
 

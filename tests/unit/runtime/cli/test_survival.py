@@ -7,6 +7,7 @@ import contextlib
 import json
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -15,6 +16,7 @@ from ringcast import Node, Seeds
 from ringcast.discovery.features import CONTINUES, DECIDER, WITHOUT_STORE
 from ringcast.discovery.member import Member, View
 from ringcast.runtime.cli.survival import statements
+from ringcast.runtime.reports import decider
 from ringcast.runtime.reports.decider import decider_of, standing_of
 from tests.servers import free_port
 from tests.unit.runtime.cli.beside_nodes import invoke
@@ -108,11 +110,17 @@ async def test_a_secret_without_listen_is_warned_of(options: dict[str, Any], lis
     assert sum("no listen" in entry["event"] for entry in logs) == ("warning listen" in text) == (listen is None)
 
 
-def test_earlier_releases_go_by_the_majority() -> None:
-    new, old = answers("store", "majority")
-    del old["standing"]
-    assert dict(decider_of([old])) == {"decides": "majority", "not_asking": [], "losses": []}
-    assert decider_of([old, new])["not_asking"] == ["1"]
+@pytest.mark.parametrize("command", ["status", "doctor"])
+async def test_a_command_says_that_a_node_is_too_old(
+    options: dict[str, Any], command: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(decider, "standing_of", mock.Mock(return_value={"may_found": True}))
+    async with Node(discovery=[], **options) as node:
+        words = ["--node", node.address, "--cluster", options["cluster"], "--secret", options["secret"]]
+        words += ["--interface", "127.0.0.1", "--seconds", "0"] if command == "doctor" else []
+        done = await invoke(command, *words, "--timeout", "20", COLUMNS="1000")
+    assert done.exit_code != 0
+    assert "too old for the commands" in done.stdout + done.error
 
 
 @pytest.fixture

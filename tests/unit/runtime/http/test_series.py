@@ -16,6 +16,9 @@ def report(number: int, turns: int) -> ClassReport:
         "spawned": 0,
         "turns": turns,
         "failures": 0,
+        "errors": 0,
+        "limit_deactivations": 0,
+        "remote_messages": 0,
         "waiting": number,
         "waiting_max": number,
         "running_seconds_max": 0.0,
@@ -30,7 +33,7 @@ def test_twenty_classes_make_fewer_than_1500_series() -> None:
     for one in classes:
         one["calls"] = one["handlers"].pop("e")
     text, _ = render({"node": ClassSeries().update(classes)}, "")
-    assert text.count(b"\nringcast_") == 1040  # the node's own add fewer than a hundred
+    assert text.count(b"\nringcast_") == 1080  # the node's own add fewer than a hundred
 
 
 def test_counters_never_fall_while_the_busiest_classes_change() -> None:

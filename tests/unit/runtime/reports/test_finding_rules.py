@@ -4,13 +4,9 @@ import re
 from pathlib import Path
 
 from ringcast import runtime
-from ringcast.runtime.reports.finding import ADDED_RULES, RULES
+from ringcast.runtime.reports.finding import RULES
 
 
 def test_the_table_has_exactly_the_rules_that_produce_findings() -> None:
     source = "".join(file.read_text("utf-8") for file in Path(runtime.__path__[0]).rglob("*.py"))
     assert set(re.findall(r'\bfinding\(\s*"(\w+)"', source)) == set(RULES)
-
-
-def test_only_the_rules_of_release_0_7_rank_first_for_scripts() -> None:
-    assert len(RULES) - len(ADDED_RULES) == 23

@@ -126,7 +126,9 @@ def test_a_clock_that_is_set_back_leaves_no_jobs_in_the_future() -> None:
 
 def test_the_median_is_that_of_the_nodes_with_most_jobs() -> None:
     def node(jobs: int, seconds: float | None) -> Any:
-        return {"at": 0, "ended_jobs": [{"name": "a.run", "limit": 1, "ended": [jobs], "median_seconds": seconds}]}
+        ended = {"name": "a.run", "limit": 1, "ended": [jobs], "median_seconds": seconds}
+        others = ("run_queues", "failed_jobs", "waiting_jobs", "device_waits", "refused_jobs")
+        return {"at": 0, "ended_jobs": [ended]} | {name: [] for name in others}
 
     [row] = queue_activity_in([node(1, 0.1), node(2, 0.2), node(90, 7.0), node(500, None)])
     assert (row["ended"], row["median_seconds"]) == (593, 7.0)
@@ -149,9 +151,10 @@ async def test_each_cause_has_one_finding_for_all_nodes_and_handlers() -> None:
         ]
         assert "`ringcast runs retry --error '^builtins:ConnectionError:' --dead-lettered`" in str(found["causes"])
 
-        # Scripts get what release 0.7 gave them.
-        failed, *of_nodes = found["attention"]
-        assert failed["what"] == "12 runs of shown.export.run failed with builtins:ConnectionError: down"
+        # Scripts get a finding for each node.
+        failed = [one for one in found["attention"] if one["rule"] == "failed_runs"]
+        of_nodes = [one for one in found["attention"] if one not in failed]
+        assert failed == found["causes"]["attention"]
         assert {(one["rule"], one["node"]) for one in of_nodes} == {("put_aside", node.id) for node in c.nodes}
 
         # `ringcast status` keeps the total, as a single finding.
@@ -192,7 +195,7 @@ async def test_blocked_jobs_a_stopped_queue_and_the_troubles_of_all_nodes_are_na
         **healthy,
         "store": {**healthy["store"], "failing": "the disk is full"},
         "dead_letters": [{"at": healthy["at"], "actor": "Till[1]", "method": "ring", "reason": "stopped", "times": 1}],
-        "outbox": {**healthy.get("outbox", {}), "put_aside": 4, "runs_put_aside": 4},
+        "outbox": {**healthy["outbox"], "put_aside": 4, "runs_put_aside": 4},
         "waiting_jobs": [{"name": "mail.run", "limit": 2, "retrying": 1, "blocked": 4}],
         "run_queues": [{"name": "mail.run", "blocked": 1, **owned}, {"name": "Shop.ship", "blocked": 2, **owned}],
     }
@@ -205,13 +208,13 @@ async def test_blocked_jobs_a_stopped_queue_and_the_troubles_of_all_nodes_are_na
         ("blocked_jobs", "12 jobs of mail are blocked"),
         ("dead_letters", "3 nodes had dead letters in the last minute"),
     ]
-    # Scripts get each node's findings, and the rules about jobs displace none of them.
+    # Scripts get each node's findings, and the first of each rule before the second of any.
     assert [(one["rule"], one["node"]) for one in found["attention"]] == [
         ("store", "a"),
-        ("store", "b"),
+        ("stopped", None),
+        ("blocked_jobs", None),
         ("dead_letters", "a"),
         ("put_aside", "a"),
-        ("dead_letters", "b"),
     ]
     assert (found["omitted"]["attention"], found["causes"]["omitted"]) == (6, 0)
     blocked = [one for one in node_series(troubled) if one["name"] == "ringcast_run_queue_blocked"]

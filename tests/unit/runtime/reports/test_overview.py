@@ -93,7 +93,7 @@ async def test_a_store_needs_attention_until_it_works_again_and_a_stall_for_a_mi
 
 
 @simulated
-async def test_old_and_faulty_members_do_not_spoil_the_overview() -> None:
+async def test_refusing_and_faulty_members_do_not_spoil_the_overview() -> None:
     async with cluster(3, hosts=HOSTS) as c:
         good = await report(c.node(2))
         faults: list[object] = [None, {}, {**good, "share": math.nan}, {**good, "classes": [{"name": 1}]}]
@@ -106,7 +106,7 @@ async def test_old_and_faulty_members_do_not_spoil_the_overview() -> None:
         while faults:
             found = await overview(c.node(0))
             assert found["summary"] == "3 nodes, 2 without a report; all is well"
-            assert sum("upgrade it" in str(node["reason"]) for node in found["nodes"]) == 1
+            assert sum("malformed" in str(node["reason"]) for node in found["nodes"]) == 1
             await asyncio.sleep(1)
 
 

@@ -9,7 +9,6 @@ from ringcast import Node, tell
 from ringcast.runtime.reports.planning import Observed, make_plan, predict, saturated
 from ringcast.runtime.reports.rates import Load
 from ringcast.runtime.reports.shapes import NodeReport
-from ringcast.runtime.reports.validation import validator
 from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.reports.office import HOSTS, Clerk, report
 
@@ -102,7 +101,7 @@ async def test_a_plan_allows_for_the_calls_that_become_remote(nodes: int) -> Non
         for node in c.running:
             [before], after = reports[node.id], copy.copy(await report(node))
             load = Load(before, after)
-            cost = load.rate + 4 * (load.remote_rate or 0)
+            cost = load.rate + 4 * load.remote_rate
             after["loop_cpu_seconds"] = before["loop_cpu_seconds"] + cost * 0.0002
             reports[node.id].append(after)
         return [(members[node], both) for node, both in reports.items()]
@@ -130,13 +129,3 @@ async def test_a_plan_allows_for_the_calls_that_become_remote(nodes: int) -> Non
         assert busy < sum(node["busy_after_high"] or 0 for node in plan["nodes"]) < 1.2 * busy
 
     assert [make_plan(observed, 0, [], rate, 0.7)["rate_is_far"] for rate in (2000, 20_000)] == [False, True]
-
-    for _, reports in observed:  # as an earlier release sends them
-        for one in reports:
-            del one["task_slots"], one["tasks_without_node"], one["cpu_limit"], one["cpu_throttled"]
-            for of_class in one["classes"]:
-                del of_class["remote_messages"]
-            assert validator(NodeReport)(one)
-    earlier = make_plan(observed, 1, [], None, 0.7)
-    assert [node["busy_after"] for node in earlier["nodes"]] == [node["busy_after"] for node in plan["nodes"]]
-    assert "earlier release" in earlier["caveats"][0]
