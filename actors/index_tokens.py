@@ -86,7 +86,7 @@ def _shape_of(cls: Any) -> str:
             with contextlib.suppress(NameError, TypeError):
                 inner += get_type_hints(kind).values()
         kinds += [one for one in inner if one is not None and all(one is not seen for seen in kinds)]
-    # Without marks, the shape is that of release 0.4, whose nodes then maintain the same view.
+    # Only marked fields are added: a change of the shape rebuilds the stored index.
     shapes += [f"{field}: {mark}" for field, mark in marks_in(cls.__state_type__, enters_records=True)]
     return ";".join(sorted(set(shapes)))
 

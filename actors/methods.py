@@ -79,12 +79,6 @@ def refusal(name: str, value: object) -> str | None:
     )
 
 
-def is_sync_descriptor(value: object) -> bool:
-    """Return whether a plain method is one that release 0.1.0 took for data, such as a `singledispatchmethod`."""
-    is_plain = not any(map(_is_async, _layers("", value)))
-    return is_plain and not isinstance(value, _PROPERTIES) and not callable(value)
-
-
 def stand_in(value: Any, *, streams: bool) -> Callable[..., Any]:
     """Return a handler that calls whatever has replaced one on its class, such as a mock."""
     return _adapter(value, None, streams=streams, is_static=False)

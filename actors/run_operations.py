@@ -16,7 +16,7 @@ RunVerb: TypeAlias = Literal["start", "status", "result", "follow", "steps", "ca
 """An operation of a run's handle, as an ``authorize`` hook sees it."""
 
 RunOperation: TypeAlias = Literal[RunVerb, "outcome"]
-"""An operation on the wire. ``outcome`` is no option of ``result``, because release 0.8 would ignore that option."""
+"""An operation on the wire. A hook sees ``outcome`` as ``result``."""
 
 OPERATIONS: Final[tuple[RunOperation, ...]] = get_args(RunOperation)
 

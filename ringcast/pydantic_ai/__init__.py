@@ -539,7 +539,7 @@ class _Steps(durable_exec.JournalCallableOperationBackend[StepKeywords]):
                         if operation_id.streaming and agent_run.attempts < agent_run.attempts_max:
                             _raise_if_empty(answer)
                     agent_run.attempts = 0
-                    # The record may be that of a stream: from release 0.4, or from before a change of `stream`.
+                    # The record may be that of a stream, as from before a change of `stream`.
                     return answer if operation_id.streaming else _response_in(answer)
                 case durable_exec.ToolsetCallToolId():
                     step = f"{prefix}: tool {cache_key[0]}"

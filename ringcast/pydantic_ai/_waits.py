@@ -121,7 +121,7 @@ def _calls_to_answer(ask: Any) -> list[str] | None:
 
 
 def _new_token(calls: list[str] | None) -> str:
-    """Return a token. It carries the digest of its `calls` itself, so that nodes of any release can host its actor."""
+    """Return a token. It carries the digest of its `calls` itself, so that its actor need not store that."""
     return secrets.token_urlsafe(32) + ("" if calls is None else _digest(calls))
 
 

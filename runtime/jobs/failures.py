@@ -1,7 +1,7 @@
 """`JobFailures`: what follows when a job has failed for good.
 
 Its ``on_failure`` job is a message in the outbox of its actor, saved by the write that marks it as failed. So there is
-exactly one for each failure, whatever crashes, and every release can deliver it.
+exactly one for each failure, whatever crashes.
 """
 
 from __future__ import annotations

@@ -69,7 +69,7 @@ class ActorName:
 class _WithOperation(ActorName):
     """An actor's name with an operation of a run's handle, such as ``cancel``.
 
-    It equals the plain name, so that a hook which was written for the two fields of an earlier release still matches.
+    It equals the plain name, so that a hook which compares names judges the operations on that actor's runs too.
     """
 
     operation: RunVerb
@@ -87,7 +87,7 @@ class _WithOperation(ActorName):
 
 def actor_name(class_name: str, key: object, operation: RunOperation | None) -> ActorName:
     """Return the name that a hook is given for a message, or for an operation of a run's handle."""
-    if operation == "outcome":  # It shows the same data, and hooks that are older than it must protect that.
+    if operation == "outcome":  # It shows the same data, so one rule must protect both.
         operation = "result"
     return ActorName(class_name, key) if operation is None else _WithOperation(class_name, key, operation)
 

@@ -14,8 +14,6 @@ new connection; the old one closes when its certificate expires.
 Nodes that hold the secret also present new certificates to nodes that hold only a credential. The hello lists the
 accepted keys of the secret, which is the only way for those nodes to learn that a key was dropped.
 
-Nodes of the first release send no token. Their connections close on expiry and are dialled again.
-
 A node that holds the cluster's secret makes its own certificates. Any other has a *credential*, a certificate that was
 *issued* to it and whose expiry is enforced.
 """
@@ -80,7 +78,7 @@ class CertificateRenewal:
         return state.own_token
 
     def record_token(self, connection: Connection, hello: dict[str, Any]) -> None:
-        """Record the token in the peer's hello on a new connection. A peer of the first release sends none."""
+        """Record the token in the peer's hello on a new connection."""
         state = self._renewals.get(connection)
         peer_token = hello.get("pledge")
         if state is not None and isinstance(peer_token, str):

@@ -89,7 +89,7 @@ def _record(logger: logging.Logger, level: int, event: str, fields: Mapping[str,
     raised = _exc_info(values.pop("exc_info", None))
     names = [name for name in _SUBJECTS if values.get(name)]
     if "task" in names and "method" not in names:
-        names.remove("task")  # This is an actor's asyncio task, not a job's. Filters may match 0.8's text without it.
+        names.remove("task")  # This is an actor's asyncio task, not a job's.
     subjects = ", ".join(f"{name}={on_one_line(str(values[name]))}" for name in names)
     # Error trackers group records by the message without its arguments.
     text, args = (

@@ -75,7 +75,7 @@ class GoneReaders:
             except (Unreachable, CallTimeout):
                 return False
             except (RingcastError, TypeError):
-                return True  # it will never say: it runs an earlier release, or either node has a limited credential
+                return True  # it will never say: one of the two is a limited node
         for stream in streams:
             if stream.number not in awaited:
                 self._host.stop_stream(stream.reply_to, stream.number)

@@ -69,40 +69,15 @@ class ConfigWithRoom(NodeConfig):
 
 
 @pytest.mark.parametrize("config", [NodeConfig(ask_timeout=3), ConfigWithRoom(ask_timeout=3, room="attic")])
-def test_a_pickled_config_keeps_its_weight_and_one_from_0_10_gets_the_default(config: Any) -> None:
+def test_a_pickled_config_keeps_its_weight(config: Any) -> None:
     weighted = dataclasses.replace(config, weight=4)
     assert pickle.loads(pickle.dumps(weighted)) == weighted
 
-    unpickled: Any = object.__new__(config.__class__)
-    unpickled.__setstate__([getattr(config, each.name) for each in dataclasses.fields(config) if each.name != "weight"])
-    assert unpickled == config
 
-
-def test_a_config_from_0_9_gets_the_defaults_of_all_later_fields() -> None:
-    config = NodeConfig(ask_timeout=3, pace_tells=True)
-    names = [each.name for each in dataclasses.fields(config)]
-    old_names = names[: names.index("job_memory")]
-
-    unpickled: Any = object.__new__(NodeConfig)
-    unpickled.__setstate__([getattr(config, name) for name in old_names])
-    assert pickle.loads(pickle.dumps(unpickled)) == config
-
-
-def test_a_pickled_config_begins_with_the_values_that_0_10_reads() -> None:
+def test_a_pickled_config_has_the_fields_of_a_subclass_before_the_weight() -> None:
     config = ConfigWithRoom(weight=4, room="attic")
     values = [getattr(config, each.name) for each in dataclasses.fields(config) if each.name != "weight"]
     assert config.__getstate__() == [*values, 4]
-
-
-def test_a_subclass_of_the_config_that_0_10_has_sent_by_value_keeps_its_own_fields() -> None:
-    # Such a class brings its table of fields along, which has no weight.
-    old_fields = {each.name: each for each in dataclasses.fields(ConfigWithRoom) if each.name != "weight"}
-    sent_class = type("SentConfig", (ConfigWithRoom,), {"__dataclass_fields__": old_fields})
-    config = ConfigWithRoom(ask_timeout=3, room="attic")
-
-    unpickled: Any = object.__new__(sent_class)
-    unpickled.__setstate__([getattr(config, name) for name in old_fields])
-    assert (unpickled.ask_timeout, unpickled.weight, unpickled.room) == (3, 1.0, "attic")
 
 
 def test_the_weight_can_be_given_as_a_setting() -> None:

@@ -1,7 +1,7 @@
 """Warns when a durable class gives its state a first value in a way that does not work.
 
 The state is loaded before ``__init__`` runs. An assignment there overwrites the stored state at every activation, and a
-class attribute is hidden by the loaded state. Earlier releases allow both, so neither is refused.
+class attribute is hidden by the loaded state.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ def by_value_class(name: str) -> ActorType | None:
 
     One that was defined here goes before those that other processes have sent.
 
-    Earlier releases stored a wire name with its digest. That stands for the class which is defined in the same place.
+    A stored name may be a wire name with its digest. That stands for the class which is defined in the same place.
     """
     place, digest, _ = name.partition("@")
 

@@ -4,8 +4,8 @@ The values are sent at the end of a message's trace field::
 
     <name of the chain of calls> MARK <the packed values by name, as Latin-1 text>
 
-Every node, also one of an earlier release, copies that field into the messages that a handler sends. So the values pass
-through nodes that do not know them. Clients may carry values too, so all are decoded under the limits for clients.
+Every node copies that field into the messages that a handler sends. So the values pass through nodes that do not know
+them. Clients may carry values too, so all are decoded under the limits for clients.
 """
 
 from __future__ import annotations

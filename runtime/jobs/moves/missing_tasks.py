@@ -85,7 +85,7 @@ class MissingTasks:
         return True
 
     def _other_hosts(self, actor_class: HostedClass) -> list[str]:
-        """Return the other nodes that could take a queue's job, and can be asked. Those of release 0.9 cannot."""
+        """Return the other nodes that could take a queue's job, and can be asked."""
         host = self._host
         if not host.pins.is_honoured:
             return []  # No job can move without a pin, so it would be stranded for ever.

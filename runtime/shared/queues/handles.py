@@ -76,7 +76,7 @@ class QueueHandle(Handle, Queue[T]):
         await self._session().put(entry, self._max_waiting)
 
     def _entry(self, item: T, *, delay: float = 0.0, id: ActorKey | None = None) -> list[Any]:
-        """Validate and encode the arguments of `put`, as the plain list that owners of every release read."""
+        """Validate and encode the arguments of `put`, as the plain list that the owner reads."""
         entry = QueueItemEntry(
             value=self._format.pack(item),
             delay=checked_seconds("delay", delay),

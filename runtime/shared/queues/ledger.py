@@ -10,7 +10,7 @@ to a new owner:
   so a late result changes nothing. There is no visibility timeout: a member may hold a message indefinitely.
 * A node may close its account if all its requests were answered, so that none can arrive late or be repeated.
 
-Owners and nodes of earlier releases read the same requests and records, and accept no further fields in them. What is
+Nodes of the release before read the same requests and records, and accept no further fields in them. What is
 new therefore goes into records of its own, into the head, or into `Ledger.operations`.
 
 Every ledger's head may have these fields:
@@ -58,7 +58,7 @@ CLOCK_TOLERANCE = 5.0
 """Seconds by which correctly set clocks may differ."""
 
 POSTPONED = "postponed: "
-"""The prefix of `FailedTry.error` if the item was not tried at all. Earlier releases accept no field for this."""
+"""The prefix of `FailedTry.error` if the item was not tried at all. The stored record has no field for this."""
 
 _ACCOUNT_PREFIX = "z"
 """The key prefix of accounts. They sort last, so that loading them reads nothing else."""
@@ -421,7 +421,7 @@ class Ledger(ABC):
 
     @abstractmethod
     async def command(self, command: str, argument: Any) -> Any:
-        """Run one of the commands that every release knows, such as counting. Newer ones are in `operations`."""
+        """Run a command with one argument, such as counting. Add new ones to `operations` instead."""
 
     @abstractmethod
     async def _add_entries(self, entries: list[Any]) -> int:

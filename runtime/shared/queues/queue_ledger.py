@@ -443,7 +443,7 @@ class QueueLedger(Ledger):
         index_page, _ = await self.records.page(_CANCEL_INDEX_PREFIX + _hash_id(id))
         item_keys = [record.decode() for _, record in index_page]
         held = self._held_keys()
-        # An owner of an earlier release deletes items without updating the index, so check that they still exist.
+        # A stored index may list items that were deleted without it, so check that they still exist.
         waiting = await self.records.find([key for key in item_keys if key not in held])
         if not waiting:
             return False

@@ -153,7 +153,7 @@ class Channels:
         try:
             answer = await self._calls.call(node, request)
         except Exception as error:
-            is_refused = type(error) in (CallError, NotAllowed)  # by an older release, or a limited node
+            is_refused = type(error) in (CallError, NotAllowed)  # one of the two is a limited node
             return False if is_refused and not channel.sent else TryAgain()
         if answer is not True:  # the two views do not agree yet
             return TryAgain()

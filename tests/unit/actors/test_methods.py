@@ -117,19 +117,14 @@ def test_options_are_kept_and_static_methods_stay_closed_to_clients() -> None:
         (functools.cache(double), "awaited only once"),
         (contextlib.asynccontextmanager(count), "context manager"),
         (proxied(plain), "plain function"),
+        (partial_method(plain, 1), "plain function"),
+        (functools.singledispatchmethod(plain), "plain function"),
     ],
-    ids=["cache", "context", "wrapt"],
+    ids=["cache", "context", "wrapt", "partial", "dispatch"],
 )
 def test_unsupported_methods_are_refused(value: object, reason: str) -> None:
     with pytest.raises(TypeError, match=f"Broken.method .*{reason}"):
         type("Broken", (Actor,), {"method": value})
-
-
-@pytest.mark.parametrize("value", [partial_method(plain, 1), functools.singledispatchmethod(plain)])
-def test_plain_methods_that_the_first_release_took_for_data_get_a_warning(value: object) -> None:
-    with pytest.warns(DeprecationWarning, match="Old.method is no message"):
-        old = type("Old", (Actor,), {"method": value})
-    assert not actor_type(old).messages
 
 
 def test_a_decorator_does_not_hide_a_writing_stream_of_a_durable_actor() -> None:

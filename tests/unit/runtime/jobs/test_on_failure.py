@@ -267,17 +267,3 @@ async def test_the_arguments_need_not_fit_the_failed_job_any_more() -> None:
         finally:
             deploy_parameters(on_loop)
         assert [(args, kwargs) for _, args, kwargs in reports] == [(([0],), {"seconds": 3})]
-
-
-@job(name="failing.of_old_notebook")
-async def of_old_notebook() -> None:
-    raise KeyError("gone")
-
-
-@simulated
-async def test_a_job_that_release_0_7_has_sent_by_value_can_fail() -> None:
-    vars(of_old_notebook).pop("_on_failure", None)  # Unpickling gives it only the attributes of that release.
-    async with cluster(1, hosts=[__name__]) as c:
-        run = await c.enqueue(of_old_notebook)
-        with pytest.raises(KeyError, match="gone"):
-            await run.result(timeout=30)

@@ -142,15 +142,6 @@ async def test_slow_tells_are_waited_for(is_http: bool) -> None:
         assert await move.outcome() == (TELLS, 0, 0)
 
 
-@simulated(tls=True)
-async def test_lost_tells_end_beside_nodes_that_speak_only_of_tells() -> None:
-    async with moving(0, is_http=False) as move:
-        for node in move.others:
-            del node.node._router.routes.incoming.rpc_handlers["held_calls"]  # as in release 0.3
-        await lose_what_is_forwarded(move)
-        assert await move.outcome() == (0, TELLS, 0)
-
-
 async def follow(node: Node, how: str) -> object:
     mill = using(node.ref(Mill, "wheat"), timeout=math.inf)
     try:
@@ -267,8 +258,7 @@ async def test_a_forwarded_call_fails_if_its_node_is_removed_before_it_connects_
 async def test_tells_are_waited_for_on_a_node_that_cannot_say_which_it_has() -> None:
     async with moving(6, is_http=False) as move:
         for node in move.others:
-            for method in ("held_tells", "held_calls"):
-                del node.node._router.routes.incoming.rpc_handlers[method]  # as in release 0.2
+            del node.node._router.routes.incoming.rpc_handlers["held_calls"]  # a limited node refuses too
         assert await move.outcome() == (TELLS, 0, 0)
 
 

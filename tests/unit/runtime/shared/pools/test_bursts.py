@@ -191,7 +191,7 @@ async def test_the_tells_of_a_rotation_go_to_a_started_actor_if_a_start_fails(
         await c.node(0).run(use)
 
 
-@pytest.mark.parametrize("trouble", ["stop", "timeout", "full mailbox", "release 0.7"])
+@pytest.mark.parametrize("trouble", ["stop", "timeout", "full mailbox"])
 @simulated
 async def test_a_loading_actor_neither_loses_a_rotations_tells_nor_holds_up_their_sender(trouble: str) -> None:
     count = 600 if trouble == "full mailbox" else 6
@@ -200,9 +200,6 @@ async def test_a_loading_actor_neither_loses_a_rotations_tells_nor_holds_up_thei
         handled.clear()
         pool = await node.pool(props(CrowdedModel), per_node=1, route=RoundRobin())
         await asyncio.gather(*(pool.ping() for _ in range(3)))
-        if trouble == "release 0.7":
-            for link in node._parts.peers.links.values():
-                link.reads_fallbacks = False
         began = now()
         for file in range(count):
             await tell(using(pool, timeout=2 if trouble == "timeout" else None).convert, file)
