@@ -2,7 +2,7 @@
 
 A call runs exactly the function that it is given. An abstract method, or a method of a protocol, usually has an empty
 body, and the call would succeed without any effect. Such a method is therefore looked up on the object, by its name.
-One that has an implementation runs as it is given, as in release 0.7.
+One that has an implementation runs as it is given.
 """
 
 from __future__ import annotations
