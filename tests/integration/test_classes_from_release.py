@@ -1,4 +1,4 @@
-"""A class that an earlier release sends by value runs on this code, although it lacks what was added since.
+"""A class that the release before sends by value runs on this code, although it lacks what was added since.
 
 Its declarations are unpickled without their constructors. So a new attribute of one needs a default in its class.
 """
@@ -23,7 +23,6 @@ from tests.unit.runtime.places import new_cluster
 pytestmark = pytest.mark.slow
 
 NOTEBOOK = Path(__file__).with_name("notebook_of_release.py")
-BEFORE_FOLLOWED_LISTS = "70ebdc7b"
 
 
 @pytest.fixture
@@ -33,9 +32,9 @@ def store() -> Iterator[str]:
         yield server.address
 
 
-@pytest.mark.parametrize("release", [BEFORE_FOLLOWED_LISTS, pytest.param(RELEASES[-1], marks=pytest.mark.smoke)])
-async def test_every_kind_of_declaration_works_on_an_upgraded_worker(release: str, store: str, tmp_path: Path) -> None:
-    source = await asyncio.to_thread(extract, release, tmp_path / "release")
+@pytest.mark.smoke
+async def test_every_kind_of_declaration_works_on_an_upgraded_worker(store: str, tmp_path: Path) -> None:
+    source = await asyncio.to_thread(extract, RELEASES[-1], tmp_path / "release")
     worker = Node(
         cluster=new_cluster(),
         listen="127.0.0.1:0",

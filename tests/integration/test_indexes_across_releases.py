@@ -1,4 +1,4 @@
-"""An earlier release reads and writes indexed rows between two runs of today's code, which then finds them all."""
+"""The release before writes rows without their index between two runs of today's code, which then finds them all."""
 
 from __future__ import annotations
 
@@ -10,16 +10,13 @@ from pathlib import Path
 import pytest
 
 from ringcast import DurableActor, Node, index
-from tests.released.check import extract
+from tests.released.check import RELEASES, extract
 
 pytestmark = pytest.mark.slow
 
 EARLIER = """
 import asyncio, sys
-import ringcast
 from ringcast import DurableActor, Node
-
-assert not hasattr(ringcast, "index")
 
 class Tally(DurableActor[int], name="roll.Tally"):
     async def add(self, number: int) -> int:
@@ -46,14 +43,13 @@ class Tally(DurableActor[int], name="roll.Tally"):
         self.state += number
 
 
-@pytest.mark.parametrize("commit", ["02c5fa4", "e849f8e", "c998b3c"])
-async def test_a_rollback_and_a_second_roll(commit: str, tmp_path: Path) -> None:
+async def test_a_rollback_and_a_second_roll(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path}/state.db"
     async with Node(discovery=[], hosts=[__name__], store=store) as node:
         for key in ("changed", "removed", "same"):
             await node.ref(Tally, key).add(1)
         assert await node.count(Tally.by_sum, 1) == 3
-    source = await asyncio.to_thread(extract, commit, tmp_path / commit)
+    source = await asyncio.to_thread(extract, RELEASES[-1], tmp_path / "release")
     (program := source / "earlier.py").write_text(EARLIER)
     environment = os.environ | {"PYTHONPATH": str(source)}
     process = await asyncio.create_subprocess_exec(sys.executable, program, store, cwd=source, env=environment)
