@@ -19,12 +19,13 @@ from tempfile import TemporaryDirectory
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret, new_key
 from tests import namespaces
+from tests.released.check import RELEASES
 
 from .pods import CHECKOUT
 
-RELEASE = "02c5fa4"
+RELEASE = RELEASES[-1]
 PACKAGES = (":!benchmarks", ":!docs", ":!examples", ":!tests")
-"""Git pathspecs for the source of any commit. Its folders vary: up to 0.7, ``security/`` was at the top level."""
+"""Git pathspecs for the source of a commit."""
 OWN_RESOLVER = 'for file in hosts nsswitch.conf; do mount --bind "$0/$file" "/etc/$file" || exit; done; exec "$@"'
 """Makes the scenario's hosts file the only source of names. ``ip netns exec`` keeps the mounts private."""
 
