@@ -1,11 +1,11 @@
 """The format of a *claim id*: the text in a registry row that identifies the spawn which created the actor.
 
-A row has no room for new fields, because nodes of earlier releases would reject it. They pass its claim id on
-unchanged, so later facts are encoded in that text:
+A row has no room for new fields, and passes from node to node for as long as the cluster runs. Further facts are
+encoded in its claim id:
 
 * ``<node> <incarnation> <number>`` is a spawn that was made on that node. The last two are hexadecimal.
 * For an unnamed child of a spawned actor, `` ends`` or `` stays`` follows. It says what happens to the child if its
-  parent is lost. Release 0.4 and earlier add neither.
+  parent is lost.
 
 A named actor's claim id may continue with its start origin; see `supervision.rejoining.stop_log`.
 """
@@ -19,7 +19,7 @@ from ...discovery.member import Identity
 from .rows import RegistryRow
 
 _SUFFIXES = {None: "", True: " ends", False: " stays"}
-_UNNAMED_CHILD = re.compile(r"(.+) ([0-9a-f]+) [0-9a-f]+( ends| stays)?", re.DOTALL)
+_UNNAMED_CHILD = re.compile(r"(.+) ([0-9a-f]+) [0-9a-f]+( ends| stays)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,11 +29,11 @@ class ParentActivation:
     Attributes:
         host: The node incarnation on which it ran. It cannot have moved from there without stopping the child.
         ends_child: Whether the child ends if that node is lost. It does not if the parent is temporary or node-local,
-            and then passes to the root. None if an earlier release spawned the child.
+            and then passes to the root.
     """
 
     host: Identity
-    ends_child: bool | None
+    ends_child: bool
 
 
 def new_claim_id(spawner: Identity, number: int, *, ends_with_parent: bool | None = None) -> str:
@@ -56,5 +56,4 @@ def parent_activation_of(row: RegistryRow) -> ParentActivation | None:
     if match is None:
         return None
     node, incarnation, suffix = match.groups()
-    ends_child = None if suffix is None else suffix == _SUFFIXES[True]
-    return ParentActivation((node, int(incarnation, 16)), ends_child)
+    return ParentActivation((node, int(incarnation, 16)), ends_child=suffix == _SUFFIXES[True])

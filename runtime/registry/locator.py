@@ -157,7 +157,7 @@ class Locator:
         return self._draining[route]
 
     async def _drain(self, route: Route, link: PeerLink) -> None:
-        with contextlib.suppress(RingcastError, TimeoutError):  # a node of an earlier release refuses the call
+        with contextlib.suppress(RingcastError, TimeoutError):  # the node may be gone
             async with asyncio.timeout(DRAIN_TIMEOUT):
                 while route.link is link and route.blockers > 1:  # the call would overtake a large message
                     await self._host.wait_for_view(RETRY_DELAY)

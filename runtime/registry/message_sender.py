@@ -77,7 +77,7 @@ class ReplicationSender:
             yield part
 
     def _reads_batches(self, node: str) -> bool:
-        """Return whether a member can read rows that are sent in parts and as tables. Release 0.1 cannot."""
+        """Return whether a member takes rows in parts and as tables. A limited node does not."""
         return rpc.reads_batches(self._host.members.get(node))
 
     def discard(self, node: str) -> None:

@@ -13,7 +13,7 @@ from typing import Any, cast
 from .rows import RegistryRow, RowId, Version, rows_from_wire, rows_to_wire
 
 BATCH = 100
-"""The most rows in one message. Only a node of release 0.1 gets a whole partition at once."""
+"""The most rows in one message. Only a limited node gets a whole partition at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,12 +23,12 @@ class Offer:
     Attributes:
         view: The number of the view.
         replicas: For each of the sender's replicas: the last view in which it was complete, and its digest.
-        running: The partitions of which the sender runs actors. Release 0.4 and earlier neither send nor read this.
+        running: The partitions of which the sender runs actors.
     """
 
     view: int
     replicas: Mapping[int, tuple[int, int]]
-    running: tuple[int, ...] = ()
+    running: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,7 @@ class Rows:
 class FetchRunning(FetchRows):
     """Requests the rows of the actors that the receiver runs, because no replica of these partitions is left.
 
-    It is sent only to a member whose `Offer` has listed them as running, so never to one of an earlier release.
+    It is sent only to a member whose `Offer` has listed them as running.
     """
 
 
@@ -165,8 +165,7 @@ def to_wire(message: Message, as_table: bool = False) -> list[Any]:
     code = _KINDS.index(type(message))
     match message:
         case Offer(view, replicas, running):
-            offer: list[Any] = [code, view, {partition: [*replica] for partition, replica in replicas.items()}]
-            return [*offer, [*running]] if running else offer
+            return [code, view, {partition: [*replica] for partition, replica in replicas.items()}, [*running]]
         case OfferAck(view):
             return [code, view]
         case Digests(view, digests):
@@ -191,7 +190,8 @@ def from_wire(parts: list[Any]) -> Message:
     kind = cast("Callable[..., Message]", _KINDS[code])
     if kind is Offer:
         replicas = {partition: (replica[0], replica[1]) for partition, replica in rest[0].items()}
-        return Offer(view, replicas, tuple(rest[1]) if len(rest) > 1 else ())
+        running = rest[1] if len(rest) > 1 else ()  # nodes of 0.11 omit an empty list. Until 0.13.
+        return Offer(view, replicas, tuple(running))
     if kind is OfferAck:
         return OfferAck(view)
     if kind is Digests:

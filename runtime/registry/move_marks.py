@@ -3,8 +3,7 @@
 A node that leaves never gets an actor back, but one that rebalances can. Its requests may be repeated, and so may the
 leader's orders to start the actor. The mark numbers the moves, so that each side can tell which of these are outdated.
 
-Earlier releases reject new fields in a row. So the mark is a text in `Notes.removed`, which they ignore as an unknown
-option; see `supervision.notes_format`.
+A row has no room for new fields, so the mark is a text in `Notes.removed`; see `supervision.notes_format`.
 """
 
 from __future__ import annotations

@@ -31,8 +31,8 @@ class Notes:
     """Supervision state that an actor keeps when it restarts on another node.
 
     Attributes:
-        removed: The names of its declared children that were stopped permanently, and further texts that earlier
-            releases preserve among these; see `supervision.notes_format`.
+        removed: The names of its declared children that were stopped permanently, and further texts; see
+            `supervision.notes_format`.
         watching: The actors that it watches: class name, key, and the last known node of a spawned actor.
     """
 
@@ -158,7 +158,7 @@ def row_from_wire(parts: Sequence[Any]) -> RegistryRow:
 
 
 def rows_to_wire(rows: Sequence[RegistryRow], as_table: bool) -> Any:
-    """Encode rows as a list, which release 0.1 reads, or as a table, which has the fields that siblings share once."""
+    """Encode rows as a list for a limited node, or as a table, which has the fields that siblings share once."""
     if not as_table:
         return [row.to_wire() for row in rows]
     numbers: dict[object, int] = {}

@@ -14,7 +14,7 @@ class ChildOptions:
 
     Attributes:
         is_declared: True if the supervisor's ``children()`` lists the child, and False if it was added at run time.
-            None if that was not recorded, as for an actor under the root or one that an earlier release spawned.
+            None for an actor under the root, or under a parent that orders no children.
         rank: The position of an added child among its siblings.
         shutdown: Seconds that the child may take to stop; None for the node's default.
         is_provisional: Whether a node has brought it back after rejoining, and no spawn of its name has come since.

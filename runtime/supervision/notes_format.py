@@ -1,7 +1,7 @@
 r"""The format of `Notes.removed`, a list of texts in a spawned actor's registry row.
 
-It began as the names of the declared children that were stopped. Nodes of earlier releases reject new fields in a row,
-but pass these texts on unchanged. So later facts are stored as texts with a prefix, and only this module knows them:
+It has the names of the declared children that were stopped. A row has no room for new fields, so further facts are
+stored as texts with a prefix, and only this module knows them:
 
 | Text | Meaning |
 | --- | --- |

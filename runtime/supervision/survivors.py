@@ -7,8 +7,9 @@ were lost as well are gone for good, and the leader cannot act on what it does n
 * It stops an unnamed child whose parent was lost. A new parent spawns its own, and knows nothing of this one.
 * It restarts a supervisor. Only the supervisor's code knows the children that are missing.
 
-A leader of release 0.4 or earlier collects no rows. A survivor therefore also looks itself up whenever its row may have
-been lost, and claims its name again if it was. A spawn of that name can get there first, and the survivor then yields.
+A leader collects no rows from a node that takes no part in replication, such as one that accepts no connections. A
+survivor therefore also looks itself up whenever its row may have been lost, and claims its name again if it was. A
+spawn of that name can get there first, and the survivor then yields.
 """
 
 from __future__ import annotations
@@ -104,8 +105,7 @@ class SurvivorRepair:
     def _has_lost_its_parent(self, row: RegistryRow) -> bool:
         """Return whether a row is that of an unnamed child which must end, because its parent's node is gone."""
         # Only the row of an unnamed child of a spawned actor names its parent's node. `ends_child` is False if the
-        # parent is temporary or node-local, and None if an earlier release has spawned the child. Such a child runs on,
-        # because its parent may have been temporary, and nothing would replace it then.
+        # parent is temporary or node-local. Such a child runs on, because nothing would replace it.
         parent = parent_activation_of(row)
         if parent is None or not parent.ends_child:
             return False

@@ -37,7 +37,7 @@ PLACE_AGAIN = 1.0
 ENDS_WITH_CHILDREN: Identity = "", 0
 """Stands for the host in the ended row of an actor whose children the leader stops, because it has no node to do that.
 
-The row is deleted after theirs, also by a later leader. Earlier releases reject new fields, and ignore this one.
+The row is deleted after theirs, also by a later leader.
 """
 
 
@@ -324,11 +324,7 @@ class RowLifecycle:
         activation = parent_activation_of(row)
         if activation is None or activation.host in self.members or row.ended is not None:
             return False
-        if activation.ends_child is not None:
-            return activation.ends_child
-        # Release 0.4 and earlier do not record that. Only the children of a parent that restarts end; others stay.
-        parent = self._parent_of(row)
-        return parent is not None and outlives_its_host(parent)
+        return activation.ends_child
 
     def stop_children(self, parent: RegistryRow, *, named_too: bool) -> Sweep:
         """Stop a parent's unnamed children, or all, with their descendants. The parent cannot, since it has no host."""

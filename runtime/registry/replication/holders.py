@@ -10,7 +10,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ....discovery.agreement.spread import domains_of, far_apart
-from ....discovery.features import MACHINE
 from ....discovery.member import Member, View
 from ....discovery.partitions.ring import HashRing
 from ....discovery.partitions.table import PARTITIONS
@@ -35,16 +34,12 @@ class HolderRing:
         # A leaving member hands its replicas over, unless nobody is left to take them.
         staying = [member for member in eligible if not member.leaving]
         self._ring = HashRing([member.id for member in staying or eligible])
-        are_machines_known = all(MACHINE in member.features for member in view.members)
-        self._domains = {member.id: domains_of(member) for member in eligible} if are_machines_known else {}
-        """The zone, machine and container of each member. Empty if a member runs release 0.3 or earlier."""
+        self._domains = {member.id: domains_of(member) for member in eligible}
+        """The zone, machine and container of each member."""
 
     def holders(self, partition: int) -> tuple[str, ...]:
         """Return the ids of the members that replicate a partition, leader first."""
         in_ring_order = self._ring.successors(partition, len(self._ring.nodes))
-        if not self._domains:
-            # Release 0.3 and earlier take the next two on the ring, and all members must choose the same.
-            return tuple(in_ring_order[:REPLICAS])
         return tuple(far_apart(in_ring_order, self._domains, REPLICAS))
 
     def includes_any(self, nodes: set[str]) -> bool:

@@ -69,7 +69,7 @@ class NodeInventory:
             numbers = [count.actors, count.movable, count.down]
             if group.need:
                 with_devices.append([[*group], numbers])
-            else:  # Release 0.10 reads only this list, and refuses a group with further fields.
+            else:
                 plain.append([[group.type_name, group.nodes, group.is_by_value], numbers])
         parts = [plain, sorted(self.enabled), sorted(self.refused), self.is_moving]
         return [*parts, with_devices, [[*room] for room in self.devices]] if self.devices else parts

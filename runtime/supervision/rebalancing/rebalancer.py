@@ -1,8 +1,7 @@
 """Asks the members for their inventories from time to time, and carries out the steps in which this node is the giver.
 
 No move is necessary, so any doubt postpones it: the members have just changed, one is leaving, or one does not answer.
-Nodes up to release 0.8 refuse the question, so nothing moves while one is a member. A node without such actors runs no
-task and asks nothing.
+A node without such actors runs no task and asks nothing.
 """
 
 from __future__ import annotations

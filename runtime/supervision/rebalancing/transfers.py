@@ -108,8 +108,7 @@ class ActorTransfers:
             if pending_move is move:
                 del self._in_transit[row.id]
         if new_host == me and pending_move is move:
-            # The actor is to run here again, but `has_left` took the order for an outdated one. For example, a leader
-            # of release 0.8 has joined meanwhile, which ignores the mark.
+            # The actor is to run here again, but `has_left` took the order for an outdated one.
             row = replace(row, notes=move.added_to(row.notes))
             try:
                 await self._supervision.hosting.begin(row, None, is_held=False, is_restart=True)

@@ -49,7 +49,7 @@ class FenceSnapshot:
     def may_bring_back(self, view: View, *, knows_all_stops: bool, is_supervisor: bool = False) -> bool:
         """Return whether an actor that is not known to have been stopped comes back in `view`.
 
-        If its stop could be missing from the log, it comes back only where it did in release 0.4.
+        If its stop could be missing from the log, it comes back only in a new generation.
         """
         if knows_all_stops:
             return True

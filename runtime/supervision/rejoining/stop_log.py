@@ -10,7 +10,7 @@ name, so a wrong clock cannot reorder a stop and a start of which one was made i
 
 The log is a set, so nodes merge their logs in any order. It holds the last `STOPS_MAX` stops.
 
-A spawned actor's origin is stored as the claim id of its registry row, which earlier releases pass on unchanged:
+A spawned actor's origin is stored as the claim id of its registry row:
 ``<call> @<generation>:<time>``. If a node has brought the actor back, `` by <node> <incarnation> merged`` follows.
 """
 
@@ -52,7 +52,7 @@ class StartOrigin:
 
 
 def origin_in(text: str | None) -> StartOrigin | None:
-    """Decode the origin in a claim id or other text. Return None if it has none, as one of an earlier release."""
+    """Decode the origin in a claim id or other text. Return None if it has none."""
     match = _ORIGIN.fullmatch(text or "")
     if match is None:
         return None

@@ -37,7 +37,7 @@ class ChildRecord:
         key: The id by which events and directives refer to the child.
         restart: The restart policy.
         phase: The current state.
-        is_declared: Whether ``children()`` has listed the child; None if it is from a release that did not record it.
+        is_declared: Whether ``children()`` has listed the child; None if its parent's class had no such list before.
         added_in: The number of the supervisor's activation that added the child.
         failed_in: The number of the supervisor's activation for which `failures` counts.
         failures: Consecutive restarts that the child caused; reset once it has been up for ``within`` seconds.

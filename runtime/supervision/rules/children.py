@@ -165,7 +165,7 @@ class SupervisedChildren(ChildRoster):
         for record in existing:
             is_declared_now = record.rank > last_old_rank
             if not is_declared_now and record.phase is not ChildPhase.GONE:
-                # An earlier release did not record what was declared. Its child ends only if its name is taken.
+                # A child from before the parent's class declared any ends only if its name is taken.
                 if record.is_declared or (record.is_declared is None and self._has_declared_namesake(record)):
                     dropped.append(record)
                 elif record.added_in < self._activation:
@@ -622,8 +622,5 @@ class SupervisedChildren(ChildRoster):
 
 
 def restarts_on_loss(strategy: Strategy) -> bool:
-    """Return whether a strategy restarts the siblings of a child that has lost its node.
-
-    A strategy that an earlier release has pickled lacks the attribute.
-    """
+    """Return whether a strategy restarts the siblings of a child that has lost its node. `OneForOne` never does."""
     return getattr(strategy, "restart_on_loss", False)

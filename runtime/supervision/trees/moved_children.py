@@ -2,7 +2,7 @@
 
 The registry gives the child a cell, and the child reports that it has *returned*. The supervisor usually *accepts* the
 report, and starts the child in its turn. One that is itself stopping or starting is *busy*, and is asked again. One
-that does not order its children, does not know this one, or is of an earlier release, leaves it *free* to start.
+that does not order its children, or does not know this one, leaves it *free* to start.
 
 The wait must not cause a deadlock: the stop or start that comes first may be calling this child. So a child for which
 messages have been waiting starts before its turn. Nor may slow starts add up to an outage, or one that never ends keep

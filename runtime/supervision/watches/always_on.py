@@ -126,7 +126,7 @@ class AlwaysOnActors:
         """Start an actor that was always on before a fence, unless it was stopped in view `rejoined_in` or later."""
         duty = self._duty_unless_stopped(AlwaysOnHandover(actor, max(rejoined_in - 1, 0), origin))
         if duty is not None:
-            # Only the owner may back it up. On a backup of release 0.10, another node's record would erase the owner's.
+            # Only the owner may back it up.
             self._follow(duty, backs_up_if_here=True)
 
     def _duty_unless_stopped(self, request: AlwaysOnHandover) -> AlwaysOnHandover | None:

@@ -1,8 +1,7 @@
 """What one node hands over to another, or stores on a backup, and how that is encoded.
 
-Two things are handed over: a keyed actor's watch, and a keyed actor's request to be always on. Earlier releases know
-only the first, and reject new fields. So the second is *encoded as a watch*. They store it and pass it on like any
-other, and as its last receiver take it for a watch that has ended. Only this module knows the disguise:
+Two things are handed over: a keyed actor's watch, and a keyed actor's request to be always on. The second is
+*encoded as a watch*, and only this module knows the disguise:
 
 | Field on the wire | For a watch | For an always-on request |
 | --- | --- | --- |
@@ -70,7 +69,7 @@ class AlwaysOnHandover:
         requested_in_view: The number of the view in which it asked to keep running. An owner that has seen it end in a
             later view ignores a handover that comes late or twice.
         origin: Identifies that request, so that a node which rejoins learns whether the actor was stopped meanwhile.
-            None for a durable actor, and for a request that an earlier release has made.
+            None for a durable actor.
     """
 
     actor: ActorId

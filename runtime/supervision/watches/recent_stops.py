@@ -131,7 +131,7 @@ class RecentStops:
             def has_more_to_ask() -> bool:
                 return bool(remaining) and node in self._host.members
 
-            with contextlib.suppress(CallError):  # a node of an earlier release remembers no stops, and refuses
+            with contextlib.suppress(CallError):  # a node that refuses the call has nothing to add
                 pauses = delays(FIRST_RETRY, LAST_RETRY)
                 await self._node_calls.repeat(
                     ask_next_batch, pauses, while_=has_more_to_ask, despite=(Unreachable, CallTimeout)

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from .watcher_side import WatcherSide
 
 FOLLOW_ATTEMPTS = 4
-"""How often a leaving node asks for a spawned watcher's new node. A node of release 0.1 always refuses."""
+"""How often a leaving node asks for a spawned watcher's new node. It must not wait for ever."""
 
 
 class WatcherMoves:

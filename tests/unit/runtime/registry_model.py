@@ -23,6 +23,7 @@ from ringcast.runtime.registry.messages import Message, from_wire, to_wire
 from ringcast.runtime.registry.replicas import REPEAT
 from ringcast.runtime.registry.replication.effects import SendToMember
 from ringcast.runtime.registry.rows import RegistryRow, RowId
+from tests.members import real
 
 
 def a_row(path: str, restart: Restart = PERMANENT, *, is_named: bool = True, claim: str = "c") -> RegistryRow:
@@ -33,7 +34,7 @@ def a_row(path: str, restart: Restart = PERMANENT, *, is_named: bool = True, cla
 
 def view(number: int, *ids: str, leaving: str = "") -> View:
     hosts = frozenset({"t:A"})
-    members = (Member(node, "", incarnation=1, hosts=hosts, leaving=node == leaving) for node in ids)
+    members = (real(Member(node, f"{node}:1", incarnation=1, hosts=hosts, leaving=node == leaving)) for node in ids)
     return View("l", number, tuple(members))
 
 

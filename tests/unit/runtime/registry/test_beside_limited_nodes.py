@@ -178,7 +178,9 @@ def test_a_write_commits_once_a_limited_replica_is_excluded() -> None:
 
 
 def test_a_node_id_reveals_a_credential_and_excludes_it_from_replicas() -> None:
-    members = tuple(Member(node, "", hosts=frozenset({"t:A"})) for node in ("0123456789ab", "edge.0123456789ab"))
+    members = tuple(
+        Member(node, f"{node}:1", hosts=frozenset({"t:A"})) for node in ("0123456789ab", "edge.0123456789ab")
+    )
     assert [member.has_secret for member in members] == [True, False]
     replicas = Replicas("0123456789ab")
     replicas.install(View("l", 1, members), 0.0)

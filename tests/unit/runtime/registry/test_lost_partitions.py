@@ -87,10 +87,9 @@ def test_a_rebuild_does_not_wait_for_a_member_that_is_excluded() -> None:
     assert world.members[leader].replicas.is_acquired(row.partition)
 
 
-def test_an_offer_without_running_actors_is_encoded_as_in_earlier_releases() -> None:
-    assert to_wire(Offer(3, {7: (2, 9)})) == [0, 3, {7: [2, 9]}]
+def test_an_offer_lists_the_partitions_with_running_actors() -> None:
+    assert from_wire([0, 3, {7: [2, 9]}]) == Offer(3, {7: (2, 9)}, ())  # as 0.11 sends it. Until 0.13.
     offer: Message = Offer(3, {7: (2, 9)}, (8,))
-    assert to_wire(offer)[:3] == [0, 3, {7: [2, 9]}]
     assert from_wire(to_wire(offer)) == offer
 
 
@@ -106,16 +105,17 @@ def test_the_index_keeps_a_newer_actor_of_the_same_name() -> None:
     assert index.partitions() == []
 
 
-@pytest.mark.parametrize("ends", [True, False, None])
-def test_a_claim_id_tells_where_the_parent_of_an_unnamed_child_ran(ends: bool | None) -> None:
+@pytest.mark.parametrize("ends", [True, False])
+def test_a_claim_id_tells_where_the_parent_of_an_unnamed_child_ran(ends: bool) -> None:
     claim = new_claim_id(("a node", 0xABC), 31, ends_with_parent=ends)
     child = a_row("/shop/1", is_named=False, claim=claim)
     assert parent_activation_of(child) == ParentActivation(("a node", 0xABC), ends)
     assert parent_activation_of(replace(child, is_named=True)) is None
     assert parent_activation_of(replace(child, claim="unknown")) is None
+    assert parent_activation_of(replace(child, claim=new_claim_id(("a node", 0xABC), 31))) is None
 
 
-def shop_with_child(restart: Restart, ends: bool | None) -> tuple[World, RegistryRow, str, str]:
+def shop_with_child(restart: Restart, ends: bool) -> tuple[World, RegistryRow, str, str]:
     """Return a world, the row of an unnamed child, its parent's node and its own. Neither node holds their rows."""
     world, shop = World(NODES), a_row("/shop", restart)
     _, (parent_node, child_node, _) = split_nodes(world, shop)
@@ -124,11 +124,9 @@ def shop_with_child(restart: Restart, ends: bool | None) -> tuple[World, Registr
     return world, start(world, a_row("/shop/1", is_named=False, claim=claim), child_node), parent_node, child_node
 
 
-@pytest.mark.parametrize(
-    ("restart", "ends"), [(PERMANENT, True), (PERMANENT, None), (TEMPORARY, False), (TEMPORARY, None)]
-)
+@pytest.mark.parametrize(("restart", "ends"), [(PERMANENT, True), (TEMPORARY, False)])
 def test_a_child_that_is_lost_just_after_its_parent_returns_only_if_that_was_temporary(
-    restart: Restart, ends: bool | None
+    restart: Restart, ends: bool
 ) -> None:
     world, child, parent_node, child_node = shop_with_child(restart, ends)
     world.lose(parent_node)  # the child's node is dead already, and does not carry out an order to stop

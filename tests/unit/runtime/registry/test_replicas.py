@@ -34,12 +34,12 @@ def a_follower() -> Replicas:
 
 
 def test_a_leader_does_not_fetch_a_newer_replica_with_the_same_digest() -> None:
-    assert Acquired(PARTITION) in member(LEADER).receive(Offer(1, {PARTITION: (0, 0)}), FOLLOWER, 0.0)
+    assert Acquired(PARTITION) in member(LEADER).receive(Offer(1, {PARTITION: (0, 0)}, ()), FOLLOWER, 0.0)
 
 
 def test_a_write_is_sent_when_the_follower_first_reports_being_in_sync() -> None:
     leader = member(LEADER)
-    leader.receive(Offer(1, {PARTITION: (0, 0)}), FOLLOWER, 0.0)
+    leader.receive(Offer(1, {PARTITION: (0, 0)}, ()), FOLLOWER, 0.0)
     leader.receive(OfferAck(1), FOLLOWER, 0.0)
     leader.write(ROW)
     assert leader.tick(REPEAT) == [SendToMember(FOLLOWER, Digests(1, {PARTITION: ROW.digest}))]
@@ -103,17 +103,6 @@ def test_the_holders_of_a_partition_are_on_as_many_machines_as_there_can_be(mach
     assert not replicas.note_losses(without_b, 0.0)
 
 
-def test_beside_an_earlier_release_the_holders_follow_the_ring_and_can_be_lost_together() -> None:
-    replicas, whole = Replicas("a0"), placed(*"aaaabbbb")
-    whole = replace(whole, members=(replace(whole.members[0], features={}), *whole.members[1:]))
-    assert not replicas.note_losses(whole, 0.0)
-    replicas.install(whole, 0.0)
-    ring = HashRing([one.id for one in whole.members])
-    assert all(list(replicas.holders(partition)) == ring.successors(partition, 3) for partition in range(1024))
-    on_b = {partition for partition in range(1024) if all(one[0] == "b" for one in replicas.holders(partition))}
-    assert replicas.note_losses(replace(whole, members=whole.members[:4]), 0.0) == on_b != set()
-
-
 @pytest.mark.parametrize("pause", [1.0, LOSSES_KEPT])
 def test_holders_that_are_removed_one_soon_after_the_other_count_as_lost_together(pause: float) -> None:
     replicas, whole = Replicas("a0"), placed(*"abcdefg")
@@ -131,7 +120,7 @@ def test_holders_that_are_removed_one_soon_after_the_other_count_as_lost_togethe
 
 def test_a_leader_takes_a_fetched_replica_once_it_is_whole_and_only_once() -> None:
     leader = member(LEADER)
-    leader.receive(Offer(1, {PARTITION: (0, 1)}), FOLLOWER, 0.0)
+    leader.receive(Offer(1, {PARTITION: (0, 1)}, ()), FOLLOWER, 0.0)
     first, last = Rows(1, 1, PARTITION, (ROW, a_row("/a/b"))).parts(1)
     assert leader.receive(first, FOLLOWER, 0.0) == []
     assert Acquired(PARTITION) in leader.receive(last, FOLLOWER, 0.0)
@@ -149,7 +138,7 @@ def test_a_copy_that_a_later_message_has_overtaken_is_ignored() -> None:
 
 def test_only_the_acknowledgement_of_the_latest_version_commits_a_row() -> None:
     leader = member(LEADER)
-    leader.receive(Offer(1, {PARTITION: (0, 0)}), FOLLOWER, 0.0)
+    leader.receive(Offer(1, {PARTITION: (0, 0)}, ()), FOLLOWER, 0.0)
     leader.write(ROW)
     leader.write(replace(ROW, version=(1, 2)))
     assert leader.receive(PutAck(1, ((ROW.id, (1, 1)),)), FOLLOWER, 0.0) == []
@@ -163,6 +152,7 @@ def test_a_member_without_actors_or_replicas_sends_no_offers() -> None:
 
 def test_a_lost_partition_is_not_reported_again_at_the_next_loss() -> None:
     replicas = Replicas("a")
+    assert not replicas.note_losses(view(1, *"abcde"), 0.0)
     replicas.install(view(1, *"abcde"), 0.0)
     first = replicas.note_losses(view(2, "a", "b"), 0.0)
     replicas.install(view(2, "a", "b"), 0.0)

@@ -81,7 +81,7 @@ def test_a_write_is_withheld_until_the_follower_is_in_sync() -> None:
     leader, follower = World(("a", "b")).members["a"].replicas.holders(ROOT.partition)
     replicas = Replicas(leader)
     replicas.install(view(1, "a", "b"), 0.0)
-    replicas.receive(Offer(1, {}), follower, 0.0)
+    replicas.receive(Offer(1, {}, ()), follower, 0.0)
     replicas.lead(ROOT.partition)
     replicas.write(ROOT)
     assert not any(

@@ -1,4 +1,4 @@
-"""The texts in a row's notes are those that earlier releases write and read."""
+"""The texts in a row's notes are those that the release before writes and reads."""
 
 from __future__ import annotations
 

@@ -11,15 +11,10 @@ import pytest
 from ringcast import TEMPORARY, NodeConfig, props
 from ringcast.discovery.member import Identity
 from ringcast.runtime.registry.claim_ids import new_claim_id
-from ringcast.runtime.supervision.spawning import spawner
 from ringcast.runtime.supervision.survivors import SurvivorRepair
 from ringcast.testing import cluster, run
 from tests.simulation.trees import mass_loss
 from tests.unit.runtime.registry_model import a_row
-
-
-def claim_id_of_an_earlier_release(node: Identity, number: int, *, ends_with_parent: bool | None) -> str:
-    return new_claim_id(node, number)
 
 
 @pytest.mark.parametrize(("ends", "is_stopped"), [(True, True), (False, False), (None, False)])
@@ -33,9 +28,7 @@ def test_a_child_whose_parents_node_is_gone_is_stopped_only_if_its_claim_says_so
 
 
 @pytest.mark.slow
-def test_an_earlier_releases_child_of_a_temporary_parent_survives(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(spawner, "new_claim_id", claim_id_of_an_earlier_release)
-
+def test_a_child_of_a_temporary_parent_survives(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
         config = NodeConfig(task_slots=0)
         async with cluster(5, split_brain="store", config=config, hosts=[mass_loss.__name__]) as c:

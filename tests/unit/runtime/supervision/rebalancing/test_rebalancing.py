@@ -437,7 +437,7 @@ async def test_an_outdated_order_does_not_start_an_actor_that_has_left(monkeypat
 @pytest.mark.slow
 @simulated(profile=CALM)
 async def test_no_actor_is_lost_if_the_leader_ignores_its_target(monkeypatch: pytest.MonkeyPatch) -> None:
-    # A leader of release 0.8 that joins during a move does so. It may choose the node that the actor has just left.
+    # Such a leader may choose the node that the actor has just left.
     monkeypatch.setattr(
         Leader, "moved", lambda leader, token, row, host, _, now: leader.released(token, row, host, now)
     )

@@ -1,4 +1,4 @@
-"""A program that answers a merge as the manual of release 0.4 told it to gets the actors that it asks for, once."""
+"""A program that answers a merge by spawning its actors again gets the actors that it asks for, once."""
 
 from __future__ import annotations
 

@@ -11,9 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from ringcast import TEMPORARY, TRANSIENT, Actor, ChildSpec, ConfigError, Local, Node, NodeConfig, Supervisor, props
-from ringcast.discovery.features import STOPS
 from ringcast.errors import CallError
-from ringcast.runtime.node.assembly import Parts
 from ringcast.runtime.registry.registry import Registry
 from ringcast.runtime.supervision.rejoining import stop_log
 from ringcast.testing import Cluster, cluster, simulated
@@ -219,21 +217,13 @@ async def test_an_actor_that_is_not_back_yet_survives_a_second_fence(monkeypatch
         assert running(c) == Counter(["/device", "kept"])
 
 
-@pytest.mark.parametrize("hindrance", ["none", "too many stops", "older release"])
+@pytest.mark.parametrize("hindrance", ["none", "too many stops"])
 @simulated
 async def test_a_node_that_was_cut_off_does_not_bring_back_what_the_majority_has_stopped(
     hindrance: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with cluster(2, **HERE) as c:
-        with monkeypatch.context() as patch:
-            if hindrance == "older release":
-                features = Parts._features
-
-                def without_stops(parts: Parts) -> dict[str, str]:
-                    return {name: value for name, value in features(parts).items() if name != STOPS}
-
-                patch.setattr(Parts, "_features", without_stops)
-            await c.add()
+        await c.add()
         monkeypatch.setattr(stop_log, "STOPS_MAX", 1 if hindrance == "too many stops" else 100)
         refs = [await c.node(0).spawn(props(Device), name=str(number)) for number in range(6)]
         await split(c)

@@ -56,7 +56,7 @@ async def test_order_is_kept_before_and_after_the_supervisor_is_lost(
     size = BATCH + 10 if has_batches else 10
     monkeypatch.setattr(departures, "END_BURST", 5)
     if not has_batches:
-        monkeypatch.setattr(features, "BATCHES", "other")  # the nodes treat each other as release 0.1
+        monkeypatch.setattr(features, "UNLIMITED", "other")  # the nodes treat each other as limited ones
     STARTED.clear()
     async with cluster(3) as c:
         tree = await c.node(0).spawn(props(Tree, size), name="tree")

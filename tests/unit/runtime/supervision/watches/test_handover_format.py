@@ -1,4 +1,4 @@
-"""Watches and always-on requests are sent and backed up in the form that earlier releases pass on."""
+"""Watches and always-on requests are sent and backed up in the form that the release before reads."""
 
 from __future__ import annotations
 

@@ -22,9 +22,9 @@ async def test_a_review_spares_the_watch_of_a_node_that_has_joined_in_a_later_vi
                 await asyncio.sleep(0)
 
         watching = asyncio.create_task(watched._on_watch("Target", 0, "newcomer", 1, ["newcomer", 2]))
-        for earlier in ([], [Member("newcomer", "", incarnation=1)], []):
+        for earlier in ([], [Member("newcomer", "newcomer:1", incarnation=1)], []):
             await install(*earlier)
-        await install(Member("newcomer", "", incarnation=2))
+        await install(Member("newcomer", "newcomer:1", incarnation=2))
         assert await watching is None
         assert list(watched._watchers["Target", 0]) == [("newcomer", 1)]
         await install()
