@@ -55,10 +55,10 @@ def announced_by(actor: ActorType) -> list[str]:
     return [of_set, *of_indexes.values()]
 
 
-def announcement(tokens: Iterable[str], room: int) -> dict[str, str]:
-    """Return at most `room` features that announce tokens."""
+def announcement(tokens: Iterable[str]) -> dict[str, str]:
+    """Return the features that announce tokens."""
     text = "".join(tokens)
-    return {f"{_FEATURE}{at // _PART}": text[at : at + _PART] for at in range(0, len(text), _PART)[: max(room, 0)]}
+    return {f"{_FEATURE}{at // _PART}": text[at : at + _PART] for at in range(0, len(text), _PART)}
 
 
 def announced(features: Mapping[str, str]) -> set[str]:

@@ -1,4 +1,4 @@
-"""The feature by which a member says that it checks its network paths, and what it has found. No I/O.
+"""The feature by which a member says what it has found out about its network paths. No I/O.
 
 A call goes from the caller's node straight to the key's owner. So every member needs a connection with every member
 that hosts actors. Usually the caller dials the address which the host advertises. If only the other direction works,
@@ -7,8 +7,6 @@ as behind NAT, the host dials and keeps the connection open. Three state machine
 * `agreement/entry_check.py`: a node checks its paths before it is admitted.
 * `agreement/path_watch.py`: a member notices that it cannot connect to a host, and tells the voters.
 * `agreement/broken_paths.py`: a voter removes one end of a path that stays broken.
-
-Releases up to 0.4 know none of the messages, so these rules admit and remove nobody in a view with such a member.
 
 References:
     docs/internals/agreement.md, "Broken paths".
@@ -22,19 +20,12 @@ from .features import PATHS, Paths
 from .member import Member, View, once_per_view
 
 __all__ = [
-    "checks_paths",
     "hosts_actors",
     "is_reached_host",
     "must_dial",
     "unreached_ids",
     "with_paths",
 ]
-
-
-@once_per_view
-def checks_paths(view: View) -> bool:
-    """Return whether all members of a view have the feature `PATHS`."""
-    return all(PATHS in member.features for member in view.members)
 
 
 def hosts_actors(member: Member) -> bool:
@@ -49,11 +40,8 @@ def is_reached_host(member: Member) -> bool:
 
 @once_per_view
 def unreached_ids(view: View) -> frozenset[str]:
-    """Return the ids of the members that host only what no other can.
-
-    There are none beside an earlier release, because all members must compute the same owners.
-    """
-    return frozenset(member.id for member in view.members if _is_unreached(member) and checks_paths(view))
+    """Return the ids of the members that host only what no other can."""
+    return frozenset(member.id for member in view.members if _is_unreached(member))
 
 
 def must_dial(member: Member, other: Member) -> bool:

@@ -346,7 +346,7 @@ class Arbiter:
             return []
         addresses: list[str] = []
         # A row that never changes may be in a copy of the store. With `checks_guests`, the members admit only nodes
-        # that they see in their own row. Those of an earlier release do not, so their row must be seen to change.
+        # that they see in their own row. A voter without a store cannot, so then the row must be seen to change.
         if row.checks_guests or self.watch.is_live(now):
             addresses += row.addresses
         if with_guests:

@@ -26,7 +26,7 @@ from dataclasses import dataclass
 
 from ..member import Identity, Member, View
 from ..profile import Profile
-from ..reachability import checks_paths, is_reached_host
+from ..reachability import is_reached_host
 
 __all__ = ["BrokenPath", "BrokenPaths", "Evidence"]
 
@@ -62,7 +62,7 @@ class BrokenPaths:
 
     def install(self, view: View) -> None:
         """Forget the paths that do not matter under a new view."""
-        members = {member.identity for member in view.members} if checks_paths(view) else set[Identity]()
+        members = {member.identity for member in view.members}
         self._paths = {ends: path for ends, path in self._paths.items() if members.issuperset(ends)}
 
     def clear(self) -> None:

@@ -14,7 +14,7 @@ could decide two views, and two members with one id would own the same partition
   one.
 
 Each process probes the other for as long as it replies. The reply is an `Exchange` plus a `Meet` that describes the
-generation. Older releases send only the `Exchange`.
+generation, if the process has one.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ member too, as when it has founded the cluster from behind NAT. So after a while
 | CHECKING | Answers are missing. | as `Paths.UNCHECKED`, which voters answer with the view and do not admit |
 | BLOCKED | It has long failed to connect to a host. It stands by. | the same |
 | UNREACHED | It reaches all hosts, but a member has long failed to connect to it. | as `Paths.UNREACHED` |
-| PASSED | All paths work, or the view has a member that cannot check them. | as `Paths.CHECKED` |
+| PASSED | All paths work. | as `Paths.CHECKED` |
 
 A node that all members have reached is not BLOCKED by the hosts that it cannot dial. It passes as `Paths.CALLED_BACK`.
 
@@ -29,13 +29,13 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable
 
-from ..features import PATHS, Paths
+from ..features import Paths
 from ..member import Identity, Member, View
 from ..messages.effects import Effect, Send, SendDirect
 from ..messages.membership import DialBack
 from ..pace import MembershipPace
 from ..profile import Profile
-from ..reachability import checks_paths, hosts_actors, is_reached_host
+from ..reachability import hosts_actors, is_reached_host
 from .waiting_reason import format_members
 
 __all__ = ["Entry", "EntryCheck"]
@@ -66,18 +66,17 @@ class EntryCheck:
     """Checks that a joining node and the members can connect to each other, before that node is given keys."""
 
     def __init__(
-        self, me: Member, profile: Profile, is_alive: Callable[[Identity], bool], pace: MembershipPace | None = None
+        self, profile: Profile, is_alive: Callable[[Identity], bool], pace: MembershipPace | None = None
     ) -> None:
-        """Start without a view. A node without the feature `PATHS` checks nothing.
+        """Start without a view.
 
         Args:
-            me: This node.
             profile: The protocol's timing parameters.
             is_alive: Returns whether SWIM, which also hears from third nodes, takes an incarnation to be alive.
             pace: This node's pace, by which it asks less often and waits longer.
         """
         self._is_alive = is_alive
-        self.state = Entry.CHECKING if PATHS in me.features else Entry.PASSED
+        self.state = Entry.CHECKING
         self.view: View | None = None
         """The latest view of the generation that the node applies to, or is a member of."""
         self.calling_back: frozenset[Identity] = frozenset()
@@ -141,7 +140,7 @@ class EntryCheck:
             return []
         undialled = self._undialled(me)
         not_dialled_by = self._not_dialled_by(me)
-        if not checks_paths(self.view) or not (undialled or not_dialled_by):
+        if not (undialled or not_dialled_by):
             self._pass()
             return []
         if undialled:

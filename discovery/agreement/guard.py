@@ -21,7 +21,7 @@ References:
 from __future__ import annotations
 
 from ..member import View, once_per_view
-from ..storage.cluster_row import ClusterRowContents, follows_row, has_store, is_decided_by_store
+from ..storage.cluster_row import ClusterRowContents, has_store, is_decided_by_store
 from .quorum import voters_of
 
 __all__ = ["announces_next", "is_ahead", "is_guarded"]
@@ -29,13 +29,9 @@ __all__ = ["announces_next", "is_ahead", "is_guarded"]
 
 @once_per_view
 def is_guarded(view: View) -> bool:
-    """Return whether the rules of this module hold for a view. Earlier releases do not know them."""
+    """Return whether the rules of this module hold for a view."""
     voters = voters_of(view)
-    return (
-        is_decided_by_store(view)
-        and all(follows_row(member) for member in view.members if has_store(member))
-        and 2 * sum(map(has_store, voters)) > len(voters)
-    )
+    return is_decided_by_store(view) and 2 * sum(map(has_store, voters)) > len(voters)
 
 
 def announces_next(row: ClusterRowContents, view: View) -> bool:

@@ -73,7 +73,7 @@ def needs_proof(applicant: Member, state: GenerationState) -> bool:
 
 @once_per_view
 def checks_guests(view: View) -> bool:
-    """Return whether no voter of a view would admit an applicant without proof, as earlier releases do."""
+    """Return whether no voter of a view would admit an applicant without proof, as one without a store does."""
     return all(follows_row(voter) or voter.features.get(DECIDER) == WITHOUT_STORE for voter in voters_of(view))
 
 

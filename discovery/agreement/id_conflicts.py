@@ -4,8 +4,7 @@ A process that claims to be a later incarnation of a member may be right: the me
 therefore reconnects to the member. If the member is gone, its connection closes and the later incarnation is accepted.
 
 Until then the refused process is sent the member's address, so that it can check for itself (`duplicate_id.py`). If the
-member keeps sending, there are certainly two processes. The refused one then gets an `Unfit` message, which every
-release understands.
+member keeps sending, there are certainly two processes. The refused one then gets an `Unfit` message.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ A member *advertises* its generation, with `Meet`, to the live nodes outside its
 dissolves node by node, and its remaining members see each departure as a proven crash. This needs no consensus. With
 outdated sizes nodes may move both ways, but they still end up in one generation.
 
-The generation that has the cluster's row in the store gives way only to one that uses no row, such as one of an earlier
-release. Any other either reads the same row and will yield to it, or runs on a copy of the store and must stay apart.
+The generation that has the cluster's row in the store gives way only to one that uses no row, such as one whose voters
+have no store. Any other either reads the same row and will yield to it, or runs on a copy of the store and stays apart.
 
 References:
     docs/internals/agreement.md, "Joining and merging".
@@ -20,7 +20,7 @@ from ..messages.agreement import Meet
 from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Send
 from ..profile import Profile
-from ..storage.cluster_row import follows_row, has_store, is_storeless
+from ..storage.cluster_row import follows_row, is_storeless
 from .arbiter import Arbiter
 from .generation import GenerationState
 from .guests import CopyWarning
@@ -77,7 +77,7 @@ class MergeRules:
 
     def inspect(self, other: View, sender: MemberClaim) -> list[Effect]:
         """Warn if another generation's view shows that it uses a row too. If not, allow moving to it from now on."""
-        if any(follows_row(voter) or has_store(voter) for voter in voters_of(other)):
+        if any(map(follows_row, voters_of(other))):
             return self._copy_warning.once_for(other.lineage, sender)
         self._generation_without_row = other.lineage
         return []

@@ -13,7 +13,7 @@ from ..member import Identity
 from ..messages.agreement import Unreached
 from ..messages.claims import MemberClaim
 from ..messages.effects import Effect, Warn
-from ..reachability import checks_paths, is_reached_host
+from ..reachability import is_reached_host
 from .broken_paths import Evidence
 from .next_view import NextViewPlanner
 from .serving import ServingPermit
@@ -33,14 +33,14 @@ class PathReports:
     def on_unreached(self, report: Unreached, sender: MemberClaim, now: float) -> None:
         """Record a member's broken paths. If this voter still hears the host, only the path is at fault.
 
-        Reports count only if all members' releases check paths, and only about hosts that all must be able to reach.
+        Reports count only about hosts that all must be able to reach.
         """
         planner = self._planner
         if not self._permit.has_lease(now):
             planner.broken_paths.clear()  # this voter may be cut off itself, and is then no judge of others' paths
             return
         source = record_in(planner.view, sender.identity)
-        if source is None or not checks_paths(planner.view):
+        if source is None:
             return
         for who in report.hosts:
             host = record_in(planner.view, who)

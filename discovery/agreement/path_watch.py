@@ -29,7 +29,7 @@ from ..messages.agreement import Unreached
 from ..messages.effects import Effect, Send, TryConnect, Warn
 from ..pace import MembershipPace
 from ..profile import Profile
-from ..reachability import checks_paths, is_reached_host
+from ..reachability import is_reached_host
 from .quorum import voters_of
 
 __all__ = ["PathState", "PathWatch"]
@@ -177,7 +177,7 @@ class PathWatch:
 
     def _reports(self) -> list[Effect]:
         broken = tuple(who for who, path in self._paths.items() if path.state is PathState.BROKEN)
-        if not broken or self._view is None or not checks_paths(self._view):
+        if not broken or self._view is None:
             return []
         report = Unreached(self._view.lineage, broken)
         return [Send(voter.address, report) for voter in voters_of(self._view)]

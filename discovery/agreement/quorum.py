@@ -1,8 +1,7 @@
 """Pure functions that define a view's voters and quorums.
 
 The voters of a view are up to seven of its members that are not leaving. They are spread over zones and machines
-(`spread.py`) if all members announce their `MACHINE`, and are otherwise the most senior. Both Paxos phases need one of
-two quorums:
+(`spread.py`). Both Paxos phases need one of two quorums:
 
 * *full*: more than half of the voters, counted by node id. A restarted voter that kept its record is the same voter.
 * *small*: exactly half of an even number of voters, if some voter was proven dead before the ballot started. Only
@@ -17,11 +16,7 @@ A lease always needs more than half of the voters, so its majority intersects bo
 
 *Callers*, such as gateways, must not decide whether the other members have a majority. They vote only if all others are
 leaving, except that one breaks the tie among an even number: then a majority of the other voters is still a quorum.
-
-Every node must derive the same voters from a view, so a view has callers only if all its members announce a `ROLE`. A
-node with a record is never a caller. If it restarts as an older release, it is therefore a real voter whenever it takes
-itself for one, and the quorum that it waits for is no smaller than the real one. No such argument holds for spread
-voters, so a node that announces its machine keeps its votes where older releases do not look (`storage/archive.py`).
+A node with a record is never a caller.
 
 References:
     Lamport. "Paxos Made Simple". 2001, section 2 (why any two quorums must intersect).
@@ -32,7 +27,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from ..features import CALLER, MACHINE, ROLE
+from ringcast.legacy.stored_views import voters_by_seniority
+
+from ..features import CALLER, ROLE
 from ..member import Identity, Member, View, once_per_view
 from .spread import spread_voters
 
@@ -55,6 +52,9 @@ VOTERS_MAX = 7
 @once_per_view
 def voters_of(view: View) -> tuple[Member, ...]:
     """Return the members that vote on the next view, most senior first."""
+    if (stored_voters := voters_by_seniority(view)) is not None:
+        return stored_voters
+
     staying = [member for member in view.members if not member.leaving]
     callers = callers_of(view)
     hosts = [member for member in staying if member.id not in callers]
@@ -62,11 +62,7 @@ def voters_of(view: View) -> tuple[Member, ...]:
     if not hosts:
         hosts = spare
         spare = []
-    if _knows_machines(view):
-        chosen = spread_voters(hosts, spare, VOTERS_MAX)
-    else:
-        chosen = (*hosts, *spare[: 1 - len(hosts) % 2])[:VOTERS_MAX]
-    ids = {member.id for member in chosen}
+    ids = {member.id for member in spread_voters(hosts, spare, VOTERS_MAX)}
     return tuple(member for member in staying if member.id in ids)
 
 
@@ -76,27 +72,16 @@ def counts_as_voter(view: View, who: Identity) -> bool:
     return any(voter.id == node_id and voter.incarnation <= incarnation for voter in voters_of(view))
 
 
-def _knows_machines(view: View) -> bool:
-    return all(MACHINE in member.features for member in view.members)
-
-
 @once_per_view
 def callers_of(view: View) -> frozenset[str]:
     """Return the ids of the members that only make calls."""
-    if not all(ROLE in member.features for member in view.members):
-        return frozenset()
-    return frozenset(member.id for member in view.members if member.features[ROLE] == CALLER and not member.has_record)
+    return frozenset(one.id for one in view.members if one.features.get(ROLE) == CALLER and not one.has_record)
 
 
 @once_per_view
 def weight_of(view: View) -> int:
-    """Return the number of members that count when two generations merge: those that can have actors to lose.
-
-    All members must give the same number. Beside an older release, which counts everybody but callers, so do they.
-    """
-    if _knows_machines(view):
-        return sum(bool(member.hosts) or member.hosts_by_value for member in view.members)
-    return len(view.members) - len(callers_of(view))
+    """Return the number of members that count when two generations merge: those that can have actors to lose."""
+    return sum(bool(member.hosts) or member.hosts_by_value for member in view.members)
 
 
 def lease_quorum(view: View) -> int:

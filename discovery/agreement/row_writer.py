@@ -287,7 +287,7 @@ class ClusterRowWriter:
             nonce="",  # drawn when the request is sent
             highest=max(self._watch.highest, view.number),
             guests=() if before is None else kept_guests(before, view),
-            checks_guests=checks_guests(view),  # whether all voters require a guest entry; earlier releases do not
+            checks_guests=checks_guests(view),  # whether all voters require a guest entry
             alternatives=alternatives_of(view),  # the most senior member's addresses on other networks
             classes=frozenset(sorted(classes)[:_CLASSES_MAX]),
         )

@@ -10,7 +10,7 @@ own time limit:
   ``takeover_after``. So each write of the row extends the members' *takeover deadline* (`arbiter.py`).
 
 The *cluster's row* is a record in the store. *The store decides* if all members have ``split_brain="store"``. Such a
-view is *guarded*, unless it has a member of a release before 0.4, or too few voters with a store.
+view is *guarded*, unless it has too few voters with a store.
 
 The effect `LeaseUntil` passes the resulting time to the gate that each turn of an actor goes through.
 """

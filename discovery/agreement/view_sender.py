@@ -1,14 +1,12 @@
 """Builds the messages that tell other nodes about this generation's views, or ask for missing ones. No I/O.
 
 A view travels whole in `Decided`, or in `Amended` as an *amendment*: its difference from the view before
-(`amendments.py`). That is much smaller, but only of use to a member that has the view before, and whose release knows
-amendments.
+(`amendments.py`). That is much smaller, but only of use to a member that has the view before.
 """
 
 from __future__ import annotations
 
-from ..features import AMENDS
-from ..member import Identity, View
+from ..member import View
 from ..messages.agreement import Amended, Decided, Fetch, Meet
 from ..messages.claims import MemberClaim
 from ..messages.effects import Send
@@ -40,13 +38,13 @@ class ViewSender:
     def tell_decision(self, before: View, view: View) -> list[Send]:
         """Send a newly decided view to its members, and to those that it removes, so that they learn of that."""
         recipients = [member for member in (*before.members, *view.members) if member.id != self._own.me.id]
-        # A later process at a member's address lacks the view before, and may be of a release without amendments.
+        # A later process at a member's address lacks the view before.
         replaced = self._tracker.replaced(recipients)
         take_amendment: set[str] = set()
         need_whole: set[str] = set()
         for member in recipients:
             address = self._tracker.address_of(member)
-            if _takes_amendments(before, member.identity) and member.identity not in replaced:
+            if record_in(before, member.identity) is not None and member.identity not in replaced:
                 take_amendment.add(address)
             else:
                 need_whole.add(address)
@@ -63,7 +61,7 @@ class ViewSender:
             return self.fetch(peer, after=view.number)
         # Each voter answers a renewal that has crossed a decision. That is common enough to be worth amendments.
         peer_view = log.get(peer_number)
-        if peer_view is not None and _takes_amendments(peer_view, peer.identity):
+        if peer_view is not None and record_in(peer_view, peer.identity) is not None:
             amendments = amendments_after(log, peer_number)
             if amendments:
                 return Send(peer.address, Amended(view.lineage, amendments))
@@ -73,9 +71,3 @@ class ViewSender:
     def fetch(self, peer: MemberClaim, *, after: int) -> Send:
         """Ask a peer for the whole views whose numbers are above `after`."""
         return Send(peer.address, Fetch(self._own.view.lineage, after))
-
-
-def _takes_amendments(view: View, who: Identity) -> bool:
-    """Return whether an incarnation can apply an amendment to `view`: it is a member, and its release knows how."""
-    listed = record_in(view, who)
-    return listed is not None and AMENDS in listed.features

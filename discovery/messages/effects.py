@@ -30,6 +30,7 @@ __all__ = [
     "SendDirect",
     "SendUdp",
     "StandBy",
+    "TooOld",
     "TryConnect",
     "Warn",
 ]
@@ -162,6 +163,13 @@ class Excluded:
 
 
 @dataclass(frozen=True, slots=True)
+class TooOld:
+    """Stop this node with an error, because a member of its cluster runs a release that is too old for it."""
+
+    why: str
+
+
+@dataclass(frozen=True, slots=True)
 class Warn:
     """Log a warning about a member for the operator."""
 
@@ -208,6 +216,7 @@ Effect = (
     | Check
     | Depart
     | Excluded
+    | TooOld
     | AskStore
     | StandBy
 )

@@ -158,13 +158,11 @@ _PARTS: dict[type[Message], tuple[Field[Any], ...]] = {
     agreement.Fetch: (_TEXT, _NUMBER),
     Drained: (_TEXT, _NUMBER, _NUMBER, _BITS),
     DrainedSeen: (_IDENTITY, _NUMBER),
-    # Releases up to 0.4 close a connection that carries one of the following. See `reachability.PATHS`.
     agreement.RenewByDigest: (_TEXT, _NUMBER, _NUMBER, _VIEWS, _DIGEST),
     agreement.Unreached: (_TEXT, _IDENTITIES),
     membership.DialBack: (_TEXT, _ADDRESS),
     membership.DialledBack: (_ADDRESS,),
     membership.DialBackSeen: (),
-    # Releases up to 0.7 close a connection that carries the following. See `member.AMENDS`.
     agreement.Amended: (_TEXT, _tuple_of(_AMENDMENT)),
 }
 

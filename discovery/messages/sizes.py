@@ -12,10 +12,13 @@ from weakref import WeakKeyDictionary
 
 import msgpack
 
-from ..member import Member, View, once_per_view
-from .fields import pack_member
+from ringcast.errors import ConfigError
 
-__all__ = ["FRAME_BYTES_MAX", "GROWTH_BYTES", "VIEW_BYTES_MAX", "pack", "record_bytes", "view_bytes"]
+from ..features import HOSTING, PROVIDES, REACHES, ROW
+from ..member import Member, View, once_per_view
+from .fields import LABELS_MAX, TEXT_MAX, pack_member
+
+__all__ = ["FRAME_BYTES_MAX", "GROWTH_BYTES", "VIEW_BYTES_MAX", "checked_record", "pack", "record_bytes", "view_bytes"]
 
 FRAME_BYTES_MAX = 4 << 20
 """Maximum frame size, in all releases. A larger declared length closes the link before anything is allocated."""
@@ -31,6 +34,36 @@ pack = cast("Callable[[object], bytes]", msgpack.packb)  # pyright: ignore[repor
 
 _record_bytes: WeakKeyDictionary[Member, int] = WeakKeyDictionary()
 """The sizes of the records in use. Consecutive views have nearly all records in common."""
+
+
+def checked_record(member: Member) -> Member:
+    """Return a node's own record, if the other members can read all of it.
+
+    Raises:
+        ConfigError: If it has too many entries, or too long a text.
+    """
+    features = member.features
+    # A node that follows the row may have to add `REACHES` while it joins.
+    reserved = ROW in features and REACHES not in features
+    entries = len(member.labels) + len(features) + reserved
+    if entries > LABELS_MAX:
+        provided = sum(name.startswith(PROVIDES) for name in features)
+        described = sum(name.startswith(HOSTING) for name in features)
+        settings = entries - len(member.labels) - provided - described
+        raise ConfigError(
+            f"the record of node {member.id} needs {entries} entries, but holds at most {LABELS_MAX}: "
+            f"{len(member.labels)} for labels, {provided} for provide=, {described} to describe its classes and their "
+            f"indexes, and {settings} for its other settings. Remove at least {entries - LABELS_MAX} from labels= "
+            "(RINGCAST_LABELS) or provide=, or host fewer classes with Node(hosts=[…])"
+        )
+
+    for text in (*member.hosts, *features.values()):
+        if len(text) > TEXT_MAX:
+            raise ConfigError(
+                f"the record of node {member.id} holds texts of at most {TEXT_MAX} characters, but {text[:60]!r}… has "
+                f"{len(text)}: shorten that name"
+            )
+    return member
 
 
 def record_bytes(member: Member) -> int:

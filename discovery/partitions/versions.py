@@ -10,8 +10,6 @@ that the *leading* version can. That version is, in this order:
 
 The first two rules do not ask which code is newer, so they hold in a rollback too. Like all placement, the choice is a
 function of the view, and a change of it is an ordinary hand-off.
-
-All members must make the same choice. So versions count only in a view whose members all have the feature `HOSTING`.
 """
 
 from __future__ import annotations
@@ -47,27 +45,21 @@ class Version(NamedTuple):
         return self.schema >= other.schema and self.methods >= other.methods
 
 
-def describe(classes: Iterable[tuple[int, Iterable[str]]], room: int) -> dict[str, str]:
-    """Return the features that describe a member's classes. If they do not fit, its versions are unknown.
+def describe(classes: Iterable[tuple[int, Iterable[str]]]) -> dict[str, str]:
+    """Return the features that describe a member's classes. Beyond `PARTS_MAX`, its versions are unknown.
 
     Args:
         classes: The schema and the methods' names of each hosted class, in the order of the classes' names.
-        room: The number of labels that the member's record can still take.
     """
     text = ""
     for schema, methods in classes:
         hashes = (base64.b64encode(zlib.crc32(name.encode()).to_bytes(4))[:_HASH].decode() for name in methods)
         text += f"{schema}:{''.join(sorted(hashes))} "
-        if len(text) > PART * min(room, PARTS_MAX):
+        if len(text) > PART * PARTS_MAX:
             text = ""
             break
     parts = [text[start : start + PART] for start in range(0, len(text) or 1, PART)]
-    return {f"{HOSTING}{number or ''}": part for number, part in enumerate(parts) if number < room}
-
-
-def is_agreed(view: View) -> bool:
-    """Return whether all members of a view have the feature `HOSTING`."""
-    return all(HOSTING in member.features for member in view.members)
+    return {f"{HOSTING}{number or ''}": part for number, part in enumerate(parts)}
 
 
 class Versions:
@@ -76,7 +68,7 @@ class Versions:
     def __init__(self, view: View) -> None:
         """Read the members' descriptions, unless they are all alike."""
         described = [(member, (member.hosts, _description(member))) for member in view.members if member.hosts]
-        differ = len({description for _, description in described}) > 1 and is_agreed(view)
+        differ = len({description for _, description in described}) > 1
         self._members = [(member, _read(*description)) for member, description in described if differ]
 
     def fittest(self, name: str, ids: tuple[str, ...]) -> tuple[str, ...]:

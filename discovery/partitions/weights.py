@@ -1,7 +1,6 @@
 """The members' weights, which set their shares of the ring. No I/O and no clock.
 
-Weights travel and are compared as whole hundredths, so that all platforms compute the same owners. They apply only in a
-view whose members all announce one: an earlier release would ignore them, and give the same keys to other owners.
+Weights travel and are compared as whole hundredths, so that all platforms compute the same owners.
 """
 
 from __future__ import annotations
@@ -30,11 +29,9 @@ def weight_feature(weight: float) -> str:
     return f"{WEIGHT}={hundredths(weight)}"
 
 
-def weight_of(member: Member) -> int | None:
-    """Return a member's weight in hundredths, or None if its release knows no weights."""
-    text = listed_value(member.features, WEIGHT)
-    if text is None:
-        return None
+def weight_of(member: Member) -> int:
+    """Return a member's weight in hundredths."""
+    text = listed_value(member.features, WEIGHT) or ""
     # A malformed record must not keep the others from computing a ring.
     is_valid = text.isascii() and text.isdecimal() and 0 < int(text) <= hundredths(WEIGHT_MAX)
     return int(text) if is_valid else USUAL_WEIGHT
@@ -46,8 +43,6 @@ def weights_in(view: View) -> Weights:
     return applicable_weights({member.id: weight_of(member) for member in view.members})
 
 
-def applicable_weights(announced: dict[str, int | None]) -> Weights:
+def applicable_weights(announced: dict[str, int]) -> Weights:
     """Return the weights that apply among members with these ids and these results of `weight_of`."""
-    if None in announced.values():
-        return ()
-    return tuple((node, weight) for node, weight in announced.items() if weight and weight != USUAL_WEIGHT)
+    return tuple((node, weight) for node, weight in announced.items() if weight != USUAL_WEIGHT)

@@ -158,7 +158,7 @@ def has_store(member: Member) -> bool:
 
 
 def follows_row(member: Member) -> bool:
-    """Return whether a member says that it follows the row. Earlier releases say nothing."""
+    """Return whether a member follows the row. One without a store that has a row does not."""
     return ROW in member.features
 
 

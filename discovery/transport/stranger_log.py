@@ -17,6 +17,7 @@ from ..messages.agreement import OWN_CLUSTER
 from ..messages.codec import PROTOCOL
 from ..messages.membership import WrongCluster
 from ..messages.sizes import FRAME_BYTES_MAX
+from ..window import is_about_releases
 from .link import Ending, MembershipLink
 
 __all__ = ["StrangerLog"]
@@ -93,8 +94,9 @@ class StrangerLog:
 
     def excluded(self, why: str, member: str, address: str) -> None:
         """Report that a member of this node's own cluster does not let this node join."""
-        # The advice is added here, because `why` has a limited length, and may come from an earlier release.
-        what = f"member {member} at {address} does not let this node {self._trust.node_id} join: {why}. {OWN_CLUSTER}"
+        what = f"member {member} at {address} does not let this node {self._trust.node_id} join: {why}"
+        if not is_about_releases(why):
+            what += f". {OWN_CLUSTER}"  # added here, because `why` has a limited length
         self._log_once(f"excluded by {address}", what)
         self._on_refusal(ConfigError(what))
 

@@ -51,7 +51,7 @@ class RenewalState:
 
     Attributes:
         own_token: The token that this node sent.
-        peer_token: The token that the peer sent. Empty if its release does not support renewal.
+        peer_token: The token that the peer sent. Empty until its hello has arrived.
         presented: The certificate that this node last presented to the peer.
         retry_at: The earliest monotonic time of the next attempt. Infinite during an attempt.
     """

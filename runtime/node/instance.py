@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Literal
 from ringcast._timing.cancellation import shielded
 from ringcast._timing.clock import real_time
 from ringcast._timing.repeated_lines import repeated_lines
-from ringcast.errors import NOT_SENT, NodeStopped, StoreError
+from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, StoreError
 from ringcast.logger import get_logger
 from ringcast.security.channels import CLIENTS, CONTROL, LINKS
 from ringcast.system.accepting import accepting_in_turns
@@ -203,7 +203,6 @@ class NodeInstance:
 
         self._first_view = self.loop.create_future()
         classes = self._hosted()
-        self.membership.update(hosts=classes, describe=hosting_features)
         joining = asyncio.ensure_future(self._join(classes, self._first_view))
         self._joining = joining  # a task of its own, so that `leave` or a signal can cancel it
         try:
@@ -226,7 +225,8 @@ class NodeInstance:
 
     async def _join(self, classes: frozenset[str], first_view: asyncio.Future[None]) -> None:
         """Open what actors need, and then become a member, because calls may arrive from that moment on."""
-        if self.http is not None:  # first, so that probes are answered during the other steps
+        self.membership.update(hosts=classes, describe=hosting_features)
+        if self.http is not None:  # early, so that probes are answered during the other steps
             self.http.open(self)
         await self.providers.open()
         await self.parts.durable.start(classes)
@@ -561,8 +561,15 @@ class NodeInstance:
             return
 
         if names != self.membership.me.hosts:
-            self.membership.update(hosts=names, describe=hosting_features)
-            self.parts.durable.look(names)
+            self._announce(names)
         else:
             self.parts.durable.class_defined()
         self.parts.job_schedules.check_soon()
+
+    def _announce(self, names: frozenset[str]) -> None:
+        try:
+            self.membership.update(hosts=names, describe=hosting_features)
+        except ConfigError as error:
+            self.log.error("this node cannot host the classes that were defined after its start", error=str(error))
+        else:
+            self.parts.durable.look(names)

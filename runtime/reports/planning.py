@@ -120,7 +120,7 @@ class RingRule(NamedTuple):
     @classmethod
     def among(cls, members: Sequence[MemberRow]) -> RingRule:
         """Return the rule that holds while these are the members."""
-        announced = {one["id"]: hundredths(one["weight"]) if "weight" in one else None for one in members}
+        announced = {one["id"]: hundredths(one.get("weight", 1)) for one in members}
         return cls(all(member.get("even_loads") for member in members), applicable_weights(announced))
 
     def owners(self, hosts: tuple[str, ...]) -> tuple[str, ...]:

@@ -238,8 +238,7 @@ class Reports:
             }
             if EVEN_LOADS in member.features:
                 row["even_loads"] = True
-            if (weight := weight_of(member)) is not None:
-                row["weight"] = weight / USUAL_WEIGHT
+            row["weight"] = weight_of(member) / USUAL_WEIGHT
             rows.append(row)
         return rows
 

@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import os
 
+from ringcast.discovery.features import HOLDS
 from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.membership import Membership
 from ringcast.discovery.profile import LOCAL
@@ -18,11 +19,13 @@ from ringcast.discovery.storage.archive import Archive
 from ringcast.discovery.storage.disk import Folder
 from ringcast.errors import ConfigError
 from ringcast.security.trust import Trust
+from tests.members import LISTED
 
 
 async def live(name: str | None, seeds: list[str], listen: str, data_dir: str | None) -> None:
     archive = Archive(Folder(data_dir)) if data_dir is not None else None
     membership = Membership(
+        features={HOLDS: LISTED},
         trust=Trust.found(os.environ["SECRET"].encode(), "test", node_id=archive.node_id if archive else name),
         listen=listen,
         advertise=None,

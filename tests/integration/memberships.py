@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, S
 from pathlib import Path
 from typing import TypeVar
 
+from ringcast.discovery.features import HOLDS
 from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.member import Event, Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ringcast.discovery.membership import Membership
@@ -24,6 +25,7 @@ from ringcast.discovery.transport.preamble import preamble
 from ringcast.security.channels import MEMBERSHIP
 from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust
+from tests.members import LISTED
 from tests.servers import free_port
 
 T = TypeVar("T")
@@ -84,6 +86,7 @@ class Recorder:
         self.gate = Gate()
         self.threads: set[int] = set()
         self.membership = Membership(
+            features={HOLDS: LISTED},
             trust=trust or trust_of(name, cluster),
             listen=listen,
             advertise=advertise,

@@ -164,7 +164,7 @@ def orphan_not_finished(patch: Patch) -> None:
 
 
 def found_a_generation(patch: Patch) -> None:
-    """Make each takeover found a generation, as one beside an earlier release does. This is no bug."""
+    """Make each takeover found a generation, as one from a view that is not guarded does. This is no bug."""
 
     def may_decide_view(self: ClusterRowWriter, state: object) -> bool:
         return False

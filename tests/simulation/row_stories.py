@@ -2,8 +2,7 @@
 
 The store is slow, loses requests and answers, applies swaps after their sender has given up, and is out of reach for
 some machines. Nodes ask that the store decide, with or without a store of their own; or go by the majority, with the
-row, or without it as the first releases do. Some run the rules of the first release with a row, and some use a copy of
-the store.
+row or without it. Some use a copy of the store.
 """
 
 from __future__ import annotations
@@ -14,15 +13,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.features import CALLER, DECIDER, HOST, ROLE, ROW, WITHOUT_STORE
 from ringcast.discovery.member import Identity, View
 from ringcast.discovery.messages.effects import AskStore, Dial, Effect, Excluded, StandBy
-from ringcast.discovery.storage.cluster_row import ClusterRowContents, follows_row, is_decided_by_store
+from ringcast.discovery.storage.cluster_row import ClusterRowContents, is_decided_by_store
 from tests.simulation.checkers import Checker, Violation
 from tests.simulation.core_stories import Outcome, Story, Stuck, recover
-from tests.simulation.released_rules import as_released, released_agreement
 from tests.simulation.world import Machine, Process, World
 
 T = 2.5
@@ -40,9 +37,8 @@ class Mode(enum.Enum):
     STORE = enum.auto()
     WITHOUT_STORE = enum.auto()
     MAJORITY = enum.auto()
-    OLD = enum.auto()
-    RELEASED = enum.auto()
-    """As `STORE`, with the rules of 973eae86."""
+    WITHOUT_ROW = enum.auto()
+    """Goes by the majority, and has no store with a row."""
 
 
 class OneGeneration(Checker):
@@ -133,17 +129,12 @@ class RowWorld(World):
         match self.mode_of(name):
             case Mode.STORE:
                 return {DECIDER: str(self.timeouts.get(name, T)), ROLE: HOST, ROW: str(self.now)}
-            case Mode.RELEASED:
-                return {DECIDER: str(self.timeouts.get(name, T)), ROLE: HOST}
             case Mode.MAJORITY:
                 return {ROLE: HOST, ROW: str(self.now)}
             case Mode.WITHOUT_STORE:
                 return {DECIDER: WITHOUT_STORE, ROLE: CALLER}
             case _:
                 return {ROLE: HOST}
-
-    def rules_of(self, name: str) -> type[Agreement]:
-        return (self.mode_of(name) is Mode.RELEASED and released_agreement()) or Agreement
 
     def use_copy(self, name: str) -> None:
         """Give a machine that has not started yet a copy of the store, which all such machines share."""
@@ -153,8 +144,8 @@ class RowWorld(World):
 
     def start(self, name: str, founding: Founding | None = None) -> Process:
         mode = self.mode_of(name)
-        self.generations.is_uniform &= mode in (Mode.STORE, Mode.WITHOUT_STORE, Mode.RELEASED)
-        timeout = self.timeouts.get(name, T) if mode in (Mode.STORE, Mode.MAJORITY, Mode.RELEASED) else None
+        self.generations.is_uniform &= mode in (Mode.STORE, Mode.WITHOUT_STORE)
+        timeout = self.timeouts.get(name, T) if mode in (Mode.STORE, Mode.MAJORITY) else None
         return super().start(name, replace(founding or self.founding, row_timeout=timeout))
 
     def heal(self) -> None:
@@ -205,7 +196,7 @@ class RowWorld(World):
                 self.takeovers += bool(before.addresses)
                 self.generations.on_takeover(before.generation, self.now)
             elif before is not None and before.decides and new.number > before.number:
-                self.takeovers += follows_row(process.core.me) and not new.is_announced and _is_own_view(process, new)
+                self.takeovers += not new.is_announced and _is_own_view(process, new)
         self.on_served(machine.name)
         if self._gets_through(machine):
             answer = partial(
@@ -218,7 +209,6 @@ class RowWorld(World):
     ) -> None:
         if request.is_open and machine.process is process:
             request.is_open, self._seen[process.serial] = False, row
-            row = row if type(process.core) is Agreement else as_released(row)
             self.perform(machine, process, process.core.row_answered(row, self.local(machine), is_swapped=is_swapped))
             self._wake(machine)
 
@@ -250,7 +240,7 @@ class RowWorld(World):
 _MIXES = (
     *[[Mode.STORE]] * 3,
     [Mode.STORE, Mode.STORE, Mode.WITHOUT_STORE],
-    [Mode.STORE, Mode.STORE, Mode.RELEASED],
+    [Mode.STORE, Mode.WITHOUT_STORE],
     [*Mode, *[Mode.STORE] * 3],
 )
 
@@ -340,7 +330,7 @@ class RowStory:
                 name, mode = rng.choice(names), rng.choice(self._modes)
                 if world.machines[name].has_disk and mode is not world.mode_of(name):
                     world.generations.has_changed_voters = True
-                    mode = Mode.OLD if mode is Mode.WITHOUT_STORE and Mode.OLD in self._modes else mode
+                    mode = Mode.WITHOUT_ROW if mode is Mode.WITHOUT_STORE and Mode.WITHOUT_ROW in self._modes else mode
                 if not (world.machines[name].has_disk and mode is Mode.WITHOUT_STORE):
                     world.modes[name] = mode
                 self._story.restart(name)

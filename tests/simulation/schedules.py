@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ringcast.discovery.messages.agreement import Accept, Accepted, Apply, Decided, Prepare, Renew
+from ringcast.discovery.messages.agreement import Accept, Accepted, Amended, Apply, Decided, Prepare, Renew
 from ringcast.discovery.messages.claims import MemberClaim
 from tests.simulation.core_stories import RECOVERY_SECONDS, Stuck
 from tests.simulation.world import World
@@ -66,7 +66,7 @@ def excluded_while_leased() -> None:
     """One voter cannot reach a member whose lease another voter renews. The member receives no new view."""
     world = settled(3, 1)
     block(world, ("0", "2"))
-    world.drop = lambda source, target, message: target == "2" and isinstance(message, Decided)
+    world.drop = lambda source, target, message: target == "2" and isinstance(message, Amended | Decided)
     until(world, lambda: min(numbers(world, "0", "1")) >= 4)
     world.run(0.5)
     recover(world)
@@ -76,7 +76,7 @@ def leased_under_the_view_before() -> None:
     """A view is decided without the member that was renewed under the one before the last."""
     world = settled(3, 1)
     block(world, ("0", "2"))
-    world.drop = lambda source, target, message: target == "2" and isinstance(message, Decided | Renew)
+    world.drop = lambda source, target, message: target == "2" and isinstance(message, Amended | Decided | Renew)
     world.run(0.5)
     world.add("3")
     world.start("3")

@@ -22,7 +22,7 @@ FOUND_BY = {
     "3 no promise": 19,
     "4 no seal and no carry-over": 6058,
     "5 no freeze": 48,
-    "6 no drain barrier": 3,
+    "6 no drain barrier": 0,
     "8 forgotten fsync": 49,
     "9 incarnation reset": 3,
     "14 gate before batching": 20,

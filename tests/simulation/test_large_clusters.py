@@ -105,7 +105,7 @@ def test_a_voter_sends_at_most_3_mb_for_a_decided_view(nodes: int, jobs: int) ->
 
 
 @pytest.mark.parametrize("views", [4, pytest.param(VIEWS_KEPT, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("is_whole", [False, True], ids=["amendments", "whole views from an earlier release"])
+@pytest.mark.parametrize("is_whole", [False, True], ids=["amendments", "whole views"])
 def test_the_view_log_of_100_nodes_takes_at_most_10_mb(views: int, is_whole: bool) -> None:
     everyone = records(100 + views, 70)
     view = View(GENERATION, 1, tuple(everyone[:100]), 2000)

@@ -17,9 +17,10 @@ from ringcast.discovery.agreement.row_schedule import REQUESTS
 from ringcast.discovery.agreement.row_watch import RowWatch
 from ringcast.discovery.agreement.row_writer import ClusterRowWriter
 from ringcast.discovery.agreement.serving import ServingPermit
-from ringcast.discovery.messages.agreement import Accept, Decided
+from ringcast.discovery.messages.agreement import Accept, Amended, Decided, Prepare
 from ringcast.discovery.storage.cluster_row import MARGIN, ClusterRowContents
 from tests.simulation.checkers import Violation
+from tests.simulation.planted import found_a_generation
 from tests.simulation.row_stories import Mode, RowWorld, T, run_row_story
 from tests.simulation.schedules import recover, until
 
@@ -124,19 +125,21 @@ def paused_between_two_reads() -> None:
     recover(world)
 
 
-def older_release_joins_without_the_store() -> None:
+def node_without_the_row_joins() -> None:
     """A member that has no anchor would join while the row still allows a takeover."""
     world = settled(Mode.STORE, Mode.STORE, Mode.STORE)
-    add(world, "old", Mode.OLD)
-    isolate(world, "0", "1", "old")
+    add(world, "rowless", Mode.WITHOUT_ROW)
+    isolate(world, "0", "1", "rowless")
     world.run(3 * T)
     assert world.serving() == {"2"}
     recover(world)
 
 
 def caller_beside_a_host_without_the_store() -> None:
-    world = settled(Mode.STORE, Mode.RELEASED, Mode.WITHOUT_STORE)
+    world = settled(Mode.STORE, Mode.STORE, Mode.WITHOUT_STORE)
     isolate(world, "0", "2")
+    # A voter that has accepted a view renews no lease, which would hide a renewal that must not be granted.
+    world.drop = lambda source, target, message: isinstance(message, Prepare)
     until(world, lambda: world.takeovers > 0 and world.serving() == {"1"})
     assert "a member that reaches the store" in waits_for(world, "2")
     recover(world)
@@ -228,7 +231,7 @@ PLANTED: dict[Callable[[Patch], None], Callable[[], None]] = {
     anchor_at_the_answer_to_a_read: paused_between_two_reads,
     no_gate: majority_without_the_store,
     take_over_early: majority_without_the_store,
-    admit_without_opening: older_release_joins_without_the_store,
+    admit_without_opening: node_without_the_row_joins,
     vouch_without_an_anchor: caller_beside_a_host_without_the_store,
     count_from_one: all_are_replaced,
 }
@@ -319,8 +322,9 @@ def test_the_end_of_a_lone_process_frees_the_row_unless_the_store_decides(mode: 
     assert (world.run(2 * T, lambda: world.serving() == {"0"}) > T) == waits
 
 
-def test_a_node_that_leaves_while_it_takes_the_row_founds_nothing() -> None:
-    world = settled(Mode.RELEASED, Mode.STORE)
+def test_a_node_that_leaves_while_it_takes_the_row_founds_nothing(monkeypatch: Patch) -> None:
+    found_a_generation(monkeypatch)
+    world = settled(Mode.STORE, Mode.STORE)
     generation = row_of(world).generation
     world.silence("0")
     world.store_delay = 0.2
@@ -349,18 +353,18 @@ def test_a_node_that_waits_to_be_let_in_advises_no_dissolve_if_the_store_decides
 
 def test_a_row_that_was_opened_in_vain_is_closed_again() -> None:
     world = settled(Mode.STORE, Mode.STORE, Mode.STORE)
-    # The proposal with the older node reaches one voter, and then its proposer and that node are gone.
-    world.drop = lambda source, target, message: isinstance(message, Accept | Decided) and target != "2"
-    add(world, "old", Mode.OLD)
+    # The proposal with the new node reaches one voter, and then its proposer and that node are gone.
+    world.drop = lambda source, target, message: isinstance(message, Accept | Amended | Decided) and target != "2"
+    add(world, "rowless", Mode.WITHOUT_ROW)
     until(world, lambda: not row_of(world).decides)
-    world.silence("old")
+    world.silence("rowless")
     recover(world)
     until(world, lambda: row_of(world).decides)
 
 
 @pytest.mark.parametrize("mode", [Mode.STORE, Mode.MAJORITY])
-def test_nodes_that_have_taken_the_row_merge_into_a_larger_cluster_of_an_older_release(mode: Mode) -> None:
-    world = settled(Mode.OLD, Mode.OLD, Mode.OLD)
+def test_nodes_that_have_taken_the_row_merge_into_a_larger_cluster_without_one(mode: Mode) -> None:
+    world = settled(Mode.WITHOUT_ROW, Mode.WITHOUT_ROW, Mode.WITHOUT_ROW)
     [generation] = {machine.process.core.generation for machine in world.up() if machine.process is not None}
     add(world, "new", mode)
     world.cut(["new"])
@@ -381,10 +385,10 @@ def test_a_host_does_not_join_callers_that_have_no_store() -> None:
     recover(world)
 
 
-def test_a_cluster_of_an_older_release_gets_the_row_with_its_first_new_node_and_can_go_back() -> None:
-    world = settled(Mode.OLD, Mode.OLD, Mode.OLD)
+def test_a_cluster_without_a_store_gets_the_row_with_its_first_store_and_can_go_back() -> None:
+    world = settled(Mode.WITHOUT_ROW, Mode.WITHOUT_ROW, Mode.WITHOUT_ROW)
     generations: set[str] = set()
-    for mode in (Mode.STORE, Mode.OLD):
+    for mode in (Mode.STORE, Mode.WITHOUT_ROW):
         for name in sorted(world.machines):
             world.leave(name)
             until(world, lambda name=name: world.machines[name].process is None)  # type: ignore[misc]
@@ -416,9 +420,10 @@ def test_a_member_that_is_first_to_lose_the_store_and_last_to_regain_it_stays() 
     assert row_of(world).number == number
 
 
-def test_a_survivor_says_what_it_waits_for() -> None:
+def test_a_survivor_says_what_it_waits_for(monkeypatch: Patch) -> None:
+    monkeypatch.setattr(ServingPermit, "extend_without_voters", always([]))  # as once the next view is announced
     for mode, said in ((Mode.STORE, "to stay unchanged for 2.5 s"), (Mode.MAJORITY, "ringcast dissolve")):
-        world = settled(Mode.RELEASED if mode is Mode.STORE else mode, mode)
+        world = settled(mode, mode)
         world.silence("0")
         world.run(T)
         assert said in waits_for(world, "1")
@@ -473,8 +478,9 @@ def test_a_damaged_row_is_not_blamed_on_another_secret() -> None:
     assert not row_of(world).is_foreign
 
 
-def test_an_applicant_turns_to_the_generation_that_has_taken_over() -> None:
-    world = settled(Mode.STORE, Mode.RELEASED, Mode.STORE)
+def test_an_applicant_turns_to_the_generation_that_has_taken_over(monkeypatch: Patch) -> None:
+    found_a_generation(monkeypatch)
+    world = settled(Mode.STORE, Mode.STORE, Mode.STORE)
     isolate(world, "0")
     world.silence("1")
     world.add("new")

@@ -21,7 +21,6 @@ from ringcast.discovery.messages.agreement import Decided
 from ringcast.discovery.messages.fields import text_of
 from ringcast.discovery.storage.cluster_row import ClusterRowContents, Guest
 from tests.simulation.checkers import Violation
-from tests.simulation.released_rules import released_agreement
 from tests.simulation.row_stories import Mode, RowWorld, T
 from tests.simulation.schedules import numbers, recover, until
 from tests.simulation.test_row import Patch, add, always, isolate, row_of, settled, waits_for
@@ -263,17 +262,6 @@ def test_voters_that_were_left_out_start_over_once_the_survivor_has_gone_too() -
     world.row = replace(row_of(world), addresses=("host-0:1", "host-1:1"))  # as behind one forwarded address
     world.without_store = set()
     until(world, lambda: world.serving() == {"0", "1"})
-
-
-@pytest.mark.parametrize("modes", [(Mode.RELEASED, Mode.STORE), (Mode.STORE, Mode.RELEASED)])
-def test_beside_the_earlier_release_a_survivor_founds_a_generation(modes: tuple[Mode, Mode]) -> None:
-    if released_agreement() is None:
-        pytest.skip("the git history is not here")
-    world = settled(*modes)
-    generation = row_of(world).generation
-    world.silence("0")
-    until(world, lambda: not world.trouble())
-    assert row_of(world).generation != generation
 
 
 def test_beside_another_cluster_s_row_no_proof_is_asked_and_a_node_that_needs_the_row_says_so() -> None:

@@ -1,55 +1,35 @@
-"""Voters that are spread over machines and zones, under faults and beside older releases: ``SEEDS=1000``."""
+"""Voters that are spread over machines and zones, under faults: ``SEEDS=1000``."""
 
 from __future__ import annotations
 
 import os
 import random
 from collections.abc import Iterable
+from dataclasses import replace
 
 import pytest
 
 from ringcast import Actor, Seeds
 from ringcast.discovery.agreement.quorum import voters_of
 from ringcast.discovery.features import CALLER, HOST, MACHINE, ROLE
-from ringcast.discovery.messages.effects import Effect, Record
+from ringcast.discovery.messages.effects import Record
 from ringcast.testing import cluster, run
-from tests.simulation.checkers import Violation
+from tests.simulation.checkers import Checker
 from tests.simulation.core_stories import RECOVERY_SECONDS, Story, recover
-from tests.simulation.world import Machine, Process, World
+from tests.simulation.world import World
 
 SEEDS = range(int(os.environ.get("SEEDS", "12")))
 
 
 class Rack(World):
-    """A world whose nodes are workers. The first letter of a worker's name is its machine.
+    """A world whose nodes are workers. The first letter of a worker's name is its machine."""
 
-    A worker may start as an older release, which finds on its disk what `Archive` leaves for it.
-    """
-
-    def __init__(self, seed: int, older: float = 0.0, callers: float = 0.0) -> None:
+    def __init__(self, seed: int, callers: float = 0.0) -> None:
         super().__init__(seed)
-        self.older, self.callers = older, callers
-        self.hides_votes = True
-        self._is_older: dict[str, bool] = {}
+        self.callers = callers
 
     def features_of(self, name: str) -> dict[str, str]:
-        role = {ROLE: CALLER if self.rng.random() < self.callers else HOST}
-        return self.rng.choice(({}, role)) if self._is_older[name] else {**role, MACHINE: name[0]}
-
-    def start(self, name: str, founding: None = None) -> Process:  # type: ignore[override]
-        machine, was_older = self.machines[name], self._is_older.get(name, True)
-        self._is_older[name] = self.rng.random() < self.older
-        if self._is_older[name] and not was_older and machine.disk is not None and self.hides_votes:
-            machine.disk = Record(machine.disk.incarnation)
-        return super().start(name)
-
-    def perform(self, machine: Machine, process: Process, effects: Iterable[Effect]) -> None:
-        state = process.core.generation_state
-        if self._is_older[machine.name] and state is not None:
-            view = state.view
-            if all(MACHINE in member.features for member in view.members):
-                raise Violation(f"{machine.name} runs an older release, and would derive other voters from {view}")
-        super().perform(machine, process, effects)
+        return {ROLE: CALLER if self.rng.random() < self.callers else HOST, MACHINE: name[0]}
 
     def fill(self, workers: Iterable[int], disks: float = 0.0) -> None:
         """Start the machines one after the other, so that the first one has the most senior members."""
@@ -84,35 +64,42 @@ def test_the_generation_goes_on_when_a_minority_of_the_machines_falls_silent(
     assert world.generations() == before
 
 
-def test_voters_spread_once_the_last_older_member_is_replaced() -> None:
-    world = Rack(0, older=1.0)
-    world.fill((4, 1, 1))
-    world.older, counts = 0.0, list[int]()
-    for name, machine in world.machines.items():
-        world.kill(name)
-        process = world.start(machine.name)
-        world.run_until_quiet()
-        assert process.view is not None
-        counts.append(len(voters_of(process.view)))
-    assert counts == [6, 6, 6, 6, 6, 3]
-
-
-def test_a_rollback_that_could_read_the_votes_is_caught() -> None:
+@pytest.mark.parametrize("dropped", [{MACHINE}, {MACHINE, ROLE}])
+def test_a_view_from_an_old_data_dir_needs_its_own_majority_and_then_the_voters_spread(dropped: set[str]) -> None:
     world = Rack(0)
     world.fill((4, 1, 1), disks=1.0)
-    world.older, world.hides_votes = 1.0, False
-    world.kill("a1")
-    with pytest.raises(Violation, match="older release"):
-        world.start("a1")
+    before = world.generations()
+    for name in world.machines:
+        world.kill(name)
+    world.run(1.0)
+    for machine in world.machines.values():
+        assert machine.disk is not None
+        assert machine.disk.view is not None
+        members = tuple(
+            replace(member, features={name: member.features[name] for name in {MACHINE, ROLE} - dropped})
+            for member in machine.disk.view.members
+        )
+        machine.disk = Record(machine.disk.incarnation, replace(machine.disk.view, members=members))
+    world.checker = Checker()
+
+    # These would be all the voters if they were spread, but are only half of the six that voted then.
+    first = [world.start(name) for name in ("a0", "b0", "c0")]
+    world.run(RECOVERY_SECONDS)
+    assert [process.view for process in first] == [None] * 3
+    for name in ("a1", "a2", "a3"):
+        world.start(name)
+    world.run_until_quiet()
+    assert world.generations() == before
+    assert first[0].view is not None
+    assert len(voters_of(first[0].view)) == 3
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_any_layout_is_safe_under_faults_and_rollbacks_and_recovers(seed: int) -> None:
+def test_any_layout_is_safe_under_faults_and_recovers(seed: int) -> None:
     rng = random.Random(seed)
     world = Rack(seed, callers=rng.choice((0.0, 0.3)))
     world.fill([rng.choice((1, 1, 2, 4)) for _ in range(rng.randint(2, 4))], disks=rng.choice((0.0, 0.5, 1.0)))
-    world.older = rng.choice((0.0, 0.5))
     faults: list[str] = []
     story = Story(world, rng, faults)
     for _ in range(rng.randrange(10)):

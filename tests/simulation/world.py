@@ -18,6 +18,7 @@ from functools import lru_cache, partial
 from ringcast.discovery.agreement.agreement import Agreement
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.quorum import is_quorum
+from ringcast.discovery.features import CALLER, MACHINE, ROLE
 from ringcast.discovery.member import Identity, Member, View
 from ringcast.discovery.messages.agreement import AgreementMessage, Renew, Renewed
 from ringcast.discovery.messages.claims import MemberClaim, Status
@@ -38,6 +39,7 @@ from ringcast.discovery.partitions.handoff import Drained, DrainedSeen, Handoff,
 from ringcast.discovery.partitions.ring import HashRing
 from ringcast.discovery.partitions.table import Place, Share, bits_of
 from ringcast.discovery.profile import LOCAL, Profile
+from tests.members import real
 from tests.simulation.checkers import Checker
 
 WALL_MS = 1_700_000_000_000
@@ -170,12 +172,8 @@ class World:
         assert len(self._at) == len(self.machines), "no two machines share an address"
 
     def features_of(self, name: str) -> dict[str, str]:
-        """Return the features of the process that starts on a machine."""
+        """Return the features of the process that starts on a machine, beside the usual ones."""
         return {}
-
-    def rules_of(self, name: str) -> type[Agreement]:
-        """Return the agreement of the process that starts on a machine."""
-        return Agreement
 
     def start(self, name: str, founding: Founding | None = None) -> Process:
         machine = self.machines[name]
@@ -189,10 +187,12 @@ class World:
             record = replace(record, incarnation=incarnation) if record is not None else Record(incarnation)
             machine.disk = record
         node_id = name if machine.has_disk else f"{name}.{serial}"
-        me = Member(
-            node_id, machine.address, {}, incarnation, has_record=machine.has_disk, features=self.features_of(name)
+        features = {MACHINE: name, **self.features_of(name)}
+        hosts = frozenset(() if features.get(ROLE) == CALLER else {CLASS})
+        me = real(
+            Member(node_id, machine.address, {}, incarnation, hosts, has_record=machine.has_disk, features=features)
         )
-        core = self.rules_of(name)(
+        core = Agreement(
             me,
             self.profile,
             random.Random(self.rng.random()),

@@ -20,6 +20,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
+from ringcast.discovery.features import HOLDS
 from ringcast.discovery.lease_gate import Gate
 from ringcast.discovery.member import Event, MemberLost, MemberSuspected
 from ringcast.discovery.membership import Membership
@@ -32,6 +33,7 @@ from ringcast.discovery.sources.source import Seeds, Source
 from ringcast.discovery.transport.knock import TOKEN_BYTES, knock
 from ringcast.discovery.transport.seal import START_RANDOM_BYTES, Seal, start_of
 from ringcast.security.trust import Trust
+from tests.members import LISTED
 
 __all__ = ["AnnouncementFigures", "GossipFigures", "announcements", "gossip"]
 
@@ -111,6 +113,7 @@ class Victim:
         self.lost = 0
         self.failures: list[BaseException] = []
         self.membership = Membership(
+            features={HOLDS: LISTED},
             trust=Trust.found(secret, CLUSTER, tls=tls, node_id=name),
             listen=listen,
             advertise=None,

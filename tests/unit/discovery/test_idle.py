@@ -12,10 +12,11 @@ from ringcast.discovery.messages.effects import Send, SendUdp
 from ringcast.discovery.messages.membership import MembershipPacket, Ping
 from ringcast.discovery.participant import Participant
 from ringcast.discovery.profile import LOCAL
+from tests.members import real
 
 
 def participant(name: str, *, joins: bool) -> Participant:
-    me, founding = Member(name, f"{name}:1", incarnation=1), Founding(has_discovery=joins)
+    me, founding = real(Member(name, f"{name}:1", incarnation=1)), Founding(has_discovery=joins)
     return Participant(me, LOCAL, random.Random(name), 0.0, shares_of=lambda view, node: {}, founding=founding)
 
 

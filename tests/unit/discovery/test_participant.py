@@ -34,10 +34,11 @@ from ringcast.discovery.participant import Participant
 from ringcast.discovery.partitions.handoff import Drained, DrainedSeen, Open
 from ringcast.discovery.partitions.table import PARTITIONS
 from ringcast.discovery.profile import LOCAL
+from tests.members import real
 
 NOW = 100.0
 KEYS = {name: name.encode() * 32 for name in "mbcd"}
-ME, B, C, D = (Member(name, f"{name}:1", {}, i, key=KEYS[name]) for i, name in enumerate("mbcd", 1))
+ME, B, C, D = (real(Member(name, f"{name}:1", {}, i, key=KEYS[name])) for i, name in enumerate("mbcd", 1))
 X = "018bcfe6f32f95eb46ba0d3f6571d961"
 ALL = (1 << PARTITIONS) - 1
 E = TypeVar("E", bound=Effect)
@@ -288,7 +289,7 @@ def test_a_founder_looks_again_for_a_node_that_it_has_met_and_lost() -> None:
 
 def test_every_member_is_watched_by_every_voter() -> None:
     assert member(B, C).core.watched == [B, C]
-    many = [Member(f"n{i}", f"n{i}:1", {}, -i, key=b"k") for i in range(1, 9)]
+    many = [real(Member(f"n{i}", f"n{i}:1", {}, -i, key=b"k")) for i in range(1, 9)]
     assert member(*many).core.watched == []  # the first seven vote, and this node is the last
 
 
@@ -385,7 +386,7 @@ def test_leases_are_asked_for_at_all_voters() -> None:
 
 def test_an_earlier_node_at_this_address_is_not_spoken_to() -> None:
     bench = member(B)
-    earlier = Member("z", ME.address, {}, 1)
+    earlier = real(Member("z", ME.address, {}, 1))
     bench.hear(B, Gossip(), claim(earlier))
     effects = bench.run(10 * LOCAL.probe_interval)
     assert any(send.recipient[0] == "z" for send in of(SendUdp, effects)), "SWIM probes it"

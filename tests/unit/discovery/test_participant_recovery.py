@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from ringcast.discovery.agreement.death_proofs import is_same_process
-from ringcast.discovery.features import CALLER, FORMER, HOST, ROLE
+from ringcast.discovery.features import CALLER, HOST, ROLE
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Apply, Ballot, Decided, Meet, Prepare
 from ringcast.discovery.messages.effects import Excluded, InstallView, Persist, Record, SelfFence
@@ -76,11 +76,8 @@ def test_a_caller_watches_the_voters() -> None:
     assert bench.core.watched == [host]
 
 
-MOVER, PEER = (replace(one, features={FORMER: ""}) for one in (ME, B))
-
-
 def test_a_single_node_changes_its_address_within_its_incarnation() -> None:
-    bench = Bench(MOVER, is_alone=True)
+    bench = Bench(ME, is_alone=True)
     bench.run(0)
     effects = [*bench.core.move("new:1", bench.now), *bench.run(1.0)]
     assert of(SelfFence, effects) == []
@@ -90,25 +87,26 @@ def test_a_single_node_changes_its_address_within_its_incarnation() -> None:
 
 
 def test_a_member_changes_its_address_as_a_new_incarnation_that_proves_the_end_of_the_old_one() -> None:
-    bench = joining(MOVER)
-    bench.hear(B, Decided(X, (view(5, MOVER, PEER),)))
+    bench = joining(ME)
+    bench.hear(B, Decided(X, (view(5, ME, B),)))
     for address in ("new:1", "newer:1"):
         [fence] = of(SelfFence, bench.core.move(address, bench.now))
         assert fence.me.address == bench.core.sender.address == address
-        assert is_same_process(fence.me, MOVER)
-        assert not is_same_process(fence.me, replace(MOVER, address="twin:1"))
+        assert is_same_process(fence.me, ME)
+        assert not is_same_process(fence.me, replace(ME, address="twin:1"))
 
 
 def test_a_former_address_proves_nothing_about_a_twin_that_has_got_it_since() -> None:
-    bench = joining(MOVER)
-    bench.hear(B, Decided(X, (view(5, MOVER, PEER),)))
+    bench = joining(ME)
+    bench.hear(B, Decided(X, (view(5, ME, B),)))
     [fence] = of(SelfFence, bench.core.move("new:1", bench.now))
-    twin = replace(MOVER, incarnation=fence.me.incarnation + 1)
+    twin = replace(ME, incarnation=fence.me.incarnation + 1)
     assert not is_same_process(replace(fence.me, incarnation=twin.incarnation + 1), twin)
 
 
-def test_a_member_keeps_its_address_beside_a_node_of_an_earlier_release() -> None:
-    bench = joining(MOVER)
-    bench.hear(B, Decided(X, (view(5, MOVER, B),)))
+def test_a_member_that_is_leaving_keeps_its_address() -> None:
+    bench = joining(ME)
+    bench.hear(B, Decided(X, (view(5, ME, B),)))
+    bench.core.change(replace(ME, leaving=True), bench.now)
     assert bench.core.move("new:1", bench.now) == []
-    assert bench.core.me == MOVER
+    assert bench.core.me.address == ME.address

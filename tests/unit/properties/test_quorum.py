@@ -7,12 +7,13 @@ from hypothesis import strategies as st
 
 from ringcast.discovery.agreement.quorum import is_full, is_small, lease_quorum, voters_of
 from ringcast.discovery.member import Identity, Member, View
+from tests.members import real
 
 sizes = st.integers(1, 9)
 
 
 def view_of(size: int) -> View:
-    return View("x", 1, tuple(Member(str(i), f"{i}:1", {}, i) for i in range(size)))
+    return View("x", 1, tuple(real(Member(str(i), f"{i}:1", {}, i)) for i in range(size)))
 
 
 def drawn(data: st.DataObject, view: View) -> tuple[set[Identity], set[Identity]]:

@@ -49,6 +49,7 @@ from ringcast.discovery.partitions.handoff import Open
 from ringcast.discovery.partitions.table import PARTITIONS, Share, bits_of
 from ringcast.discovery.profile import LOCAL
 from ringcast.discovery.transport.seal import START_RANDOM_BYTES, Seal, Unopened, start_of
+from tests.members import real
 
 MemberEvent = MemberJoined | MemberLeft | MemberLost | MemberSuspected
 
@@ -183,7 +184,7 @@ class Network:
             found = disk.record or Record(incarnation)
             incarnation = max(incarnation, found.incarnation + 1)
             disk.record = replace(found, incarnation=incarnation)
-        me = Member(node_id, address_of(name), incarnation=incarnation, key=disk.key, has_record=has_disk)
+        me = real(Member(node_id, address_of(name), incarnation=incarnation, key=disk.key, has_record=has_disk))
         participant = Participant(
             me,
             LOCAL,

@@ -13,12 +13,14 @@ from ringcast.discovery.agreement.agreement import Agreement, new_generation
 from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.lease import promise_seconds
+from ringcast.discovery.agreement.view_log import wire_digest_of
 from ringcast.discovery.member import Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
 from ringcast.discovery.messages.agreement import (
     Accept,
     Accepted,
     AgreementMessage,
     Alive,
+    Amended,
     Apply,
     Ballot,
     Charter,
@@ -33,6 +35,7 @@ from ringcast.discovery.messages.agreement import (
     Proof,
     Release,
     Renew,
+    RenewByDigest,
     Renewed,
     Seeking,
     Spent,
@@ -55,11 +58,12 @@ from ringcast.discovery.messages.effects import (
 )
 from ringcast.discovery.messages.fields import TEXT_MAX
 from ringcast.discovery.profile import LOCAL
+from tests.members import real
 
 NOW = 100.0
 P = promise_seconds(LOCAL)
 CHARTER = Charter(drift_ppm=5000)
-ME, B, C, D = (Member(name, f"{name}:1", {}, i, key=b"k") for i, name in enumerate("mbcd", 1))
+ME, B, C, D = (real(Member(name, f"{name}:1", {}, i, key=b"k")) for i, name in enumerate("mbcd", 1))
 X = "018bcfe6f32f95eb46ba0d3f6571d961"
 E = TypeVar("E", bound=Effect)
 
@@ -181,7 +185,7 @@ def test_a_new_node_greets_applies_and_joins() -> None:
     effects = bench.hear(B, Decided(X, (view(4, B), view(5, ME, B))))
     assert of(InstallView, effects) == [InstallView(view(5, ME, B))]
     [renew] = [effect for effect in of(Send, effects) if effect.address == "b:1"]
-    assert renew.message == Renew(X, 5, 1, (view(5, ME, B),))
+    assert renew.message == RenewByDigest(X, 5, 1, digest=wire_digest_of(view(5, ME, B)))
 
 
 def test_a_nodes_record_can_change_before_it_joins() -> None:
@@ -303,7 +307,7 @@ def test_a_silent_member_is_left_out_after_its_lease() -> None:
     # The promise from the member's last renewal has expired by now.
     effects = bench.hear(B, Accepted(X, 6, ballot))
     assert of(InstallView, effects) == [InstallView(six)]
-    assert {e.address for e in of(Send, effects) if isinstance(e.message, Decided)} == {"b:1", "c:1"}
+    assert {e.address for e in of(Send, effects) if isinstance(e.message, Amended)} == {"b:1", "c:1"}
     assert of(Notify, effects) == [Notify(MemberLost(C)), Notify(ViewChanged(six))]
 
 
@@ -316,7 +320,7 @@ def test_ballots_of_other_numbers_and_of_strangers_are_not_counted() -> None:
 
 
 def test_a_member_that_is_no_voter_does_not_vote() -> None:
-    seniors = [Member(f"s{i}", f"s{i}:1", {}, 0) for i in range(7)]
+    seniors = [real(Member(f"s{i}", f"s{i}:1", {}, 0)) for i in range(7)]
     bench = member(*seniors)
     assert bench.said(seniors[0], Prepare(X, 6, Ballot(1, "s0", 0), ())) == []
     assert bench.said(seniors[0], Renew(X, 5, 1)) == []
@@ -620,7 +624,8 @@ def test_the_smaller_generation_dissolves_into_one_that_serves() -> None:
         (meet(older, 2), False),
         (meet(older, 9, is_serving=False), False),
     ):
-        bench = member(B, C)
+        me, *others = (replace(one, hosts=frozenset({"Cart"})) for one in (ME, B, C))
+        bench = member(*others, me=me)
         effects = bench.hear(D, other)
         assert bool(of(SelfFence, effects)) is moves
         assert bench.core.generation == (other.generation if moves else X)
@@ -651,7 +656,7 @@ def test_a_lagging_node_of_the_same_generation_catches_up() -> None:
 
 def test_strangers_are_told_of_the_generation() -> None:
     bench = member(B, C)
-    bench.believe(claim(B), claim(C), claim(D), claim(Member("e", "e:1"), Status.DEAD))
+    bench.believe(claim(B), claim(C), claim(D), claim(real(Member("e", "e:1")), Status.DEAD))
     meets = {address for address, sent in bench.told(1.0) if isinstance(sent, Meet)}
     assert meets == {"d:1"}
 

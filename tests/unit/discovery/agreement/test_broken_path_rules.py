@@ -9,7 +9,7 @@ import pytest
 from ringcast.discovery.agreement.broken_paths import BrokenPaths, Evidence
 from ringcast.discovery.agreement.entry_check import Entry, EntryCheck
 from ringcast.discovery.agreement.path_watch import PathState, PathWatch
-from ringcast.discovery.features import PATHS, SHARED, Paths
+from ringcast.discovery.features import SHARED, Paths
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Unreached
 from ringcast.discovery.messages.effects import Effect, Send, SendDirect, TryConnect, Warn
@@ -17,14 +17,13 @@ from ringcast.discovery.messages.membership import DialBack
 from ringcast.discovery.partitions.groups import BUILT_IN, Groups
 from ringcast.discovery.profile import LAN
 from ringcast.discovery.reachability import must_dial, with_paths
+from tests.members import real
 
 A, B, C, ME = (
-    Member(name, f"{name}:1", {}, age, frozenset({"Cart"}), features={PATHS: "", SHARED: "yes"})
+    real(Member(name, f"{name}:1", {}, age, frozenset({"Cart"}), features={SHARED: "yes"}))
     for age, name in enumerate("abcm", 1)
 )
 CALLER = replace(A, id="g", address="g:1", hosts=frozenset())
-RELEASED = replace(B, features={})
-"""A member of a release that checks no paths."""
 LATE = 3 * LAN.lease
 
 
@@ -36,7 +35,7 @@ def view(*members: Member, number: int = 5) -> View:
 
 
 def checking(*members: Member, me: Member = ME, dead: Member | None = None) -> EntryCheck:
-    check = EntryCheck(me, LAN, lambda who: dead is None or who != dead.identity)
+    check = EntryCheck(LAN, lambda who: dead is None or who != dead.identity)
     check.saw(view(*members), 0.0)
     return check
 
@@ -55,11 +54,8 @@ def test_an_applicant_passes_once_each_path_works_in_both_directions() -> None:
     assert (check.state, check.next_deadline()) == (Entry.PASSED, float("inf"))
 
 
-@pytest.mark.parametrize("members", [(A, RELEASED), (replace(ME, incarnation=1), replace(A, address=ME.address))])
-def test_nothing_is_checked_beside_an_earlier_release_or_against_the_nodes_predecessors(
-    members: tuple[Member, ...],
-) -> None:
-    check = checking(*members)
+def test_nothing_is_checked_against_the_nodes_predecessors() -> None:
+    check = checking(replace(ME, incarnation=1), replace(A, address=ME.address))
     assert check.advance(ME, 0.0) == []
     assert check.state is Entry.PASSED
 
@@ -155,9 +151,8 @@ def test_a_member_without_keys_goes_on_asking_until_all_have_reached_it() -> Non
     assert check.view is None
 
 
-def test_an_unreached_member_hosts_built_in_classes_only_beside_a_release_that_takes_it_to() -> None:
+def test_an_unreached_member_hosts_no_built_in_classes_beside_a_reached_one() -> None:
     assert Groups().hosts(view(A, with_paths(ME, Paths.UNREACHED)))[BUILT_IN] == ("a",)
-    assert Groups().hosts(view(A, RELEASED, with_paths(ME, Paths.UNREACHED)))[BUILT_IN] == ("a", "m")
 
 
 def test_an_unreached_member_hosts_the_classes_that_no_other_does() -> None:
@@ -258,12 +253,6 @@ def test_a_path_is_not_reported_before_a_try_of_this_doubt_has_ended() -> None:
     assert Send(A.address, Unreached("x", (A.identity,))) in watch.tick(20.1)
 
 
-def test_an_earlier_release_gets_no_report() -> None:
-    watch = watching(A, RELEASED)
-    watch.failed("a:1", 0.0)
-    assert {type(effect) for effect in run(watch, 20.0)} == {TryConnect, Warn}
-
-
 # At a voter
 
 
@@ -315,12 +304,8 @@ def test_the_time_begins_anew_after_a_gap_in_the_reports() -> None:
     assert chosen(paths, 8.0) is None
 
 
-@pytest.mark.parametrize(
-    ("members", "unwanted"), [((A, B), B), ((A, C), None), ((A, B, replace(C, features={})), None)]
-)
-def test_reports_outlast_a_view_that_has_both_ends_and_no_earlier_release(
-    members: tuple[Member, ...], unwanted: Member | None
-) -> None:
+@pytest.mark.parametrize(("members", "unwanted"), [((A, B), B), ((A, C), None)])
+def test_reports_outlast_a_view_that_has_both_ends(members: tuple[Member, ...], unwanted: Member | None) -> None:
     paths = BrokenPaths(LAN)
     report(paths, 0.0, 4.0, (A, B))
     paths.install(view(*members))

@@ -9,9 +9,10 @@ from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Charter, Fetch
 from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.profile import LAN
+from tests.members import real
 
-ME, HEARD, SILENT, DEAD = (Member(f"n{n}", f"n{n}:1", {}, 1, features={DECIDER: "5"}) for n in range(4))
-STORELESS = Member("n4", "n4:1", {}, 1, features={DECIDER: WITHOUT_STORE})
+ME, HEARD, SILENT, DEAD = (real(Member(f"n{n}", f"n{n}:1", {}, 1, features={DECIDER: "5"})) for n in range(4))
+STORELESS = real(Member("n4", "n4:1", {}, 1, features={DECIDER: WITHOUT_STORE}))
 VIEW = View("x", 1, (ME, HEARD, SILENT, DEAD, STORELESS))
 
 
@@ -33,7 +34,7 @@ def test_a_member_wants_the_row_only_if_all_let_the_store_decide_and_it_stays() 
     state.release(1.0)
     assert not state.wants_takeover(1.0)
 
-    with_other = View("x", 1, (ME, HEARD, Member("other", "other:1", {}, 1)))
+    with_other = View("x", 1, (ME, HEARD, real(Member("other", "other:1", {}, 1))))
     assert not state_of(ME, with_other).wants_takeover(1.0)
 
 

@@ -13,9 +13,10 @@ from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Charter
 from ringcast.discovery.profile import LAN
 from ringcast.discovery.storage.cluster_row import ClusterRowContents, guest_of
+from tests.members import real
 
 T = 5.0
-ME, LAST, *OTHERS = (Member(f"n{n}", f"n{n}:1", {}, n, features={ROW: f"process {n}"}) for n in range(12))
+ME, LAST, *OTHERS = (real(Member(f"n{n}", f"n{n}:1", {}, n, features={ROW: f"process {n}"})) for n in range(12))
 VIEW = View("x", 1, (ME,))
 EMPTY = ClusterRowContents("x", 1, (ME.address,), False, T, "nonce", 1)
 

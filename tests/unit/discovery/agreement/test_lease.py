@@ -4,9 +4,11 @@ import pytest
 
 from ringcast.discovery.agreement.lease import LeaseRenewer, promise_seconds
 from ringcast.discovery.member import Member, View
+from ringcast.discovery.messages.agreement import Renew, RenewByDigest
 from ringcast.discovery.profile import LAN, LOCAL, WAN, Profile
+from tests.members import real
 
-VIEW = View("x", 3, tuple(Member(name, f"{name}:1", {}, i) for i, name in enumerate("abc")))
+VIEW = View("x", 3, tuple(real(Member(name, f"{name}:1", {}, i)) for i, name in enumerate("abc")))
 ALONE = replace(VIEW, members=VIEW.members[:1])
 
 
@@ -63,12 +65,12 @@ def test_only_the_last_rounds_are_kept() -> None:
     assert lease.grant(3, rounds[1], "a")
 
 
-def test_the_view_is_sent_to_those_who_have_not_answered_under_it() -> None:
+def test_the_views_hash_is_sent_to_those_who_have_not_answered_under_it() -> None:
     renewer = LeaseRenewer(LOCAL, 10.0)
     renewer.begin(VIEW, 10.0)
-    assert {ask.views for _, ask in renewer.ask(VIEW, 10.0)} == {(VIEW,)}
+    assert {type(ask) for _, ask in renewer.ask(VIEW, 10.0)} == {RenewByDigest}
     assert not renewer.grant(3, 1, "a")
-    assert [ask.views for _, ask in renewer.ask(VIEW, 10.2)] == [(), (VIEW,), (VIEW,)]
+    assert [type(ask) for _, ask in renewer.ask(VIEW, 10.2)] == [Renew, RenewByDigest, RenewByDigest]
     assert renewer.renew_at == 10.2 + LOCAL.renewal
 
 

@@ -8,10 +8,11 @@ from ringcast.discovery.agreement.view_log import ViewLog
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.profile import LOCAL
+from tests.members import real
 
 NOW = 100.0
-A, B, C = (Member(name, f"{name}:1", {}, i, key=b"k") for i, name in enumerate("abc", 1))
-D = Member("d", "d:1", {}, 9, key=b"k")
+A, B, C = (real(Member(name, f"{name}:1", {}, i, key=b"k")) for i, name in enumerate("abc", 1))
+D = real(Member("d", "d:1", {}, 9, key=b"k"))
 
 
 def claim(member: Member, status: Status = Status.ALIVE) -> MemberClaim:
@@ -81,7 +82,7 @@ def test_an_applicant_is_out_once_a_member_speaks_from_its_address() -> None:
 
 def test_only_one_of_two_applicants_with_different_stores_is_admitted() -> None:
     made = planner()
-    first, second = replace(D, store="one"), Member("e", "e:1", {}, 9, key=b"k", store="two")
+    first, second = replace(D, store="one"), real(Member("e", "e:1", {}, 9, key=b"k", store="two"))
     assert made.apply(first, NOW)
     assert made.apply(second, NOW)
     assert made.desired((), NOW) == (A, B, C, first)

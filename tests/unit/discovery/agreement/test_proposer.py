@@ -20,9 +20,10 @@ from ringcast.discovery.messages.agreement import (
 )
 from ringcast.discovery.messages.effects import Effect, Send
 from ringcast.discovery.profile import LOCAL
+from tests.members import real
 
 NOW = 100.0
-A, B, C, D = (Member(name, f"{name}:1", {}, i) for i, name in enumerate("abcd"))
+A, B, C, D = (real(Member(name, f"{name}:1", {}, i)) for i, name in enumerate("abcd"))
 VIEW = View("x", 3, (A, B, C))
 PROPOSAL = Proposal(VIEW, (A, B), needs_view=False, is_departure=False, dead=(), rank=0)
 FIRST = Ballot(1, "a", 0)

@@ -1,4 +1,5 @@
 import itertools
+from dataclasses import replace
 
 import pytest
 
@@ -13,10 +14,11 @@ from ringcast.discovery.agreement.quorum import (
 )
 from ringcast.discovery.features import CALLER, HOST, ROLE
 from ringcast.discovery.member import Member, View
+from tests.members import real
 
 
 def view(size: int, leaving: tuple[int, ...] = ()) -> View:
-    return View("x", 1, tuple(Member(str(i), f"{i}:1", {}, i, leaving=i in leaving) for i in range(size)))
+    return View("x", 1, tuple(real(Member(str(i), f"{i}:1", {}, i, leaving=i in leaving)) for i in range(size)))
 
 
 def test_voters_are_the_first_seven_that_stay() -> None:
@@ -47,15 +49,18 @@ def test_a_lease_takes_more_than_half() -> None:
 
 
 def mixed(kinds: str) -> View:
-    """Return a view of hosts (h), leaving hosts (l), callers (c), callers with a record (r), and older nodes (o)."""
+    """Return a view of hosts (h), leaving hosts (l), callers (c), and callers with a record (r)."""
     members = (
-        Member(
-            str(i),
-            f"{i}:1",
-            incarnation=i,
-            leaving=kind == "l",
-            has_record=kind == "r",
-            features={} if kind == "o" else {ROLE: HOST if kind in "hl" else CALLER},
+        real(
+            Member(
+                str(i),
+                f"{i}:1",
+                incarnation=i,
+                hosts=frozenset({"Cart"} if kind in "hl" else ()),
+                leaving=kind == "l",
+                has_record=kind == "r",
+                features={ROLE: HOST if kind in "hl" else CALLER},
+            )
         )
         for i, kind in enumerate(kinds)
     )
@@ -71,8 +76,7 @@ def mixed(kinds: str) -> View:
         ("chhhhhhhh", "1234567", 8),
         ("ccl", "01", 1),
         ("ccc", "012", 0),
-        ("rrch", "013", 3),
-        ("ccho", "0123", 4),
+        ("rrch", "013", 1),
     ],
 )
 def test_callers_vote_only_to_break_a_tie_or_for_want_of_others(kinds: str, voters: str, weight: int) -> None:
@@ -80,17 +84,22 @@ def test_callers_vote_only_to_break_a_tie_or_for_want_of_others(kinds: str, vote
     assert weight_of(mixed(kinds)) == weight
 
 
+@pytest.mark.parametrize(
+    ("kinds", "voters"),
+    [("cch", "2"), ("cchh", "023"), ("chhhhhhhh", "1234567"), ("ccl", "01"), ("cccc", "0123"), ("rrch", "013")],
+)
+def test_a_stored_view_without_machines_has_the_most_senior_voters(kinds: str, voters: str) -> None:
+    members = [replace(one, features={ROLE: one.features[ROLE]}) for one in mixed(kinds).members]
+    assert "".join(voter.id for voter in voters_of(View("x", 1, tuple(members)))) == voters
+
+    # If one member has no role, none is a caller.
+    members[0] = replace(members[0], features={})
+    staying = tuple(one for one in members if not one.leaving)
+    assert voters_of(View("x", 1, tuple(members))) == staying[:7]
+
+
 def test_any_majority_of_up_to_seven_hosts_is_a_quorum_whatever_the_callers_do() -> None:
     for hosts, callers in itertools.product(range(1, 8), range(5)):
         whole = mixed("c" * callers + "h" * hosts)
         for some in itertools.combinations(whole.members[callers:], hosts // 2 + 1):
             assert is_full(whole, [member.identity for member in some])
-
-
-def test_a_voter_that_restarts_as_an_older_release_waits_for_a_real_quorum() -> None:
-    for kinds in ("".join(one) for size in range(1, 10) for one in itertools.product("rc", repeat=size)):
-        real, believed = mixed(kinds), mixed("o" * len(kinds))
-        voters = {voter.id for voter in voters_of(real)}
-        assert all(voter.id in voters for voter in voters_of(believed) if kinds[int(voter.id)] == "r")
-        if len(voters) < len(voters_of(believed)):
-            assert (len(voters_of(believed)) + 1) // 2 >= lease_quorum(real)  # its smallest quorum

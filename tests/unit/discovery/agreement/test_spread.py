@@ -56,7 +56,7 @@ def test_nobody_votes_if_all_are_leaving() -> None:
     assert voters_of(replace(view, members=tuple(replace(member, leaving=True) for member in view.members))) == ()
 
 
-def test_one_member_of_an_older_release_keeps_the_senior_voters_and_is_placed_by_its_host() -> None:
+def test_a_stored_view_with_a_member_of_an_old_release_keeps_the_senior_voters_and_is_placed_by_its_host() -> None:
     view = placed(*"aaaab")
     view = replace(view, members=(*view.members, Member("old", "c:1", incarnation=9, features={ROLE: HOST})))
     assert voters_of(view) == view.members

@@ -12,10 +12,11 @@ from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Apply, Decided, Meet, Seeking
 from ringcast.discovery.messages.effects import Send
 from ringcast.discovery.profile import LOCAL
+from tests.members import real
 from tests.unit.discovery.agreement.test_agreement import CHARTER, Bench, X, claim, of
 
 ME, GONE, NEW = (
-    Member(name, f"{name}:1", incarnation=1, features={ROLE: role})
+    real(Member(name, f"{name}:1", incarnation=1, features={ROLE: role}))
     for name, role in (("me", CALLER), ("gone", HOST), ("new", HOST))
 )
 

@@ -12,6 +12,7 @@ from ringcast.discovery.messages.effects import AskStore
 from ringcast.discovery.pace import MembershipPace
 from ringcast.discovery.profile import LAN
 from ringcast.discovery.storage.cluster_row import ClusterRowContents, Guest
+from tests.members import real
 
 T = 5.0
 
@@ -49,7 +50,7 @@ def seconds_until_takeover(timer_delay: float) -> float:
     pace, rng = MembershipPace(LAN), random.Random(1)
     for _ in range(30):
         pace.record_delay(timer_delay)
-    me = Member("m", "m:1", {}, 1, features={DECIDER: str(T)})
+    me = real(Member("m", "m:1", {}, 1, features={DECIDER: str(T)}))
     joiner = Joiner(me, LAN, rng, Founding(), Charter(), 0.0, pace)
     arbiter = Arbiter(T, LAN, rng, Founding(), 0.0, pace)
     while True:

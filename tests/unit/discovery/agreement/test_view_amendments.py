@@ -6,13 +6,13 @@ from dataclasses import replace
 
 from ringcast.discovery.agreement.amendments import amendment_of, amendments_after, apply_amendment
 from ringcast.discovery.agreement.view_log import ViewLog
-from ringcast.discovery.features import AMENDS
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Amended, Decided, Fetch, Renew
 from ringcast.discovery.messages.effects import InstallView, SelfFence, Send
+from tests.members import real
 from tests.unit.discovery.agreement.test_agreement import ME, NOW, Bench, X, claim, member, of, view
 
-B, C, D = (Member(name, f"{name}:1", {}, i, key=b"k", features={AMENDS: ""}) for i, name in enumerate("bcd", 2))
+B, C, D = (real(Member(name, f"{name}:1", {}, i, key=b"k")) for i, name in enumerate("bcd", 2))
 FIVE, SIX, SEVEN = view(5, ME, B, C), view(6, ME, B, C, D), view(7, ME, replace(B, leaving=True), D)
 
 
@@ -65,9 +65,8 @@ def test_a_member_stops_at_the_amendment_that_removes_it() -> None:
     assert of(InstallView, effects) == []
 
 
-def test_newcomers_and_earlier_releases_get_a_decision_whole() -> None:
-    old = replace(C, features={})
-    assert forms(member(B, old), view(6, ME, B, old, D)) == {"b:1": Amended, "c:1": Decided, "d:1": Decided}
+def test_newcomers_get_a_decision_whole() -> None:
+    assert forms(member(B, C), view(6, ME, B, C, D)) == {"b:1": Amended, "c:1": Amended, "d:1": Decided}
 
 
 def test_a_removed_member_gets_an_amendment_unless_a_later_process_has_its_address() -> None:
@@ -87,7 +86,7 @@ def test_a_member_that_is_behind_gets_amendments_but_a_fetch_gets_whole_views() 
     bench.hear(B, Decided(X, (SIX, SEVEN)))
     assert bench.said(C, Renew(X, 5, 1)) == [("c:1", amended(FIVE, SIX, SEVEN))]
     assert bench.said(C, Fetch(X, 5)) == [("c:1", Decided(X, (SIX, SEVEN), True))]
-    # A restarted voter may run an earlier release than its former incarnation.
+    # A restarted voter is no member of that view.
     assert bench.said(replace(C, incarnation=9), Renew(X, 5, 1)) == [("c:1", Decided(X, (SIX, SEVEN)))]
 
 

@@ -4,10 +4,11 @@ from ringcast.discovery.member import Identity, Member, View
 from ringcast.discovery.messages.agreement import Accept, Accepted, Ballot, Denial, Nack, Prepare, Promised, Vote
 from ringcast.discovery.messages.effects import Record
 from ringcast.discovery.profile import LOCAL
+from tests.members import real
 
 NOW = 100.0
 P = promise_seconds(LOCAL)
-A, B, C = (Member(name, f"{name}:1", {}, i) for i, name in enumerate("abc"))
+A, B, C = (real(Member(name, f"{name}:1", {}, i)) for i, name in enumerate("abc"))
 VIEW = View("x", 3, (A, B, C))
 WITHOUT_C = View("x", 4, (A, B))
 SAME = View("x", 4, (A, B, C))

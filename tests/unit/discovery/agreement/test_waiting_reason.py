@@ -15,9 +15,10 @@ from ringcast.discovery.messages.agreement import Apply, Charter, Meet
 from ringcast.discovery.messages.claims import MemberClaim
 from ringcast.discovery.messages.effects import Effect, InstallView, Record, Send
 from ringcast.discovery.profile import LOCAL
+from tests.members import real
 
 NOW = 100.0
-ME, B, C = (Member(name, f"{name}:1", {}, i, has_record=True) for i, name in enumerate("mbc", 1))
+ME, B, C = (real(Member(name, f"{name}:1", {}, i, has_record=True)) for i, name in enumerate("mbc", 1))
 VIEW = View("018bcfe6f32f95eb46ba0d3f6571d961", 5, (ME, B, C))
 
 

@@ -18,7 +18,7 @@ SCHEMA: Code = 2, ["add"]
 
 
 def member(name: str, code: Code) -> Member:
-    return Member(name, "host:1", hosts=frozenset({"Cart", "Till"}), features=describe([code, OLD], 64))
+    return Member(name, "host:1", hosts=frozenset({"Cart", "Till"}), features=describe([code, OLD]))
 
 
 def fittest(*members: Member, name: str = "Cart") -> str:
@@ -57,8 +57,8 @@ def test_the_class_returns_when_the_last_host_of_a_version_leaves() -> None:
     assert fittest(*leaving) == ""
 
 
-def test_versions_do_not_count_beside_a_member_that_ignores_them() -> None:
-    assert fittest(member("a", OLD), member("b", MORE), Member("c", "host:1")) == "ab"
+def test_versions_count_beside_a_member_that_hosts_nothing() -> None:
+    assert fittest(member("a", OLD), member("b", MORE), Member("c", "host:1")) == "b"
 
 
 @pytest.mark.parametrize("description", ["", "1:abc", "one:abc two:abc", "1:a:b 1:"])
@@ -77,6 +77,4 @@ def test_a_long_description_travels_in_parts_or_not_at_all() -> None:
     many = [f"method{number}" for number in range(500)]
     old, new = (unpack_member(pack_member(member(name, (1, code)))) for name, code in [("a", many[1:]), ("b", many)])
     assert fittest(new, old) == "b"
-    assert describe([(1, many)], room=2) == {HOSTING: ""}
-    assert describe([(1, many)] * PARTS_MAX, room=64) == {HOSTING: ""}
-    assert describe([OLD], room=0) == {}
+    assert describe([(1, many)] * PARTS_MAX) == {HOSTING: ""}

@@ -83,10 +83,10 @@ def test_the_weights_of_the_fixed_seeds_need_that_bound() -> None:
         assert overloaded_nodes(drawn_weights(seed, 25), is_bounded=False)
 
 
-def test_weights_apply_only_if_all_members_know_them() -> None:
+def test_only_unusual_weights_are_listed() -> None:
     listed = {"a": f"early,{weight_feature(0.25)}", "b": weight_feature(1)}
     assert weights_in(view_of(**listed)) == (("a", 25),)
-    assert weights_in(view_of(**listed, released="closed_pins,early")) == ()
+    assert weights_in(view_of(**listed, silent="early")) == (("a", 25),)
 
 
 @pytest.mark.parametrize("text", ["", "0", "-5", "1.5", "²", "100001"])

@@ -14,7 +14,7 @@ from ringcast.discovery.messages.agreement import Ballot
 from ringcast.discovery.messages.effects import Record
 from ringcast.discovery.storage.archive import Archive
 from ringcast.discovery.storage.disk import Disk, Folder
-from ringcast.discovery.storage.record import decode_record, encode_record
+from ringcast.discovery.storage.record import encode_record
 from ringcast.errors import ConfigError
 from ringcast.runtime.simulation.disk import VirtualDisk, VirtualFolder
 
@@ -69,7 +69,7 @@ def test_the_record_comes_back_under_the_new_incarnation(reopened: Callable[[], 
 def test_a_damaged_record_is_an_error_and_no_empty_one(reopened: Callable[[], Disk], name: str) -> None:
     archive = Archive(reopened())
     archive.save(RECORD)
-    damaged = bytearray(reopened().read(name))
+    damaged = bytearray(encode_record(RECORD))
     damaged[-1] ^= 1
     reopened().write(name, bytes(damaged))
     with pytest.raises(ConfigError, match=r"is damaged\. A voter that has forgotten .* empty data_dir"):
@@ -77,11 +77,11 @@ def test_a_damaged_record_is_an_error_and_no_empty_one(reopened: Callable[[], Di
     assert reopened().read(name) == damaged
 
 
-def test_an_older_release_finds_the_incarnation_and_no_view(reopened: Callable[[], Disk]) -> None:
-    archive = Archive(reopened())
-    archive.begin(5)
-    archive.save(RECORD)
-    assert decode_record(reopened().read("voter")) == Record(RECORD.incarnation)
+def test_the_old_file_with_only_an_incarnation_leaves_the_votes_as_they_are(reopened: Callable[[], Disk]) -> None:
+    Archive(reopened()).save(RECORD)
+    reopened().write("voter", encode_record(Record(RECORD.incarnation)))
+    assert Archive(reopened()).begin(8) == Record(8, RECORD.view, RECORD.promised)
+    assert reopened().names() == ["node", "votes"]
 
 
 @pytest.mark.parametrize("has_run_before", [False, True])
@@ -94,7 +94,7 @@ def test_the_record_of_an_older_release_that_has_run_last_counts(
     reopened().write("voter", encode_record(older))
     for incarnation in (100, 200):
         assert Archive(reopened()).begin(incarnation) == Record(incarnation, older.view, older.promised)
-        assert decode_record(reopened().read("voter")) == Record(incarnation)
+        assert reopened().names() == ["node", "votes"]
 
 
 class Failing(VirtualDisk):
@@ -137,7 +137,7 @@ def test_a_failed_write_leaves_the_previous_record_and_no_debris() -> None:
     disk.is_full = True
     with pytest.raises(OSError, match="No space"):
         archive.save(Record(8))
-    assert disk.names() == ["node", "voter", "votes"]
+    assert disk.names() == ["node", "votes"]
     disk.is_full = False
     assert Archive(disk).begin(0).view == RECORD.view
 

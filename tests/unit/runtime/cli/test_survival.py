@@ -18,6 +18,7 @@ from ringcast.discovery.member import Member, View
 from ringcast.runtime.cli.survival import statements
 from ringcast.runtime.reports import decider
 from ringcast.runtime.reports.decider import decider_of, standing_of
+from tests.members import real
 from tests.servers import free_port
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.http.web_client import get
@@ -29,7 +30,7 @@ FEATURES["continue"] = {CONTINUES: "5.0"}
 
 def answers(*kinds: str) -> list[dict[str, Any]]:
     """Return the answers of members with the ids 0, 1, …, each on a machine of its own."""
-    members = [Member(f"{at}", f"host{at}:7400", features=FEATURES[kind]) for at, kind in enumerate(kinds)]
+    members = [real(Member(f"{at}", f"host{at}:7400", features=FEATURES[kind])) for at, kind in enumerate(kinds)]
     view = View("lineage", 3, tuple(members))
     shared = {"ready": True, "view": {"number": 3}, "members": [{"id": member.id} for member in members]}
     return [

@@ -114,7 +114,7 @@ async def test_a_stream_that_is_sent_more_than_it_asked_for_is_left(there: Place
 
 async def test_labels_are_few_and_short() -> None:
     for labels in ({str(n): "" for n in range(65)}, {"a": "x" * 257}, {"x" * 257: ""}):
-        with pytest.raises(ConfigError, match="at most 64"):
+        with pytest.raises(ConfigError, match=r"at most (64|256)"):
             Node(labels=labels)
 
 

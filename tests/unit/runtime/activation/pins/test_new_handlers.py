@@ -126,8 +126,8 @@ async def lingering_album(*, has_new_handlers: bool = True, **old_options: Any) 
     def resolve(resolver: ClassResolver, name: str, definition: bytes | None = None) -> type:
         return resolve_class(resolver, f"{name}IsMissing" if is_hidden(name) else name, definition)
 
-    def announce(versions: list[tuple[int, Collection[str]]], room: int) -> dict[str, str]:
-        return describe([(schema, [name for name in names if not is_hidden(name)]) for schema, names in versions], room)
+    def announce(versions: list[tuple[int, Collection[str]]]) -> dict[str, str]:
+        return describe([(schema, [name for name in names if not is_hidden(name)]) for schema, names in versions])
 
     async with cluster(1, hosts=[__name__]) as c:
         await c.leave(0)

@@ -107,8 +107,7 @@ def test_a_row_is_kept_only_if_its_last_write_and_its_owner_maintain_the_index()
 
 def test_tokens_are_announced_as_far_as_there_is_room() -> None:
     tokens = [f"{n:08}" for n in range(70)]
-    assert announced(announcement(tokens, 3) | {"hosting": "x"}) == set(tokens)
-    assert announced(announcement(tokens, 1)) == set(tokens[:32])
+    assert announced(announcement(tokens) | {"hosting": "x"}) == set(tokens)
 
 
 ALL = "set", "a", "b"
