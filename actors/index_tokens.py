@@ -30,6 +30,9 @@ _FEATURE = "hosting indexes "
 SQL_VIEW = "(sql_view)"
 """The name under which a class's view is among its indexes."""
 
+_JSON_FORM = 2
+"""Stands for the way in which values are written as JSON. Raise it when that changes, to have all views rebuilt."""
+
 
 def has_indexes(actor: ActorType) -> bool:
     """Return whether a class has an index or an SQL view."""
@@ -42,7 +45,7 @@ def tokens_of(actor: ActorType) -> tuple[str, dict[str, str]]:
     name = actor.options.name or actor.name.partition("@")[0]
     versions = {one.name: f"{one.version}{' many' * one.many}" for one in cls.__indexes__}
     if cls.__sql_view__:
-        versions[SQL_VIEW] = _shape_of(cls)
+        versions[SQL_VIEW] = f"{_JSON_FORM} {_shape_of(cls)}"
     tokens = {index: _token(f"{name} {cls.schema:d} {index} {version}") for index, version in versions.items()}
     return _token(" ".join(tokens.values())), tokens
 

@@ -158,6 +158,29 @@ async def test_the_view_of_large_states_that_are_saved_often_is_exact(
     assert [json.loads(line) for line in found.splitlines()] == expected
 
 
+class Blob(DurableActor[dict[str, bytes]], name="views.Blob", sql_view="blobs"):
+    async def put(self, data: bytes) -> None:
+        self.state = {"data": data}
+
+
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
+async def test_a_view_with_bytes_as_text_is_rebuilt(
+    kind: str, request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await fresh(kind, request, tmp_path)
+    report = "SELECT state->>'data' FROM blobs ORDER BY key;"
+    with monkeypatch.context() as former:
+        former.setattr("ringcast.actors.index_tokens._JSON_FORM", 1)
+        former.setattr("ringcast.runtime.durable.indexes.entries.json_bytes", lambda *_: b'{"data":"ab"}')
+        async with node_on(store) as node:
+            await node.ref(Blob, 1).put(b"ab")
+            await node.ref(Blob, 2).put(b"\xab")
+    assert await sql(store, report) == "ab\nab"
+    async with node_on(store), asyncio.timeout(60):
+        while await sql(store, report) != "6162\nab":
+            pass
+
+
 async def test_postgresql_parses_a_large_state_once_for_a_save(request: pytest.FixtureRequest, tmp_path: Path) -> None:
     store = await fresh("postgresql", request, tmp_path)
     counting = """CREATE SEQUENCE firings;

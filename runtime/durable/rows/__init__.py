@@ -20,6 +20,6 @@ Its items:
 Values as JSON, for commands, SQL views and the results of runs:
 
 * `json_forms` converts any value, and `json_scalars` those without parts.
-* `marked_types` and `hex_serializers` make pydantic write what it would otherwise ignore or reject.
+* `marked_types` makes pydantic write what it would otherwise ignore, and `hex_serializers` write bytes as hexadecimal.
 * `printable` escapes the characters that a store would reject.
 """

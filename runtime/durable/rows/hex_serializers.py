@@ -1,12 +1,16 @@
-"""Makes pydantic serializers that write bytes as hexadecimal if they are not UTF-8, where pydantic would raise.
+"""Makes pydantic serializers that write bytes as hexadecimal, unless a class asks for base64.
 
-Such a serializer has the class's own core schema, with a fallback around each place where pydantic itself writes a
-value. It stays in JSON mode, so the application's serializers and computed fields run on the real values. Python mode
-would accept the bytes too, but it skips the serializers for JSON, and so would reveal what they mask.
+pydantic takes that setting from each class, and no call can override it. So such a serializer has a copy of the class's
+core schema with the setting changed. A value of no declared type may be a model with a serializer of its own, and so is
+left to a fallback.
+
+It stays in JSON mode, so the application's serializers and computed fields run on the real values. Python mode would
+leave the bytes as they are, but it skips the serializers for JSON, and so would reveal what they mask.
 """
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Callable
 from typing import Any, cast
@@ -16,23 +20,29 @@ Handler = Callable[[Any], Any]
 Fallback = Callable[[Any, Handler], Any]
 """Takes a value and pydantic's own way to write it, and returns what to write."""
 
-_WRITTEN_BY_PYDANTIC = frozenset({"any", "bytes", "str", "enum", "literal", "is-instance", "function-plain", "call"})
-"""The types of schemas that may be given bytes or a string, and that have no inner schema to leave them to."""
+_UNDECLARED = frozenset({"any", "is-instance", "function-plain", "call"})
+"""The types of schemas that do not say what their values are."""
 
 _CLASSES = frozenset({"model", "dataclass"})
 _FUNCTIONS = frozenset({"function-plain", "function-wrap"})
 _COLLECTIONS_OF_SCHEMAS = frozenset({"fields", "computed_fields", "choices", "definitions", "steps"})
 
 
-def serializer_with_fallback(schema: Schema, fallback: Fallback, key_fallback: Fallback) -> Any:
-    """Return a ``SchemaSerializer`` for a core schema, which leaves single values and keys to the fallbacks."""
+def hex_serializer(schema: Schema, fallback: Fallback, key_fallback: Fallback) -> Any:
+    """Return a ``SchemaSerializer`` for a core schema, which leaves undeclared values and keys to the fallbacks."""
     rewritten = _SchemaRewriter(fallback, key_fallback).rewrite(schema)
+    config = _with_hex(_config_of(schema))
     build = sys.modules["pydantic_core"].SchemaSerializer
     try:
         # Otherwise pydantic-core takes the serializer that a class already has, and ignores the copy of its schema.
-        return build(rewritten, _config_of(schema), _use_prebuilt=False)
+        return build(rewritten, config, _use_prebuilt=False)
     except TypeError:  # an older version, which lacks the argument; see `_with_fallback`
-        return build(rewritten, _config_of(schema))
+        return build(rewritten, config)
+
+
+def _with_hex(config: Schema | None) -> Schema:
+    config = config or {}
+    return config if config.get("ser_json_bytes") == "base64" else config | {"ser_json_bytes": "hex"}
 
 
 def _config_of(schema: Schema) -> Any:
@@ -44,8 +54,12 @@ def _config_of(schema: Schema) -> Any:
     return None if inner is None else inner["config"]
 
 
+def _as_text(encode: Callable[[bytes], bytes], data: bytes) -> str:
+    return encode(data).decode()
+
+
 class _SchemaRewriter:
-    """Copies a core schema, and adds the fallback. The original stays as it is."""
+    """Copies a core schema, and adds the setting and the fallback. The original stays as it is."""
 
     def __init__(self, fallback: Fallback, key_fallback: Fallback) -> None:
         self._fallback = fallback
@@ -56,6 +70,8 @@ class _SchemaRewriter:
         if schema["type"] == "model":
             allows_extra = schema.get("config", {}).get("extra_fields_behavior") == "allow"
         copy = {key: self._rewrite_entry(key, entry, allows_extra) for key, entry in schema.items()}
+        if schema["type"] in _CLASSES or "config" in schema:
+            copy["config"] = _with_hex(schema.get("config"))
         if schema["type"] == "model-fields" and allows_extra:
             copy.setdefault("extras_schema", self._any_schema())
 
@@ -89,7 +105,7 @@ class _SchemaRewriter:
         if schema["type"] in _CLASSES:
             # pydantic 2.11 cannot be told to rebuild a class's serializer, but does so for a `serialization`.
             return {"type": "any", "serialization": schema}
-        if schema["type"] in _WRITTEN_BY_PYDANTIC:
+        if schema["type"] in _UNDECLARED:
             return schema | {"serialization": {"type": "function-wrap", "function": self._fallback, "schema": schema}}
         return schema
 
@@ -100,6 +116,9 @@ class _SchemaRewriter:
         if serialization["type"] not in _FUNCTIONS:
             return serialization
         copy = {key: self._rewrite_entry(key, entry, allows_extra=False) for key, entry in serialization.items()}
+        function = serialization["function"]
+        if getattr(function, "__qualname__", "") == "EncodedBytes.encode":  # ``Base64Bytes`` returns its text as bytes
+            copy["function"] = functools.partial(_as_text, function)
         copy.setdefault("return_schema", self._any_schema())
         if serialization["type"] == "function-wrap":
             copy.setdefault("schema", default_schema)

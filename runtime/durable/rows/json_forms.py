@@ -1,6 +1,6 @@
 """Converts values to what JSON can hold, in two forms. No I/O.
 
-`plain` is the form that the commands have always printed, with enums by name. `as_pydantic` gives what pydantic would
+`plain` is the form that the commands print, with enums by name. `as_pydantic` gives what pydantic would
 write, also for values that are not models, and without importing it. Neither ever shows an object's address.
 """
 
@@ -23,7 +23,7 @@ from uuid import UUID
 from ...codec.extensions import Code
 from ...codec.records import content_of, derives
 from ...codec.registered import registered
-from .hex_serializers import Handler, serializer_with_fallback
+from .hex_serializers import Handler, hex_serializer
 from .json_scalars import iso_format, json_scalar, text_of
 from .marked_types import adapter_if_marked, marked_record
 
@@ -38,6 +38,7 @@ _TOO_LARGE = 10**_DIGITS_MAX
 _DIGITS_AS_ZEROS = bytes.maketrans(b"123456789", b"000000000")
 _TOO_MANY_ZEROS = b"0" * (_DIGITS_MAX + 1)
 
+_PLAIN = frozenset({str, int, float, bool, type(None)})
 _SEQUENCES = list, tuple, set, frozenset, deque
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), check_circular=False).encode
 
@@ -48,12 +49,11 @@ _AS_TEXT: dict[type, Callable[[Any], str]] = {UUID: str, Decimal: str, datetime:
 class _SerializerPair(NamedTuple):
     original: object
     """The original serializer, kept alive so that no other one gets its id."""
-    lenient: Any
-    """The variant that accepts any bytes."""
+    with_hex: Any
 
 
-_LENIENT_MAX = 256
-_lenient_serializers: dict[int, _SerializerPair] = {}
+_HEX_SERIALIZERS_MAX = 1024
+_hex_serializers: dict[int, _SerializerPair] = {}
 """A cache, by the id of the original serializer."""
 
 
@@ -99,8 +99,8 @@ def plain(value: object, format_bytes: Callable[[Any], str] = str) -> Any:
 def as_pydantic(value: Any) -> Any:
     """Convert a value as pydantic's JSON mode does, but never to JSON that PostgreSQL rejects.
 
-    So NaN, infinity and huge integers become None, and NUL and lone surrogates U+FFFD. Bytes that are not UTF-8, which
-    pydantic rejects, become hexadecimal. A registered class counts as what its ``dump`` gives.
+    So NaN, infinity and huge integers become None, and NUL and lone surrogates U+FFFD. Bytes become hexadecimal. A
+    registered class counts as what its ``dump`` gives.
 
     Raises:
         Exception: Whatever a serializer of the application raises. The value is never written without it.
@@ -224,46 +224,39 @@ def _fields_of(record: Any, names: Iterable[str]) -> object:
 
 def _run_serializer(value: object, serializer: Any, schema: Any, include: set[str] | None = None) -> Any:
     """Return what one of pydantic's serializers writes in JSON mode, given the core schema that it was made of."""
-    options = {"mode": "json", "warnings": False, "fallback": as_pydantic, "include": include}
-    try:
-        return serializer.to_python(value, **options)
-    except ValueError:  # such as bytes that are not UTF-8; a serializer that raises does so again below
-        if schema is None:
-            raise
-        return _lenient_variant(serializer, schema).to_python(value, **options)
+    if schema is not None:
+        serializer = _hex_variant(serializer, schema)
+    return serializer.to_python(value, mode="json", warnings=False, fallback=as_pydantic, include=include)
 
 
-def _lenient_variant(serializer: object, schema: Any) -> Any:
-    """Return the variant of a serializer that accepts any bytes; see `hex_serializers`."""
-    cached = _lenient_serializers.get(id(serializer))
-    if cached is not None:
-        return cached.lenient
-    if len(_lenient_serializers) >= _LENIENT_MAX:
-        _lenient_serializers.clear()
-    lenient = serializer_with_fallback(schema, _write_leniently, _write_key_leniently)
-    _lenient_serializers[id(serializer)] = _SerializerPair(serializer, lenient)
-    return lenient
+def _hex_variant(serializer: object, schema: Any) -> Any:
+    """Return the variant of a serializer that writes bytes as hexadecimal; see `hex_serializers`."""
+    pair = _hex_serializers.get(id(serializer))
+    if pair is None:
+        if len(_hex_serializers) >= _HEX_SERIALIZERS_MAX:
+            _hex_serializers.clear()
+        pair = _SerializerPair(serializer, hex_serializer(schema, _write_undeclared, _write_key))
+        _hex_serializers[id(serializer)] = pair
+    return pair.with_hex
 
 
-def _write_leniently(value: Any, handler: Handler) -> object:
-    """Write a value with pydantic's `handler`. If that fails, find the parts that it rejects, and convert those."""
-    try:
-        return as_pydantic(handler(value))
-    except sys.modules["pydantic_core"].PydanticSerializationUnexpectedValue:  # it is another member of a union
-        raise
-    except ValueError:
-        if isinstance(value, dict):
-            items = cast("dict[object, object]", value).items()
-            return {_json_key(key): _write_leniently(item, handler) for key, item in items}
-        if isinstance(value, _SEQUENCES):
-            return [_write_leniently(item, handler) for item in cast("list[object]", value)]
+def _write_undeclared(value: Any, handler: Handler) -> object:
+    """Write a value of no declared type. pydantic's `handler` would take the bytes in any model there for text."""
+    cls = value.__class__
+    if cls in _PLAIN or hasattr(cls, "__pydantic_serializer__") or hasattr(cls, "__dataclass_fields__"):
         return as_pydantic(value)
+    if isinstance(value, dict):
+        items = cast("dict[object, object]", value).items()
+        return {_json_key(key): _write_undeclared(item, handler) for key, item in items}
+    if isinstance(value, _SEQUENCES):
+        return [_write_undeclared(item, handler) for item in cast("list[object]", value)]
+    return as_pydantic(handler(value))
 
 
-def _write_key_leniently(key: Any, handler: Handler) -> object:
-    """Like `_write_leniently` for the key of a dict, which cannot be a list or an object, as a tuple would be."""
-    written = _write_leniently(key, handler)
-    return _json_key(key) if written.__class__ in (list, dict) else written
+def _write_key(key: Any, handler: Handler) -> object:
+    """Like `_write_undeclared` for the key of a dict, which cannot be a list or an object, as a tuple would be."""
+    written = _write_undeclared(key, handler)
+    return _json_key(key) if written is None or written.__class__ in (list, dict) else written
 
 
 def _json_key(key: object) -> str:

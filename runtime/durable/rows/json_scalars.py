@@ -1,4 +1,4 @@
-"""Converts values without parts, such as dates and bytes, to JSON strings and numbers as pydantic does. No I/O."""
+"""Converts values without parts, such as dates, to JSON strings and numbers as pydantic does. No I/O."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def json_scalar(value: object) -> object:
         case timedelta():
             return _iso_duration(value)
         case bytes() | bytearray() | memoryview():
-            return _utf8_or_hex(bytes(cast("bytes", value)))
+            return cast("bytes", value).hex()
         case complex():
             return str(value).strip("()")
         case re.Pattern():
@@ -71,10 +71,3 @@ def _iso_duration(duration: timedelta) -> str:
     if seconds or length.microseconds:
         text += f"{seconds}.{length.microseconds:06}".rstrip("0").rstrip(".") + "S"
     return text
-
-
-def _utf8_or_hex(data: bytes) -> str:
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data.hex()

@@ -66,7 +66,6 @@ _SCALARS = st.one_of(
     st.none(),
     st.floats(),
     st.decimals(allow_nan=False),
-    _TEXTS.map(str.encode),
     st.datetimes(timezones=_ZONES),
     st.times(timezones=_ZONES),
     st.timedeltas(timedelta(-9999), timedelta(9999)),
@@ -192,6 +191,11 @@ class Pair(NamedTuple):
     image: bytes
 
 
+@dataclass
+class Payload:
+    data: bytes
+
+
 SCAN = {"card": MASK, "image": PNG.hex()}
 Base64 = Annotated[bytes, pydantic.PlainSerializer(lambda data: base64.b64encode(data).decode())]
 Upper = Annotated[bytes, pydantic.WrapSerializer(lambda data, handler: handler(data).upper())]
@@ -199,11 +203,21 @@ Upper = Annotated[bytes, pydantic.WrapSerializer(lambda data, handler: handler(d
 
 HINTED: list[tuple[Any, Any, Any]] = [
     (bytes, PNG, PNG.hex()),
-    (bytes, b"text", "text"),
+    (bytes, b"ab", "6162"),
+    (bytes, b"\xab", "ab"),
+    (pydantic.Base64Bytes, PNG, "iVBORw=="),
+    (typing.Literal[b"ab"], b"ab", "6162"),
+    (Any, {b"k": [b"ab", bytearray(b"ab")]}, {"6b": ["6162", "6162"]}),
+    (Any, Box(Scan(image=b"ab")), {"content": {"card": MASK, "image": "6162"}}),
+    (Any, Marked(), SCAN),
+    (list[Scan], [Scan(image=b"ab")], [{"card": MASK, "image": "6162"}]),
+    (Keyed, {"card": CARD, "image": b"ab"}, {"card": MASK, "image": "6162"}),
+    (Checked, Checked(image=b"ab"), {"card": MASK, "image": "6162"}),
+    (dict[str, str | Payload], {"a": Payload(b"ab"), "b": "\ud800"}, {"a": {"data": "6162"}, "b": "\ufffd"}),
     (Base64, PNG, "iVBORw=="),
     (Upper, PNG, "89504E47"),
-    (dict[bytes, list[bytes | None]], {PNG: [PNG, b"a", None]}, {PNG.hex(): [PNG.hex(), "a", None]}),
-    (dict[str, int], {"\ud800": 1}, {"\ufffd": 1}),
+    (dict[bytes, list[bytes | None]], {PNG: [PNG, b"a", None]}, {PNG.hex(): [PNG.hex(), "61", None]}),
+    (dict[str, int], {"\ud800": 1}, {"\ufffd" * 3: 1}),  # pydantic replaces each byte in a key
     (list[bytes | Masked], [CARD, PNG], [MASK, PNG.hex()]),
     (list[bytes | Signed | Scan], [Scan(), PNG], [SCAN, PNG.hex()]),
     (Any, {"a": (Scan(), timedelta(seconds=2), Box(PNG))}, {"a": [SCAN, 2.0, {"content": PNG.hex()}]}),
@@ -222,11 +236,18 @@ HINTED: list[tuple[Any, Any, Any]] = [
 
 
 @pytest.mark.parametrize(("hint", "value", "written"), HINTED)
-def test_bytes_that_are_no_text_change_nothing_else(hint: Any, value: Any, written: Any) -> None:
+def test_bytes_are_hexadecimal_and_change_nothing_else(hint: Any, value: Any, written: Any) -> None:
     config = pydantic.ConfigDict(ser_json_timedelta="float")
     fields: dict[str, Any] = {"scan": (Scan, Scan()), "wait": (timedelta, timedelta(seconds=1)), "part": (hint, ...)}
     model = pydantic.create_model("Holder", __config__=config, **fields).model_construct(part=value)
     assert as_pydantic(model) == {"scan": SCAN, "wait": 1.0, "part": written}
+
+
+@pytest.mark.parametrize("data", [b"ab", b"\xab", b"", b"\x00"])
+def test_bytes_have_one_form(data: bytes) -> None:
+    assert as_pydantic([data, bytearray(data), memoryview(data), {data: 1}]) == [*[data.hex()] * 3, {data.hex(): 1}]
+    for value in (Scan(image=data), Marked(image=data), Checked(image=data)):
+        assert json.loads(json_bytes(value, type(value))) == {"card": MASK, "image": data.hex()}
 
 
 @pytest.mark.parametrize("image", [b"text", PNG])
