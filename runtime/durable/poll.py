@@ -152,7 +152,8 @@ class Poll:
                 self._host.log.warning("a step of the date could not be noted in the store", error=str(error))
 
             try:
-                await self._poll_once(store)
+                with self._runs.parents.polling() as includes_parked:
+                    await self._poll_once(store, includes_parked=includes_parked)
                 if monotonic() > prune_at:
                     prune_at = monotonic() + PRUNE_INTERVAL
                     self._host.background(self._prune(store))  # It may take minutes, and must not delay reminders.
@@ -173,10 +174,9 @@ class Poll:
             await self._runs.index.sweep(self._retention.collector.store)
             await self._retention.collector.walk()
 
-    async def _poll_once(self, store: Store) -> None:
+    async def _poll_once(self, store: Store, *, includes_parked: bool) -> None:
         """Read the rows that are due soon, and set the alarms of their actors."""
         class_of = functools.cache(self._store.class_of)
-        includes_parked = self._runs.parents.must_poll()
         after = None if includes_parked else AFTER_PARKED
         before = max(time.time() + LOOKAHEAD, self._recheck_until)
 

@@ -134,7 +134,7 @@ async def test_an_idle_node_sends_no_statement_for_each_row(
         assert due_times.count(ONLY_FAILED) == IDLE_ROWS_OF_EACH_KIND  # Most polls can skip these.
 
         statements.clear()
-        await node._parts.durable._poll._poll_once(store)
+        await node._parts.durable._poll._poll_once(store, includes_parked=False)
         await run_hourly_pass(node)
         count = len(statements)
 
