@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from ringcast.errors import ConfigError
 
+from ..durable.access.release_mark import check_release
 from ..durable.enqueue.feature import enqueued_in, function_limits
 from ..stores import Store
 from ..stores.memory_enqueued import MemoryEnqueued
@@ -50,6 +51,7 @@ async def initialize(store: Store) -> bool:
     """Open a store, create what applications need in it, and close it. Return whether it is new."""
     try:
         await store.open()
+        await check_release(store)  # An older release would replace the function with its own.
         enqueued = enqueued_in(store)
         if enqueued is not None and not isinstance(enqueued, MemoryEnqueued):
             # A node writes its `max_state_bytes` into the function. That may be set in code, which is unknown here.
