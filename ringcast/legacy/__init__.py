@@ -9,7 +9,7 @@ Some old data needs no reader, because today's format lets a fact be absent, or 
 tolerance must stay too:
 
 * 0.1 has no table of items, describes no user of the store, and keeps neither Redis' count of writes nor SQLite's mark.
-* Up to 0.2, list items and dict values lack the name of their class.
+* Up to 0.2, list items and dict values lack the name of their class, and a flag lacks the names of its bits.
 * 0.3 records no times, task paths, open steps, timers, parent or status of a failed run, and marks a cancellation only
   in the run's header. It changes, ends and erases runs without their index entries, and without starting the next.
 * 0.4 does not record where a timer was set, and 0.5 not where a patch was asked.

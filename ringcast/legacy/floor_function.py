@@ -1,6 +1,7 @@
 """Replaces the function of the trigger ``ringcast_floor`` that release 0.3 has created in PostgreSQL.
 
-That function takes the rows that a dump loads for claims, and finds its tables only in their first schema.
+That function takes the rows that a dump loads for claims, and finds its tables only in their first schema. A
+whole dump creates the trigger last, and loses nothing. One that is loaded as schema and then data silently loses rows.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ from typing import Any, cast
 
 import asyncpg
 
+from ..errors import ConfigError
+from ..runtime.stores.interfaces import FLOOR
 from ..runtime.stores.postgresql.floor import FUNCTION
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
@@ -17,11 +20,29 @@ _OUTDATED = """SELECT pronamespace::regnamespace::text || '.' || quote_ident(pro
     ON pg_proc.oid = tgfoid WHERE tgrelid = 'ringcast_state'::regclass AND tgname = 'ringcast_floor'
     AND prosrc NOT LIKE '%-- revision %'"""
 
+# Only such a load writes the floor after the trigger, and the store's id no earlier than the floor. Nodes write the id
+# first, and a copy creates the trigger after the floor.
+_LOADED_THROUGH_TRIGGER = f"""SELECT relnamespace::regnamespace::text
+    FROM pg_trigger AS guard JOIN pg_class ON pg_class.oid = tgrelid, ringcast_state AS low, ringcast_store AS store
+    WHERE tgrelid = 'ringcast_state'::regclass AND tgname = 'ringcast_floor' AND tgenabled <> 'D' AND low.id = '{FLOOR}'
+    AND age(guard.xmin) > age(low.xmin) AND age(low.xmin) >= age(store.xmin)"""
 
-async def renew_guard(connection: Any) -> list[str]:
-    """Replace the trigger's function if it is that of release 0.3. Return a warning if the role may not."""
+
+async def renew_guard(connection: Any, store: str) -> list[str]:
+    """Replace the trigger's function if it is that of release 0.3. Return a warning if the role may not.
+
+    Raises:
+        ConfigError: If a dump was loaded through that function.
+    """
     if (function := await connection.fetchval(_OUTDATED)) is None:
         return []
+    if schema := await connection.fetchval(_LOADED_THROUGH_TRIGGER):
+        raise ConfigError(
+            f"{store} may lack rows: its data was loaded after its schema, whose trigger from ringcast 0.3 drops rows "
+            "during a load. Load the dump again into an empty database, and run this between the schema and the data:\n"
+            f"DROP TRIGGER ringcast_floor ON {schema}.ringcast_state;\n"
+            "To go on with the rows that are here instead, run it now"
+        )
     statement = FUNCTION.format(function=function)
     try:
         async with connection.transaction():

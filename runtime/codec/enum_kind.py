@@ -1,7 +1,6 @@
 """Enums as records: a member is its name, and a flag its value.
 
-A stored flag also has the names of its bits, which count for more: its members may have been renumbered since. Earlier
-releases ignore them.
+A stored flag also has the names of its bits, which count for more: its members may have been renumbered since.
 """
 
 from __future__ import annotations

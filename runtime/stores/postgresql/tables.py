@@ -2,7 +2,7 @@
 
 The first node creates the tables if its role may. If they already exist, the role only needs privileges on their rows.
 They are in the address's ``schema``, or else found through the ``search_path``. The table of items is created when
-items are first used, so a role that may not create it can do everything else.
+items are first used, so a role that may not create it can do everything else. It gets the grants of the other tables.
 
 References:
     PostgreSQL documentation, "Reliability"; "Synchronous Replication"; "Schemas", on the right to create in `public`.
@@ -19,7 +19,7 @@ import asyncpg
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.logger import get_logger
 
-from .access import keep_private, open_to_visitors, row_security
+from .access import VISITORS, keep_private, open_to_visitors, row_security
 
 __all__ = ["DURABLY", "TABLES", "create", "prepare", "prepare_items", "require_visible", "warnings"]
 
@@ -51,6 +51,13 @@ _ITEMS_NAME = """SELECT relnamespace::regnamespace::text || '.ringcast_item' FRO
 _MAY_USE_ITEMS = """SELECT bool_and(has_table_privilege(to_regclass($1), need))
     FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS need"""
 """NULL if the table is missing."""
+_GRANTS = f"""SELECT coalesce(string_agg(format('GRANT %s ON %s TO %I;', needs, $1::text, rolname) || chr(10), ''), '')
+    FROM (SELECT rolname, string_agg(DISTINCT privilege_type, ', ') AS needs
+        FROM pg_class, aclexplode(relacl) AS acl JOIN pg_roles ON pg_roles.oid = acl.grantee
+        WHERE pg_class.oid = 'ringcast_reply'::regclass AND rolname NOT IN ({VISITORS})
+        AND privilege_type IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
+        AND has_table_privilege(pg_roles.oid, 'ringcast_state'::regclass, 'SELECT') GROUP BY rolname) AS granted"""
+"""Gives the statements that let the roles of other nodes and of backups use a table as they use the other tables."""
 _NAMES = "ringcast_state, ringcast_reply, ringcast_store"
 _ARE_THERE = """SELECT bool_and(to_regclass(name) IS NOT NULL)
     FROM unnest(ARRAY['ringcast_state', 'ringcast_reply', 'ringcast_store']) AS name"""
@@ -108,8 +115,13 @@ async def prepare_items(connection: Any, store: str) -> str:
     table = await connection.fetchval(_ITEMS_NAME)
     statement = _ITEMS.format(table=table)
     if await connection.fetchval(_MAY_USE_ITEMS, table) is None:
+        grants = await connection.fetchval(_GRANTS, table)
         with contextlib.suppress(_asyncpg.InsufficientPrivilegeError):
-            await create(connection, store, [table], statement)
+            async with connection.transaction(isolation="read_committed"):
+                await create(connection, store, [table], statement)
+                if grants:
+                    await connection.execute(grants)
+        statement += grants
     if await connection.fetchval(_MAY_USE_ITEMS, table):
         secured = await row_security(connection)
         return next((str(one) for one in secured if one.name == "ringcast_item" and one.sees_none), "")

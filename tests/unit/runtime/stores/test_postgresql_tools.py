@@ -74,6 +74,62 @@ async def test_a_dump_is_loaded_whole(postgresql: Server, admin: Any, dumps: lis
         await admin.execute("DROP DATABASE loaded")
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("data", [["-a"], ["-a", "--inserts"], ["-a", "--disable-triggers"], []], ids=str)
+async def test_a_dump_with_the_released_function_is_whole_or_refused(
+    postgresql: Server, admin: Any, data: list[str]
+) -> None:
+    def tool(name: str, *words: str, given: bytes | None = None) -> bytes:
+        command = [str(Path(postgresql.command[0]).with_name(name)), *words]
+        return subprocess.run(command, input=given, capture_output=True, check=True).stdout
+
+    async def load_and_open(between: str = "") -> bytes:
+        await admin.execute("CREATE DATABASE loaded")
+        store = store_at(target)
+        try:
+            tool("psql", target, "-v", "ON_ERROR_STOP=1", given=schema + between.encode() + rest)
+            await store.open()
+            return tool("psql", target, "-Atc", ROWS.format(""))
+        finally:
+            await store.close()
+            await admin.execute("DROP DATABASE loaded WITH (FORCE)")
+
+    await fill(postgresql.address)
+    released = RELEASED_FUNCTION.read_text()
+    await admin.execute(released[: released.index("$$;") + 3].replace("CREATE", "CREATE OR REPLACE", 1))
+    target = postgresql.address.rpartition("/")[0] + "/loaded"
+    schema = tool("pg_dump", "-s", postgresql.address) if data else b""
+    rest = tool("pg_dump", *data, postgresql.address)
+    step = ""
+    if data and "--disable-triggers" not in data:
+        with pytest.raises(ConfigError, match="may lack rows") as refusal:
+            await load_and_open()
+        step = str(refusal.value).splitlines()[1]
+    assert await load_and_open(step) == b"a|2|\\x61\nb|2|\\x62\n"
+
+
+async def test_the_table_of_items_gets_the_grants_of_the_others(postgresql: Server, admin: Any) -> None:
+    await fill(postgresql.address)
+    await admin.execute(
+        """DROP TABLE ringcast_item; CREATE ROLE "the backup"; CREATE ROLE other_node; CREATE ROLE of_replies;
+        GRANT SELECT ON ringcast_state, ringcast_reply, ringcast_store TO "the backup";
+        GRANT SELECT, INSERT, UPDATE, DELETE ON ringcast_state, ringcast_reply, ringcast_store TO other_node;
+        GRANT SELECT ON ringcast_reply TO of_replies"""
+    )
+    store = cast("RemovingStore", store_at(postgresql.address))
+    try:
+        await store.open()
+        assert await store.items("a", None, 1) == []
+        may = "SELECT has_table_privilege($1, 'ringcast_item', $2)"
+        roles = ("the backup", "other_node", "of_replies")
+        assert [await admin.fetchval(may, role, "SELECT") for role in roles] == [True, True, False]
+        assert [await admin.fetchval(may, role, "DELETE") for role in roles] == [False, True, False]
+    finally:
+        await store.close()
+        names = '"the backup", other_node, of_replies'
+        await admin.execute(f"DROP OWNED BY {names}; DROP ROLE {names}")
+
+
 async def test_the_tables_can_move_to_another_schema_after_the_released_function_is_renewed(
     postgresql: Server, admin: Any
 ) -> None:
