@@ -6,7 +6,7 @@
 * Using one: `commit` retries a write until its outcome is known, and `versions` notices changed rows.
 * Parts of the implementations: `connections`, `spare_connections`, `group_commit`, `patched_payloads` and `untraced`.
 * Messages that applications enqueue: `enqueue_statements` and `enqueued_items`.
-* Stores that applications have written: `opting_in` and `plain_writes` keep later additions away from them.
+* Stores that applications have written: `opting_in` and `plain_writes` keep optional methods and fields away from them.
 * Copies and backups: `transfer` and `backup_file`.
 """
 

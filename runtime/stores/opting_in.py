@@ -1,4 +1,4 @@
-"""Keeps the later additions to the store's interface away from an application's store that was written without them.
+"""Keeps the optional parts of the store's interface away from an application's store that was written without them.
 
 A wrapper or a subclass may change what it writes, for example by compressing it. A method that it merely inherits or
 passes on would then read and remove rows behind its back. So such a method counts only beside the store's `write`.

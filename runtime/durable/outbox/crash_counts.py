@@ -3,8 +3,8 @@
 A message may end the process that runs it, and no memory survives that. So a suspect try is counted *before* it is
 made: the count plus one is saved, and is taken back when the call is answered. If the process dies, the count stays.
 
-Each count is an item of the sender's row. Its key lies outside the range of the outbox's messages, so that earlier
-releases ignore it. A count of 0 is not stored.
+Each count is an item of the sender's row. Its key lies outside the range of the outbox's messages.
+A count of 0 is not stored.
 """
 
 from __future__ import annotations
