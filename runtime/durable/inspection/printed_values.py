@@ -16,6 +16,8 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any, cast
 from uuid import UUID
 
+from ringcast._typed_text import parse_duration
+
 if TYPE_CHECKING:
     from ....actors.indexes import Index
     from ..indexes.finder import Finder
@@ -30,11 +32,6 @@ _TAGS: dict[str, Any] = {
 }
 """The parsers of values whose type is given explicitly, as in ``{"date": "2026-01-31"}``."""
 
-_ISO_DURATION = re.compile(
-    r"(?P<sign>-?)P(?:(?P<years>\d+)Y)?(?:(?P<days>\d+)D)?"
-    r"(?:T(?:(?P<hours>\d+)H)?(?:(?P<minutes>\d+)M)?(?:(?P<seconds>[\d.]+)S)?)?"
-)
-_PYTHON_DURATION = re.compile(r"(?:(?P<days>-?\d+) days?, )?(?P<hours>\d+):(?P<minutes>\d+):(?P<seconds>[\d.]+)")
 _HEXADECIMAL = re.compile("([0-9a-f]{2})*")
 
 _Parts = tuple[object, ...]
@@ -202,7 +199,7 @@ def _convert_text(text: str, example: object) -> list[object]:
         case date() | time():
             return [type(example).fromisoformat(text)]
         case timedelta():
-            return [_parse_duration(text)]
+            return [parse_duration(text)]
         case UUID():
             return [UUID(text)]
         case float():
@@ -211,18 +208,3 @@ def _convert_text(text: str, example: object) -> list[object]:
             return [Decimal(text)]
         case _:
             return []
-
-
-def _parse_duration(text: str) -> timedelta:
-    """Parse ``P1DT2H`` or ``1 day, 2:00:00``, or raise `ValueError`."""
-    match = _ISO_DURATION.fullmatch(text) or _PYTHON_DURATION.fullmatch(text)
-    if match is None:
-        raise ValueError(f"the value {text!r} given to `ringcast state find` is not a duration such as P1DT2H")
-    fields = match.groupdict(default="0")
-    duration = timedelta(
-        days=365 * float(fields.get("years", "0")) + float(fields["days"]),
-        hours=float(fields["hours"]),
-        minutes=float(fields["minutes"]),
-        seconds=float(fields["seconds"]),
-    )
-    return -duration if fields.get("sign") else duration
