@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address
 
+from ringcast._typed_text import unquoted
 from ringcast.errors import ConfigError
 from ringcast.security.redaction import shown_address
-from ringcast.security.text_files import unquoted
 
 __all__ = [
     "ADDRESS_BYTES_MAX",

@@ -26,6 +26,6 @@ Connections:
 Handling secrets:
 
 * `private` reads and writes owner-only files, and `secret_passing` hands a secret to a child process.
-* `text_files` and `variables` undo what editors and shells do to files and environment variables.
+* `text_files` reads files as UTF-8, and `variables` reads the environment.
 * `redaction` keeps secrets out of errors and logs.
 """

@@ -51,7 +51,6 @@ class Material:
         accepted: The ids of all accepted keys.
         renew_at: When to replace this material, as Unix time in seconds.
         on_request: Certificates for clients that ask for the one of a certain key, with that key's id.
-        verbatim: The id of `Secret.verbatim`, if the secret has one that does not sign.
     """
 
     leaf: Leaf
@@ -64,7 +63,6 @@ class Material:
     accepted: tuple[str, ...]
     renew_at: float
     on_request: tuple[tuple[str, Leaf], ...] = ()
-    verbatim: str | None = None
 
     def __repr__(self) -> str:
         """Show the key ids, but no keys."""
@@ -104,7 +102,6 @@ class FromSecret:
 
     data: bytes
     path: Path | None
-    signs_verbatim: bool = False
 
     def __repr__(self) -> str:
         """Show where the secret is, and not the secret."""
@@ -130,15 +127,14 @@ class FromSecret:
         from .authority import Authority
 
         secret = self.secret()
-        keys = (secret.as_verbatim() if self.signs_verbatim else secret).accepted
-        eldest = secret.verbatim or secret.oldest  # clients of release 0.1.0 do not ask for a key
+        keys = secret.accepted
         issued = {
             key.id: Authority(key, NODE).issue(own, cluster, name, now=now, ttl=LIFETIME)
-            for key in dict.fromkeys((secret.signing, secret.oldest, eldest))
+            for key in dict.fromkeys((secret.signing, secret.oldest, secret.verbatim or secret.signing))
         }
         return Material(
             leaf=issued[keys[0].id],
-            for_clients=issued[eldest.id],
+            for_clients=issued[secret.oldest.id],
             nodes=b"".join(Authority(key, NODE).certificate() for key in keys),
             clients=b"".join(Authority(key, CLIENT).certificate() for key in keys),
             gossip_keys=derive_gossip_keys(keys, cluster),
@@ -146,8 +142,7 @@ class FromSecret:
             signing=keys[0].id,
             accepted=tuple(key.id for key in keys),
             renew_at=now + LIFETIME / 2,
-            on_request=tuple(pair for pair in issued.items() if pair[0] != eldest.id),
-            verbatim=None if secret.verbatim in (None, keys[0]) else eldest.id,
+            on_request=tuple(pair for pair in issued.items() if pair[0] != secret.oldest.id),
         )
 
 
@@ -228,8 +223,8 @@ class Certificates:
         if any(holds_secret(str(path)) for path in (self.ca, self.cert, self.key)):
             raise ConfigError(f"{self}: each takes the path of a PEM file, not its content")
         try:
-            authorities = normalised(self.ca.read_bytes())
-            chain = normalised(self.cert.read_bytes())
+            authorities = normalised(self.ca.read_bytes(), f"the file {self.ca}", self.ca)
+            chain = normalised(self.cert.read_bytes(), f"the certificate {self.cert}", self.cert)
         except OSError as error:
             raise ConfigError(f"{self}: {error.filename} cannot be read: {error.strerror}") from error
         private = read_private(self.key, "the private key")

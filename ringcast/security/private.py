@@ -45,9 +45,9 @@ def path_of(given: str | os.PathLike[str]) -> Path:
         return path
 
 
-def read_private(path: Path, what: str) -> bytes:
-    """Return the content of a private file; see `read_verbatim`. Text is normalised, see `text_files`."""
-    return normalised(read_verbatim(path, what))
+def read_private(path: Path, what: str, *, is_token: bool = False) -> bytes:
+    """Return the content of a private file; see `read_verbatim` and `normalised`."""
+    return normalised(read_verbatim(path, what), f"{what} {path}", path, is_token=is_token)
 
 
 def read_verbatim(path: Path, what: str) -> bytes:

@@ -1,58 +1,61 @@
-"""Normalises the text of secret and certificate files.
+"""Reads the files of secrets, credentials, certificates and tokens, which are UTF-8 text or a raw binary key.
 
-Editors and shells add byte order marks, Windows line endings, trailing whitespace or quotes, or change the encoding.
-None of these should change the secret. A secret may also be raw random bytes, so data is modified only if it is
-certainly text.
+A byte order mark, the kind of line ends and blanks around a line change nothing. Text in any other form is refused,
+because it would pass for a binary key, and so silently be another secret.
 """
 
 from __future__ import annotations
 
-import codecs
 import re
+import shlex
+import sys
+from pathlib import Path
 
-__all__ = ["normalised", "unquoted"]
+from ringcast.errors import ConfigError
+from ringcast.legacy.secret_files import converted
 
-_WIDE = "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"
-_COLOUR = re.compile(rb"\x1b\[[0-9;]*m")
-_BLANK = " \t\v\f\u00a0\u200b\u2060\ufeff"
+__all__ = ["normalised"]
+
+_MARK = re.compile(r"rc1\.\d{9,12}\.|-----BEGIN [A-Z]", re.ASCII)
+"""Occurs in the files that ringcast writes, and not in random bytes."""
 
 
-def normalised(data: bytes) -> bytes:
-    """Convert text to UTF-8 with stripped lines and Unix line endings. Return binary data unchanged."""
-    text = _to_utf8(data).removeprefix(codecs.BOM_UTF8)
-    if not (_is_marked(text) or _is_ascii_text(text)):
+def normalised(data: bytes, what: str, path: Path | None = None, *, is_token: bool = False) -> bytes:
+    """Return text with stripped lines and Unix line ends, and a binary key unchanged.
+
+    Args:
+        data: The content of a file, or an argument.
+        what: The source's name in error messages.
+        path: The file, if there is one.
+        is_token: Whether it is an HTTP token, whose text a conversion must not replace by a line of a key.
+
+    Raises:
+        ConfigError: If the data is text, but not plain UTF-8.
+    """
+    if (text := _plain_text(data)) is not None:
+        return text.encode()
+    if converted(data) is None:
         return data
-    text = _COLOUR.sub(b"", text).replace(b"\r\n", b"\n").replace(b"\r", b"\n")
-    lines = [line.strip(_BLANK) for line in text.decode("utf-8", "surrogateescape").split("\n")]
-    if _is_marked(text):  # PEM parsers reject blank lines
-        lines = [*filter(None, lines), ""]
-    return "\n".join(lines).encode("utf-8", "surrogateescape")
+    command = [sys.executable, "-m", "ringcast.legacy.convert_file", *(["--token"] if is_token else [])]
+    how = "Write it to a private FILE, convert that" if path is None else "Convert it in place"
+    raise ConfigError(
+        f"{what} is not plain UTF-8 text: it is in another encoding, such as UTF-16, or has invisible characters. "
+        f"{how} with `{shlex.join([*command, str(path or 'FILE')])}`, which keeps its keys"
+    )
 
 
-def unquoted(text: str) -> str:
-    """Strip surrounding whitespace and one pair of enclosing quotes."""
-    text = text.strip()
-    if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'" and text[0] not in text[1:-1]:
-        return text[1:-1].strip()
-    return text
+def _plain_text(data: bytes) -> str | None:
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError:
+        return None
+    lines = [line.strip(" \t") for line in re.split(r"\r\n?|\n", text)]
+    if _MARK.search(text) is None:  # A key of the user's own making, in which each character counts.
+        return "\n".join(lines) if text.isascii() and all(map(_is_visible, lines)) else None
+    if not all(_is_visible(line) or line.startswith("#") for line in lines):
+        return None
+    return "".join(f"{line}\n" for line in lines if line)  # PEM parsers reject blank lines.
 
 
-def _to_utf8(data: bytes) -> bytes:
-    """Convert UTF-16 or UTF-32 text to UTF-8. Return other data unchanged."""
-    for encoding in reversed(_WIDE):  # UTF-32 first: its byte order mark starts with that of UTF-16
-        try:
-            text = data.decode(encoding).removeprefix("\ufeff").encode()
-        except UnicodeError:
-            continue
-        if _is_marked(text) or (text and _is_ascii_text(text)):
-            return text
-    return data
-
-
-def _is_marked(text: bytes) -> bool:
-    """Return whether the text has a marker of the files that ringcast writes, which random bytes do not contain."""
-    return re.search(rb"rc1\.\d{9,12}\.|-----BEGIN [A-Z]", text) is not None
-
-
-def _is_ascii_text(text: bytes) -> bool:
-    return text.isascii() and all(byte >= 32 or byte in b"\t\r\n\x1b" for byte in text)
+def _is_visible(line: str) -> bool:
+    return line.replace("\t", " ").isprintable()

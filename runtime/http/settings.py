@@ -34,7 +34,7 @@ def read_token(file: TokenFile) -> str | None:
         return None
     if not isinstance(file, str | os.PathLike):
         raise ConfigError("the HTTP token is read from a file: give that file's path")
-    token = read_private(path_of(file), "the HTTP token").strip()
+    token = read_private(path_of(file), "the HTTP token", is_token=True).strip()
     if not re.fullmatch(rb"[ -~]{1,1000}", token):
         raise ConfigError(f"the HTTP token {file} must be one line of ASCII; make one with `openssl rand -hex 24`")
     return token.decode()

@@ -1,9 +1,12 @@
-"""Secrets and credentials parse identically regardless of encoding and line endings."""
+"""However a secret was saved, it gives the keys that it gave release 0.11, or is refused with a command for that."""
 
 from __future__ import annotations
 
 import codecs
+import json
 import os
+import re
+import shlex
 import struct
 import subprocess
 import sys
@@ -12,26 +15,17 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from ringcast.errors import ConfigError
+from ringcast.legacy.convert_file import convert_file
+from ringcast.runtime.http.settings import read_token
 from ringcast.security.credential import Credential, issue
 from ringcast.security.private import read_private
 from ringcast.security.secret import Secret, new_key
+from tests.unit.security.secret_files import FILES, OTHER, PLAIN, TEXTS, accepted_keys
 
-SAVED: dict[str, Callable[[str], bytes]] = {
-    "with a byte order mark": lambda text: text.encode("utf-8-sig"),
-    "with Windows line ends": lambda text: text.replace("\n", "\r\n").encode(),
-    "with both": lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
-    "with old Mac line ends": lambda text: text.replace("\n", "\r").encode(),
-    "by PowerShell": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "as UTF-16 the other way round": lambda text: codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
-    "as UTF-16 without a mark": lambda text: text.encode("utf-16-le"),
-    "as UTF-32": lambda text: text.encode("utf-32"),
-    "with blank lines": lambda text: f"\n\n{text.replace(chr(10), chr(10) * 2)}\n \n".encode(),
-    "indented, with blanks behind": lambda text: text.replace("\n", " \t\n    ").encode(),
-    "with a note in another language": lambda text: f"# Schlüssel für größere Läden\n{text}".encode("cp1252"),
-    "without an end": lambda text: text.rstrip().encode(),
-}
+RECORDED: dict[str, str] = json.loads(Path(__file__).with_name("secret_files.json").read_text())
 
 
 def saved(path: Path, data: bytes) -> Path:
@@ -40,13 +34,62 @@ def saved(path: Path, data: bytes) -> Path:
     return path
 
 
-@pytest.mark.parametrize("how", SAVED)
-def test_a_file_says_the_same_however_it_was_saved(tmp_path: Path, how: str) -> None:
-    secret = Secret((new_key(1_795_344_000), new_key(1_795_344_001)))
-    assert Secret.read(saved(tmp_path / "secret", SAVED[how](secret.render()))) == secret
-    credential = issue(secret, "shop", "client", "till", now=1_795_344_000, ttl=60)
-    found = Credential.read(saved(tmp_path / "till", SAVED[how](credential.render())))
+def command_for(read: Callable[[Path], object], path: Path) -> list[str] | None:
+    """Return the command that the refusal of a file names, if there is one."""
+    try:
+        read(path)
+    except ConfigError as error:
+        if found := re.search(r"Convert it in place with `(.*)`", str(error)):
+            return shlex.split(found[1])
+    return None
+
+
+def convert_if_told(read: Callable[[Path], object], path: Path) -> bool:
+    command = command_for(read, path)
+    if command is not None:
+        CliRunner().invoke(convert_file, command[3:], catch_exceptions=False)
+    return command is not None
+
+
+@pytest.mark.parametrize("kind", [*TEXTS, "binary"])
+def test_no_file_gives_other_keys_than_before(kind: str, tmp_path: Path) -> None:
+    for name, data in FILES.items():
+        if name.startswith(kind):
+            assert accepted_keys(data) in (RECORDED[name], ""), name
+            path = saved(tmp_path / "secret", data)
+            if convert_if_told(Secret.read, path):
+                assert name.removeprefix(f"{kind}, ") in OTHER
+            assert accepted_keys(path.read_bytes()) == RECORDED[name], name
+
+
+@pytest.mark.parametrize("how", [how for how in PLAIN | OTHER if how not in ("in quotes", "with a NUL")])
+def test_a_credential_says_the_same_however_it_was_saved(tmp_path: Path, how: str) -> None:
+    credential = issue(Secret((new_key(1),)), "shop", "client", "till", now=1_795_344_000, ttl=60)
+    path = saved(tmp_path / "till", (PLAIN | OTHER)[how](credential.render()))
+    assert convert_if_told(Credential.read, path) == (how in OTHER)
+    found = Credential.read(path)
     assert (found.identity, found.nodes) == (credential.identity, credential.nodes)
+
+
+def test_a_converted_token_stays_the_same_text(tmp_path: Path) -> None:
+    path = saved(tmp_path / "token", TEXTS["hexadecimal"].encode("utf-16"))
+    assert convert_if_told(read_token, path)
+    assert read_token(path) == TEXTS["hexadecimal"].strip()
+
+
+def test_a_binary_key_is_not_converted(tmp_path: Path) -> None:
+    path = saved(tmp_path / "secret", FILES["binary, after b''"])
+    assert "needs no conversion" in CliRunner().invoke(convert_file, [str(path)]).output
+    assert path.read_bytes() == FILES["binary, after b''"]
+
+
+@pytest.mark.slow
+def test_the_command_runs_as_it_is_printed(tmp_path: Path) -> None:
+    path = saved(tmp_path / "my secret", FILES["two keys, by PowerShell"])
+    path.chmod(0o400)
+    subprocess.run(command_for(Secret.read, path) or [], check=True, capture_output=True)
+    assert " ".join(key.id for key in Secret.read(path).accepted) == RECORDED["two keys, by PowerShell"]
+    assert path.stat().st_mode & 0o777 == 0o400
 
 
 @pytest.mark.parametrize("quoted", ['"{}"', "'{}'", ' "{}" \r\n', "# a note\n\n'{}'\n"])
@@ -57,7 +100,7 @@ def test_quotes_are_no_part_of_a_key(quoted: str) -> None:
     assert Secret.parse(f'"{text}"'.encode(), "it").signing.material == text.encode()
 
 
-@pytest.mark.parametrize("spoiled", ["RINGCAST_SECRET={}", "{} # mine", "key: {}", "{}\x00", "Schlüssel {}"])
+@pytest.mark.parametrize("spoiled", ["RINGCAST_SECRET={}", "{} # mine", "key: {}", "Schlüssel {}"])
 def test_a_key_with_something_beside_it_is_refused_and_not_another_secret(spoiled: str) -> None:
     with pytest.raises(ConfigError, match="a line that is not a key"):
         Secret.parse(spoiled.format(new_key(1_795_344_000).line()).encode(), "it")

@@ -19,7 +19,6 @@ TEXT = "aZ3" + base64.b64encode(os.urandom(48)).decode()
 FORMS = {
     "quotes": f'"{TEXT}"'.encode(),
     "byte order mark": f"{TEXT}\n".encode("utf-8-sig"),
-    "UTF-16": f"{TEXT}\r\n".encode("utf-16"),
     "CRLF lines": f"{TEXT[:30]}\r\n{TEXT[30:]}".encode(),
     "key lines with a byte order mark": Secret((new_key(time.time()),)).render().encode("utf-8-sig"),
 }
@@ -47,22 +46,28 @@ def test_a_plain_file_has_one_reading() -> None:
         assert Secret.parse(data, "it").verbatim is None
 
 
-@pytest.mark.parametrize("is_verbatim", [True, False])
-async def test_nodes_and_clients_meet_a_node_that_knows_only_one_reading(is_verbatim: bool, tmp_path: Path) -> None:
+@pytest.mark.parametrize("form", ["quotes", "key lines with a byte order mark"])
+async def test_a_credential_of_either_reading_is_accepted(form: str, tmp_path: Path) -> None:
+    file = saved(tmp_path / "secret", FORMS[form])
+    async with Node(cluster=new_cluster(), discovery=[], secret=file) as node:
+        async with Client(node.address, cluster=node.cluster, secret=file) as client:
+            assert await client.ref(Door, "a").knock() == "open"
+        for key in Secret.read(file).accepted:
+            credential = issue(Secret((key,)), node.cluster, "client", "web", now=time.time(), ttl=600)
+            async with Client(node.address, credential=credential) as client:
+                assert await client.ref(Door, "a").knock() == "open"
+
+
+async def test_a_node_joins_one_that_still_signs_with_the_verbatim_key(tmp_path: Path) -> None:
+    """A node of 0.11 does so if its cluster once had one of 0.1."""
     file, cluster = saved(tmp_path / "secret", FORMS["quotes"]), new_cluster()
-    one = Secret((Key(FORMS["quotes"] if is_verbatim else TEXT.encode()),))
+    reversed_keys = Secret(Secret.read(file).accepted[::-1]).render().encode()
     async with (
-        Node(cluster=cluster, discovery=[], secret=one.render().encode()) as other,
+        Node(cluster=cluster, discovery=[], secret=reversed_keys) as other,
         Node(cluster=cluster, discovery=[Seeds([other.address])], secret=file, hosts=[]) as node,
     ):
         await node.wait_for_members(2, 20)
         assert await node.ref(Door, "a").knock() == "open"
-        async with Client(other.address, cluster=cluster, secret=file) as client:
-            assert await client.ref(Door, "a").knock() == "open"
-        for key in Secret.read(file).accepted:
-            credential = issue(Secret((key,)), cluster, "client", "web", now=time.time(), ttl=600)
-            async with Client(node.address, credential=credential) as client:
-                assert await client.ref(Door, "a").knock() == "open"
 
 
 async def test_a_test_reaches_a_running_service_by_its_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
