@@ -48,7 +48,7 @@ async def respond(run: RunHandle[Any], operation: RunVerb, request: Request) -> 
     if len(body) > APPROVAL_BYTES_MAX:
         raise Problem(413, f"The value of an answer may take {APPROVAL_BYTES_MAX:,} bytes.")
     try:
-        value = json.loads(as_utf8(body)) if body else None
+        value = json.loads(as_utf8(body).decode()) if body else None
     except (ValueError, RecursionError):
         raise Problem(422, "The body is the value of the answer as JSON, or is empty.") from None
     asked = request.query_params.get("asked")

@@ -6,7 +6,6 @@ of a body says little about its cost, and its values are counted first.
 
 from __future__ import annotations
 
-import json
 import re
 
 from ...codec.decoded_size import EXTENSION_VALUES
@@ -16,17 +15,15 @@ _STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
 def as_utf8(body: bytes) -> bytes:
-    """Return JSON text as UTF-8 without a byte order mark. Windows tools write that mark, or UTF-16.
+    """Return JSON text without the byte order mark that Windows tools write.
 
     Raises:
-        Problem: 422, if the text is not valid in the encoding that its first bytes show.
+        Problem: 422, if it is not UTF-8, which RFC 8259 demands.
     """
-    if (encoding := json.detect_encoding(body)) == "utf-8":
-        return body
     try:
-        return body.decode(encoding).encode()
-    except UnicodeError:
-        raise Problem(422, f"body: it starts like {encoding.upper()} text, but is not. Send UTF-8.") from None
+        return body.decode("utf-8-sig").encode()
+    except UnicodeDecodeError:
+        raise Problem(422, "body: it is not UTF-8 text. Send UTF-8.") from None
 
 
 def check_values(body: bytes, max_values: int) -> None:

@@ -12,17 +12,20 @@ so it is compared only among the nodes that have its wheel for the same platform
 
 from __future__ import annotations
 
+import contextlib
 import csv
 import functools
 import hashlib
-import os
+import json
 import re
 from collections.abc import Mapping
+from email import message_from_string
+from importlib.metadata import Distribution
+from pathlib import Path
 from typing import NamedTuple
 
-_REQUIRES_RINGCAST = re.compile(r"^Requires-Dist: *ringcast(?![\w.-])", re.IGNORECASE | re.MULTILINE)
-_IS_EDITABLE = re.compile(r'"editable": *true')
-_PLATFORM_TAG = re.compile(r"^Tag: *(\S+)(?<!-any)\s*$", re.MULTILINE)
+_RINGCAST = re.compile(r"ringcast(?![\w.-])", re.IGNORECASE)
+"""Matches a requirement that names ringcast."""
 
 _BUILT_FOR_A_MACHINE = re.compile(r"\.(pyc|pyd|dll|dylib|so(\.\d+)*)$")
 """Two installations of the same source may differ in these files."""
@@ -46,39 +49,44 @@ def installed_apps(import_path: tuple[str, ...]) -> Mapping[str, InstalledApp]:
     apps: dict[str, InstalledApp] = {}
     seen = {"ringcast"}
     for root in import_path:
-        for entry in _entries_of(root):
-            name = re.sub(r"[_.]+", "-", entry.partition("-")[0].lower())
-            if entry.endswith(".dist-info") and name not in seen:  # the first one on the path is imported
+        for folder in sorted(Path(root).glob("*.dist-info")):
+            name = re.sub(r"[_.]+", "-", folder.name.partition("-")[0].lower())
+            if name not in seen:  # the first one on the path is imported
                 seen.add(name)
-                folder = os.path.join(root, entry)
-                if (app := _read_app(folder)) is not None:
-                    apps[_with_platform(name, folder)] = app
+                package = Distribution.at(folder)
+                with contextlib.suppress(OSError, ValueError):  # Damaged metadata says nothing to compare.
+                    if (app := _read_app(package)) is not None:
+                        apps[_with_platform(name, package)] = app
     return apps
 
 
-def _with_platform(name: str, metadata_folder: str) -> str:
+def _with_platform(name: str, package: Distribution) -> str:
     """Return the name under which a package is compared. That of a compiled library includes its platform."""
-    tag = _PLATFORM_TAG.search(_text_of(metadata_folder, "WHEEL"))
-    return name if tag is None or _requires_ringcast(metadata_folder) else f"{name} ({tag[1]})"
+    tags = message_from_string(package.read_text("WHEEL") or "").get_all("Tag", [])
+    platforms = [tag for tag in tags if not tag.endswith("-any")]
+    return f"{name} ({platforms[0]})" if platforms and not _requires_ringcast(package) else name
 
 
-def _requires_ringcast(metadata_folder: str) -> bool:
-    return _REQUIRES_RINGCAST.search(_text_of(metadata_folder, "METADATA")) is not None
+def _requires_ringcast(package: Distribution) -> bool:
+    # Parsing the metadata of every library would delay each start.
+    mentions_it = "ringcast" in (package.read_text("METADATA") or "").lower()
+    return mentions_it and any(map(_RINGCAST.match, package.requires or ()))
 
 
-def _read_app(metadata_folder: str) -> InstalledApp | None:
+def _read_app(package: Distribution) -> InstalledApp | None:
     """Describe an installed package; return None if it is a library."""
-    origin = _text_of(metadata_folder, "direct_url.json")
+    origin = package.read_text("direct_url.json")
     # Conda's packages name the folder in which they were built, although they come from an index.
-    is_direct = bool(origin) and _text_of(metadata_folder, "INSTALLER").strip() != "conda"
-    if not is_direct and not _requires_ringcast(metadata_folder):
+    is_direct = bool(origin) and (package.read_text("INSTALLER") or "").strip() != "conda"
+    if not is_direct and not _requires_ringcast(package):
         return None
 
-    rows = csv.reader(_text_of(metadata_folder, "RECORD").splitlines())
+    # `Distribution.files` would look for each file on the disk, and omit missing ones on some versions of Python.
+    rows = csv.reader((package.read_text("RECORD") or "").splitlines())
     files = sorted((row[0].replace("\\", "/"), row[1]) for row in rows if len(row) > 1)
     files = [(path, file_hash) for path, file_hash in files if _is_content(path)]
     digest = hashlib.sha256(ascii(files).encode()).hexdigest()[:32]
-    if _IS_EDITABLE.search(origin):
+    if json.loads(origin or "{}").get("dir_info", {}).get("editable"):
         # Its modules lie outside the installation, and so travel as source. It gives a submitter nothing to compare.
         return InstalledApp(digest, frozenset())
     return InstalledApp(digest, frozenset(re.split("[/.]", path)[0] for path, _ in files))
@@ -89,18 +97,3 @@ def _is_content(path: str) -> bool:
     top = path.partition("/")[0]
     is_script = top in ("..", "", "bin", "Scripts")  # it names the path of the interpreter
     return not (is_script or top.endswith(".dist-info") or _BUILT_FOR_A_MACHINE.search(path))
-
-
-def _entries_of(folder: str) -> list[str]:
-    try:
-        return sorted(os.listdir(folder or "."))
-    except OSError:
-        return []
-
-
-def _text_of(folder: str, name: str) -> str:
-    try:
-        with open(os.path.join(folder, name), encoding="utf-8", errors="replace") as file:
-            return file.read()
-    except OSError:
-        return ""

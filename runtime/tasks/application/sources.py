@@ -300,7 +300,9 @@ def _installed_names(root: str) -> frozenset[str]:
     """Return the top-level names that an installer has put into a folder, as ``pip install --target`` does."""
     names: set[str] = set()
     for entry in _metadata_in(root):
-        with contextlib.suppress(OSError):
-            record = _read_bytes(os.path.join(root, f"{entry}.dist-info", "RECORD"))
-            names.update(re.findall(r"^\w+", record.decode(errors="replace"), re.M))
+        from importlib.metadata import Distribution  # Most folders have no packages, and a worker should stay small.
+
+        with contextlib.suppress(OSError, ValueError):
+            files = Distribution.at(os.path.join(root, f"{entry}.dist-info")).files or ()
+            names.update(file.parts[0].partition(".")[0] for file in files)
     return frozenset(names)

@@ -212,10 +212,10 @@ async def test_msgspec_structs_are_validated_and_described(web: httpx.AsyncClien
     assert (await web.get("/docs")).status_code == 200
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
-async def test_a_body_as_windows_tools_save_it(web: httpx.AsyncClient, encoding: str) -> None:
-    assert (await web.post("/Desk/a/page", content='{"count": 3}'.encode(encoding))).json() == [3, 10]
-    problem(await web.post("/Desk/a/page", content='{"count": 3}'.encode(encoding) + b"\xff"), 422)
+async def test_a_body_is_utf8_with_or_without_a_mark(web: httpx.AsyncClient) -> None:
+    assert (await web.post("/Desk/a/page", content='{"count": 3}'.encode("utf-8-sig"))).json() == [3, 10]
+    for encoding in ("utf-16", "utf-16-be", "utf-32"):
+        problem(await web.post("/Desk/a/page", content='{"count": 3}'.encode(encoding)), 422)
 
 
 @pytest.mark.parametrize(("rows", "status"), [(8000, 422), (300_000, 413)])
