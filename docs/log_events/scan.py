@@ -30,7 +30,7 @@ FORWARDERS = [
 
 COMPOSERS = [
     ("discovery/agreement/row_reasons.py", "why_foreign", "warning"),
-    ("runtime/node/start_warnings.py", "start_warnings", "warning"),
+    ("runtime/node/start_checks.py", "start_warnings", "warning"),
     ("runtime/stores/interfaces.py", "rolled_back_error", "error"),
     ("runtime/stores/postgresql/access.py", "__str__", "warning"),
     ("runtime/stores/postgresql/access.py", "open_to_visitors", "warning"),

@@ -1,13 +1,8 @@
 """`ringcast up --node`: gives the command's options to a node that the application's code creates.
 
 The options reach the node as environment variables, so they set what its code leaves open. `Options.given` then shows
-what the node took. If the code has set an option to something else, the command
-
-* refuses to run, if the node would be another one than the command line describes;
-* searches through ``--seed`` or ``--dns`` as well as through the code's sources, with a warning;
-* keeps the code's secret, certificates or token, with a warning.
-
-Released versions ran in the last two cases, so deployments may have such command lines.
+what the node took. If the code has set an option to something else, the command refuses to run. Only ``--seed`` and
+``--dns`` add to the code's discovery.
 """
 
 from __future__ import annotations
@@ -17,14 +12,17 @@ import os
 from collections.abc import Callable, Generator, Mapping
 from typing import TYPE_CHECKING
 
+from ringcast._typed_text import quoted
 from ringcast.errors import ConfigError
-from ringcast.logger import get_logger
 from ringcast.security.private import path_of
+from ringcast.security.secret import Secret
+from ringcast.security.variables import variable
 
 from ...discovery.sources.source import Seeds, Source
-from ..node.config_variable import VARIABLE, config_from_environment
+from ..node.config_variable import VARIABLE, parsed_fields
+from ..node.labels import labels_of_options
 from ..node.node import Node
-from ..node.option_values import sources_named
+from ..node.option_values import checked_advertise, sources_named
 from ..node.options import Options
 
 if TYPE_CHECKING:
@@ -41,13 +39,10 @@ def application_node(up: Up, load: Callable[[], object]) -> Node:
     with with_variables(_variables(up, discovery)):
         node = loaded_node(str(up.application), load())
     options = node._options
-    log = get_logger("ringcast").bind(application=up.application)
-    for option in _contradicted(up, options):
+    if overruled := _contradicted(up, options):
+        option = ", ".join(overruled)
         raise ConfigError(f"{option} has no effect: the code of {up.application} sets it. Remove one of the two")
-    for option in _ignored(up, options):
-        log.warning("an option has no effect, because the node's code sets it: remove one of the two", option=option)
     if missing := [one for one in sources_named(discovery or "none") if not _is_among(one, options.discovery)]:
-        log.warning("the node's code sets its discovery, so --seed or --dns is used in addition", added=repr(missing))
         node._replace_instance(options.with_sources(missing))
     return node
 
@@ -68,6 +63,7 @@ def _discovery(up: Up) -> str | None:
 
 
 def _variables(up: Up, discovery: str | None) -> dict[str, str | None]:
+    labels = labels_of_options(up.labels)
     return {
         "RINGCAST_CLUSTER": up.cluster,
         "RINGCAST_LISTEN": up.listen,
@@ -77,11 +73,11 @@ def _variables(up: Up, discovery: str | None) -> dict[str, str | None]:
         "RINGCAST_TLS_CA": up.tls_ca,
         "RINGCAST_TLS_CERT": up.tls_cert,
         "RINGCAST_TLS_KEY": up.tls_key,
-        "RINGCAST_LABELS": ",".join(up.labels) or None,
+        "RINGCAST_LABELS": ",".join(f"{name}={quoted(value)}" for name, value in labels.items()) or None,
         "RINGCAST_DEVICES": ",".join(up.devices) or None,
         "RINGCAST_HTTP": up.http,
         "RINGCAST_HTTP_TOKEN_FILE": up.http_token,
-        VARIABLE: ",".join([os.environ.get(VARIABLE, ""), *up.config]) if up.config else None,
+        VARIABLE: ",".join([variable(VARIABLE) or "", *up.config]) if up.config else None,
     }
 
 
@@ -100,41 +96,36 @@ def with_variables(variables: Mapping[str, str | None]) -> Generator[None]:
 
 
 def _contradicted(up: Up, options: Options) -> list[str]:
-    """Return the options for which the command refuses to run."""
+    """Return the options that the node would run without."""
     given = options.given
-    labels = (label.partition("=") for label in up.labels)
+    tls = given["tls"].value
     differs = {
         "--cluster": up.cluster not in (None, options.cluster),
         "--listen": up.listen not in (None, given["listen"].value, options.listen),
         "--no-discovery": up.alone and bool(options.discovery),
         "--seed or --dns": bool(up.seeds or up.dns) and not options.discovery,
-        "--label": any(options.labels.get(name) != value for name, _, value in labels),
+        "--label": not labels_of_options(up.labels).items() <= options.labels.items(),
         "--device": bool(up.devices) and options.devices != up.device_sizes(),
-        "--advertise": up.advertise is not None and up.advertise.split(":")[0] not in (options.advertise or ""),
+        "--advertise": checked_advertise(up.advertise) not in (None, options.advertise),
         "--http": up.http not in (None, given["http"].value),
-        "--config": bool(up.config) and options.config != config_from_environment(*up.config),
+        "--config": any(getattr(options.config, name) != value for name, value in parsed_fields(*up.config).items()),
+        "--secret": _is_other_secret(up.secret, given["secret"].value),
+        "--tls-ca": _is_other_file(up.tls_ca, getattr(tls, "ca", None)),
+        "--tls-cert": _is_other_file(up.tls_cert, getattr(tls, "cert", None)),
+        "--tls-key": _is_other_file(up.tls_key, getattr(tls, "key", None)),
+        "--http-token": _is_other_file(up.http_token, given["http_token"].value),
     }
     return [option for option, is_contradicted in differs.items() if is_contradicted]
 
 
-def _ignored(up: Up, options: Options) -> list[str]:
-    """Return the options that the node runs without."""
-    given = options.given
-    files = {
-        "--secret": (up.secret, given["secret"].value),
-        "--tls-ca": (up.tls_ca, getattr(given["tls"].value, "ca", None)),
-        "--tls-cert": (up.tls_cert, getattr(given["tls"].value, "cert", None)),
-        "--tls-key": (up.tls_key, getattr(given["tls"].value, "key", None)),
-        "--http-token": (up.http_token, given["http_token"].value),
-    }
-    ignored = [option for option, (wanted, used) in files.items() if wanted and not _is_same_file(wanted, used)]
-    if up.advertise not in (None, given["advertise"].value, options.advertise):  # such as another port
-        ignored.append("--advertise")
-    return ignored
+def _is_other_secret(wanted: str | None, used: str | bytes | os.PathLike[str] | None) -> bool:
+    if not isinstance(used, bytes | bytearray):
+        return _is_other_file(wanted, used)
+    return wanted is not None and Secret.read(path_of(wanted)) != Secret.parse(used, "the secret")
 
 
-def _is_same_file(wanted: str, used: str | bytes | os.PathLike[str] | None) -> bool:
-    return isinstance(used, str | os.PathLike) and os.path.realpath(path_of(wanted)) == os.path.realpath(path_of(used))
+def _is_other_file(wanted: str | None, used: str | os.PathLike[str] | None) -> bool:
+    return wanted is not None and (used is None or path_of(wanted).resolve() != path_of(used).resolve())
 
 
 def _is_among(source: Source, sources: tuple[Source, ...]) -> bool:

@@ -24,7 +24,7 @@ from ..reports.wording import counted
 from ..run import run_on_new_loop
 from ..stores.backup_file import BackupSource
 from .application import loaded_node
-from .options import AS_JSON
+from .options import AS_JSON, Seconds
 from .progress import ProgressLine
 from .tables import print_line, print_sentence
 from .up import imported
@@ -60,7 +60,7 @@ class CheckFailed(click.ClickException):
 @click.option(
     "--timeout",
     metavar="SECONDS",
-    type=click.FloatRange(0, min_open=True),
+    type=Seconds(0, min_open=True),
     default=60,
     show_default=True,
     help="How long the replay of a run may make no progress.",

@@ -12,7 +12,7 @@ from ringcast.security.variables import variable
 from .environment import original_environment
 from .findings import Finding, Level, findings
 from .network_interfaces import Interface, addresses_in_use, interfaces
-from .options import QueryOptions, checked_address, cluster_options, print_json
+from .options import QueryOptions, Seconds, checked_address, cluster_options, print_json
 from .tables import print_line
 
 _MARKS = {Level.OK: "ok      ", Level.WARNING: "warning ", Level.PROBLEM: "PROBLEM "}
@@ -29,7 +29,7 @@ _MARKS = {Level.OK: "ok      ", Level.WARNING: "warning ", Level.PROBLEM: "PROBL
 )
 @click.option(
     "--seconds",
-    type=click.FloatRange(min=0),
+    type=Seconds(min=0),
     default=3.0,
     show_default=True,
     help="Seconds to listen for zeroconf announcements.",

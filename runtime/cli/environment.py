@@ -12,9 +12,9 @@ from typing import cast
 
 import click
 
+from ringcast._typed_text import unquoted
 from ringcast.errors import ConfigError
 from ringcast.security.secret import take_secret
-from ringcast.security.variables import variable
 
 from ..logs.setup import set_up_logs
 
@@ -36,10 +36,10 @@ def normalise_environment(context: click.Context) -> None:
         finally:
             take_secret()
     for name in [name for name in os.environ if name.startswith("RINGCAST_")]:
-        value = variable(name)
-        if value is None:
+        value = unquoted(os.environ[name])
+        if not value:
             del os.environ[name]
-        elif value != os.environ[name]:
+        elif name != "RINGCAST_CLUSTER":  # `cluster_option` refuses its quotes
             os.environ[name] = value
 
 

@@ -15,10 +15,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 
 import ringcast
+from ringcast._typed_text import unquoted
 from ringcast.errors import ConfigError
 from ringcast.security.redaction import shown, shown_address
 from ringcast.security.trust import Trust
-from ringcast.security.variables import KNOWN, variable
+from ringcast.security.variables import KNOWN
 
 from ...discovery.transport.address import is_loopback, is_wildcard, split_address
 from ..clients.announcements import Announced, announcements
@@ -101,7 +102,7 @@ async def findings(
     for address, (what, datagrams) in examined.items():
         found += about_node(trust, address, what, datagrams)
     replies = {at: what.status for at, (what, _) in examined.items() if isinstance(what, Examined)}
-    found += [*about_views(replies), *about_decider(replies), *about_listen(trust, environment, replies)]
+    found += [*about_views(replies), *about_decider(replies)]
     remedies = await asyncio.gather(*(public_access_remedy(trust, address, limit) for address in replies))
     for remedy in sorted(set(filter(None, remedies))):
         found.append(Finding(Level.WARNING, "store", "every database role may call ringcast_send", remedy))
@@ -155,30 +156,29 @@ async def _examine_one(trust: Trust, address: str, limit: float) -> _Probed:
 
 def about_environment(environment: Mapping[str, str]) -> Iterator[Finding]:
     """Report the ``RINGCAST_*`` variables that are set, because they are easily forgotten."""
-    for name in sorted(name for name in environment if name.startswith("RINGCAST_")):
+    for name in sorted(KNOWN.intersection(environment)):
         about = f"variable {name}"
-        if name not in KNOWN:
-            yield Finding(
-                Level.WARNING,
-                about,
-                "is not a ringcast variable",
-                f"correct or unset it; known variables: {', '.join(sorted(KNOWN))}",
-            )
-        elif name == "RINGCAST_SECRET":
+        if name == "RINGCAST_SECRET":
             yield Finding(
                 Level.WARNING,
                 about,
                 "holds the secret: other processes of this user, and crash reports, can show it",
                 "prefer RINGCAST_SECRET_FILE and a private file",
             )
-        elif variable(name, environment) is None:
+        elif not unquoted(environment[name]):
             yield Finding(Level.OK, about, "is empty, which means the same as not set")
-        elif name in ("RINGCAST_TASK_HASH_SEED", "RINGCAST_HTTP_TOKEN_FILE"):  # secret, or perhaps the token itself
+        elif _may_be_secret(name, environment[name]):
             yield Finding(Level.OK, about, "is set")
         elif name in _PATHS:
             yield Finding(Level.OK, about, f"is {shown(environment[name])}")
         else:
             yield Finding(Level.OK, about, f"is {shown_address(environment[name])!r}")
+
+
+def _may_be_secret(name: str, value: str) -> bool:
+    if name.startswith("RINGCAST_DEVICE"):
+        return "://" in value  # Any part of a camera's URL may be its password.
+    return name in ("RINGCAST_TASK_HASH_SEED", "RINGCAST_HTTP_TOKEN_FILE")  # secret, or perhaps the token itself
 
 
 def about_secret(trust: Trust) -> Finding:
@@ -194,18 +194,6 @@ def about_secret(trust: Trust) -> Finding:
         f"{keys}, from the secret that was made for this user; {this}",
         "to run nodes on several machines, create a secret with `ringcast secret new FILE` and copy it to each",
     )
-
-
-def about_listen(trust: Trust, environment: Mapping[str, str], replies: Mapping[str, Answer]) -> Iterator[Finding]:
-    """Warn if there is a secret, as for several machines, but nodes stay on the loopback because nothing says more."""
-    if lacking := [address for address, status in replies.items() if status["lacks_listen"]]:
-        found = f"the nodes at {', '.join(lacking)} have a secret but no listen, so they meet no other machine"
-    elif not replies and trust.is_named and variable("RINGCAST_LISTEN", environment) is None:
-        found = "there is a secret but no RINGCAST_LISTEN, so nodes stay on the loopback unless their code gives listen"
-    else:
-        return
-    todo = "for several machines, set RINGCAST_LISTEN=0.0.0.0:7400 or Node(listen=…); for one, 127.0.0.1:0"
-    yield Finding(Level.WARNING, "listen", found, todo)
 
 
 def about_interfaces(tried: Mapping[Interface, str | None], known: Collection[Interface]) -> Iterator[Finding]:

@@ -33,6 +33,7 @@ from .options import (
     TLS_KEY,
     certificates,
     checked_address,
+    checked_addresses,
     cluster_option,
     http_token_option,
     named_sources,
@@ -76,7 +77,7 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
     "seeds",
     metavar="HOST:PORT",
     multiple=True,
-    callback=checked_address,
+    callback=checked_addresses,
     help="Reach the cluster through this node. May be repeated.",
 )
 @click.option("--dns", metavar="NAME:PORT", callback=checked_address, help="Reach the cluster through this DNS name.")

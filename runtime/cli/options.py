@@ -11,10 +11,13 @@ from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import click
+from click.core import ParameterSource
 
+from ringcast._typed_text import parse_seconds, split_list
 from ringcast.errors import ConfigError
 from ringcast.security.material import Certificates
 from ringcast.security.trust import Trust
+from ringcast.security.variables import variable
 
 from ...discovery.sources.dns import Dns
 from ...discovery.sources.source import Seeds, Source
@@ -74,6 +77,18 @@ class Number(click.FloatRange):
         if math.isnan(number):
             self.fail(f"{value!r} is not a number.", param, ctx)
         return number
+
+
+class Seconds(Number):
+    """A number of seconds, or a duration such as ``2m``."""
+
+    name = "seconds"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Parse and check the value."""
+        with contextlib.suppress(ValueError):  # click reports it
+            value = parse_seconds(str(value))
+        return super().convert(value, param, ctx)
 
 
 def query_options(command: Callable[Concatenate[QueryOptions, P], R]) -> Callable[..., R]:
@@ -165,14 +180,41 @@ def checked_address(
 
 
 def _tls(name: str, what: str) -> Option:
-    variable = f"RINGCAST_TLS_{name.upper()}"
-    return click.option(f"--tls-{name}", metavar="FILE", envvar=variable, show_envvar=True, help=what)
+    envvar = f"RINGCAST_TLS_{name.upper()}"
+    return click.option(f"--tls-{name}", metavar="FILE", envvar=envvar, show_envvar=True, help=what)
+
+
+def _cluster(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
+    is_from_variable = context.get_parameter_source("cluster") is ParameterSource.ENVIRONMENT
+    if not is_from_variable or context.params.get("application"):  # The application's code may name the cluster.
+        return value
+    with raised_as(click.UsageError, ConfigError):
+        return variable("RINGCAST_CLUSTER")
+
+
+def listed(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the items of an option that may be repeated, and whose values may be lists (a click callback)."""
+    with raised_as(click.BadParameter, ValueError):
+        return tuple(item for value in values for item in split_list(value) or [value])
+
+
+def checked_addresses(context: click.Context, option: click.Parameter, values: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the `listed` items of an option, which must be addresses (a click callback)."""
+    addresses = listed(context, option, values)
+    checked_address(context, option, addresses)
+    return addresses
 
 
 def cluster_option(what: str, default: str | None = "default") -> Option:
     """Return ``--cluster`` with this help text."""
     return click.option(
-        "--cluster", envvar="RINGCAST_CLUSTER", show_envvar=True, default=default, show_default=True, help=what
+        "--cluster",
+        envvar="RINGCAST_CLUSTER",
+        show_envvar=True,
+        default=default,
+        show_default=True,
+        callback=_cluster,
+        help=what,
     )
 
 
@@ -183,7 +225,7 @@ def http_token_option(what: str) -> Option:
 
 def wait_option(what: str) -> Option:
     """Return ``--wait`` with this help text."""
-    return click.option("--wait", type=click.FloatRange(min=0), default=60.0, show_default=True, help=what)
+    return click.option("--wait", type=Seconds(min=0), default=60.0, show_default=True, help=what)
 
 
 NODE: Option = click.option(
@@ -208,7 +250,7 @@ NO_TLS: Option = click.option(
 )
 TIMEOUT: Option = click.option(
     "--timeout",
-    type=Number(min=0, min_open=True),
+    type=Seconds(min=0, min_open=True),
     default=2.0,
     show_default=True,
     help="Seconds to wait for each node's reply. Commands that search or change a backlog default to 10.",

@@ -18,7 +18,7 @@ from ..reports.planning import RATE_FACTOR_MAX, TURNS_LEAST, Observed, Plan, Pla
 from ..reports.shapes import NodeReport
 from ..reports.wording import counted, percent
 from .inquiry import Inquiry, NoAnswerError
-from .options import Number, QueryOptions, print_json, query_options, run
+from .options import Number, QueryOptions, Seconds, print_json, query_options, run
 from .tables import Figure, print_sentence, show
 
 REPORTS_MAX = 60
@@ -27,7 +27,7 @@ REPORTS_MAX = 60
 @click.command()
 @query_options
 @click.option(
-    "--seconds", type=Number(1, 3600), default=10.0, show_default=True, help="Seconds to sample the load for."
+    "--seconds", type=Seconds(1, 3600), default=10.0, show_default=True, help="Seconds to sample the load for."
 )
 @click.option("--add", type=click.IntRange(0, 100), default=0, metavar="N", help="Predict the effect of N more nodes.")
 @click.option(

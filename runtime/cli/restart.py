@@ -12,7 +12,7 @@ from ringcast.security.audit import operator
 from ..reports.names import parse_actor
 from ..reports.why import explain
 from .inquiry import Answer, Inquiry
-from .options import Number, QueryOptions, print_json, query_options, raised_as, run
+from .options import QueryOptions, Seconds, print_json, query_options, raised_as, run
 from .tables import print_line
 
 
@@ -20,7 +20,7 @@ from .tables import print_line
 @query_options
 @click.argument("words", metavar="ACTOR", nargs=-1, required=True)
 @click.option("--force", is_flag=True, help="Cancel running turns immediately, instead of after drain_timeout.")
-@click.option("--wait", type=Number(min=0), default=60.0, show_default=True, help="Seconds to wait for the restart.")
+@click.option("--wait", type=Seconds(min=0), default=60.0, show_default=True, help="Seconds to wait for the restart.")
 def restart(options: QueryOptions, words: tuple[str, ...], force: bool, wait: float) -> None:
     """Stop an actor and start it again.
 

@@ -16,7 +16,7 @@ from ringcast.system import signals, terminal
 from ..reports.observer import ClusterObserver
 from ..reports.shared_result import KEPT
 from .inquiry import NoAnswerError
-from .options import Number, QueryOptions, print_json, query_options, run
+from .options import QueryOptions, Seconds, print_json, query_options, run
 from .tables import console
 from .top_screen import Screen
 
@@ -27,7 +27,7 @@ QUIT_KEYS = (b"\x1b", b"\x04", b"")
 
 @click.command()
 @query_options
-@click.option("--every", type=Number(0.1, 60), default=2.0, show_default=True, help="Seconds between updates.")
+@click.option("--every", type=Seconds(0.1, 60), default=2.0, show_default=True, help="Seconds between updates.")
 @click.option("--once", is_flag=True, help="Print one result and exit.")
 def top(options: QueryOptions, every: float, once: bool) -> None:
     """Watch the load on nodes, actor classes and queues.

@@ -12,8 +12,8 @@ Read these first:
 
 Options:
 
-* `options` combines arguments with the environment. `option_values`, `store_option` and `config_variable` check single
-  options, and `start_warnings` points out doubtful ones.
+* `options` combines arguments with the environment. `option_values`, `store_option`, `labels` and
+  `config_variable` check single options. `misspelt_variables` and `start_checks` refuse what cannot be honoured.
 * `hosting`, `features` and `row_use` derive what the node hosts and announces, and whether its store decides who
   serves. `renewal` derives the options of the next instance.
 * `providers` opens the values of ``provide=``.

@@ -48,7 +48,7 @@ from .pending_work import reporting_pending_work
 from .providers import Providers
 from .row_use import open_row
 from .signal_trap import catching_stop_signal
-from .start_warnings import start_warnings
+from .start_checks import check_start, start_warnings
 from .stop_signals import on_stop_signal
 from .watchdog import Watchdog
 
@@ -193,6 +193,7 @@ class NodeInstance:
                 certainty=NOT_SENT,
             )
 
+        check_start(self.options)
         self.state = "starting"
         self.loop = asyncio.get_running_loop()
         self._loop_changes.enter_context(real_time(self.loop))

@@ -95,11 +95,6 @@ class ReportedOptions(Protocol):
     """The part of `Options` that reports use."""
 
     @property
-    def lacks_listen(self) -> bool:
-        """See `Options.lacks_listen`."""
-        ...
-
-    @property
     def may_found(self) -> bool:
         """Whether the node may found a generation."""
         ...
@@ -152,7 +147,6 @@ class Reports:
         self.expect = parts.options.expect
         self.checkpoints = parts.checkpoints
         self._shows_values = parts.config.dashboard_values
-        self.lacks_listen = parts.options.lacks_listen
         self.tasks = parts.tasks
         self.shared = parts.shared
         self.durable = parts.durable

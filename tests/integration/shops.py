@@ -97,6 +97,7 @@ class Shop:
 
     @asynccontextmanager
     async def up(self, *arguments: str, **environment: str) -> AsyncGenerator[Up, None]:
+        environment = {"RINGCAST_LISTEN": "127.0.0.1:0", **environment}
         process = await self.start("up", self.module, "--json", *arguments, **environment)
         try:
             yield Up(process)

@@ -154,7 +154,7 @@ async def test_the_multicast_check_passes_or_gives_a_reason() -> None:
 
 async def test_announcements_are_heard_with_their_tags() -> None:
     cluster = f"doctor-{uuid.uuid4().hex}"
-    async with Node(cluster=cluster, discovery=[Zeroconf()], secret=secret(OLD)) as node:
+    async with Node(cluster=cluster, listen="127.0.0.1:0", discovery=[Zeroconf()], secret=secret(OLD)) as node:
         wanted = Announced(trust(node).tags[0], node.address)
         async with announcements(["127.0.0.1"]) as found, asyncio.timeout(LIMIT):
             while await found.get() != wanted:

@@ -24,9 +24,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from ringcast.errors import ConfigError
 from ringcast.security.trust import Trust
-from ringcast.security.variables import variable
+from ringcast.security.variables import switch_variable, variable
 
 from ....discovery.sources.multicast import Zeroconf
 from ....discovery.sources.source import Seeds, Source
@@ -179,9 +178,7 @@ def describe_user(
     is_named = any(not isinstance(source, Zeroconf) for source in places)
     looks = BY_NAME if is_named else AROUND if places else NOBODY
     group = (variable("RINGCAST_GROUP", environment) or "")[:64]
-    shared = variable("RINGCAST_STORE_SHARED", environment) or "no"
-    if shared not in ("yes", "no"):
-        raise ConfigError(f"RINGCAST_STORE_SHARED={shared!r}: it takes yes or no")
+    is_shared = switch_variable("RINGCAST_STORE_SHARED", environment)
 
     def described(trust: Trust) -> StoreUser:
         return StoreUser(
@@ -190,7 +187,7 @@ def describe_user(
             tuple(tag[:_TAG_CHARACTERS] for tag in trust.tags),  # they change with the secret
             looks,
             group,
-            shared == "yes",
+            is_shared,
             socket.gethostname()[:64],
             os.getpid(),
             process=f"{_STARTED}-{os.getpid()}",  # a forked child inherits `_STARTED`

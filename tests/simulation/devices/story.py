@@ -17,7 +17,7 @@ from ringcast.testing import Cluster, cluster, run
 from . import model
 from .model import DeviceModel, Need
 
-MACHINES: list[dict[str, int]] = [{}, {}, {"gpu:0": 24, "gpu:1": 8}, {"gpu:0": 12}, {"gpu:a": 6, "gpu:b": 6}]
+MACHINES: list[dict[str, int]] = [{}, {}, {"gpu:0": 24, "gpu:1": 8}, {"gpu:0": 12}, {"gpu:GPU-a": 6, "gpu:GPU-b": 6}]
 NEEDS = [Need(), Need(3), Need(6), Need(10), Need(20), Need(None, 2), Need(4, 2)]
 FAULTS = ["kill", "power_off", "leave", "partition", "pause", "block"]
 

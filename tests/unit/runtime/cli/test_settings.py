@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import json
 import os
+import re
 import signal
 import socket
 import sys
@@ -14,7 +15,6 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from structlog.testing import capture_logs
 
 from ringcast import Actor, ConfigError, Dns, Node, NodeConfig, OneForOne, Seeds
 from ringcast.runtime.cli import up
@@ -47,13 +47,20 @@ def test_options_add_to_the_variable(monkeypatch: pytest.MonkeyPatch) -> None:
     assert Node(discovery=[])._options.config.ask_timeout == 5
 
 
+def test_sizes_durations_and_quotes_work_for_each_field() -> None:
+    found = config_from_environment('task_memory=1.5 GiB drain_timeout=2min profile="wan"', "'task_bytes=4M'")
+    assert found == NodeConfig(task_memory=3 << 29, drain_timeout=120, profile="wan", task_bytes=4_000_000)
+
+
 @pytest.mark.parametrize(
     ("setting", "says"),
     [
         ("ask_timeot=1", "did you mean ask_timeout"),
         ("x=1", "there are ask_timeout"),
         ("ask_timeout", "name=value"),
-        ("ask_timeout=5s", "without a unit"),
+        ("weight=5s", "without a unit"),
+        ("ask_timeout=5M", "a duration such as"),
+        ('profile="wan', "quotes"),
         ("ask_timeout=nan", "greater than 0"),
         ("client_calls=1.5", "whole number"),
         ("client_calls=none", "whole number"),
@@ -76,7 +83,7 @@ def ran(monkeypatch: pytest.MonkeyPatch) -> list[Node]:
 
     nodes: list[Node] = []
     module: Any = ModuleType("own")
-    module.open, module.fixed = Node, lambda: Node(cluster="fixed", config=NodeConfig())
+    module.open, module.fixed = Node, lambda: Node(cluster="fixed", config=NodeConfig(ask_timeout=30.0))
     module.made, module.number = Node(discovery=[]), 7
     monkeypatch.setitem(sys.modules, "own", module)
     monkeypatch.setattr(sys, "path", list(sys.path))
@@ -116,13 +123,24 @@ def test_a_wrong_or_overruled_option_is_refused(ran: list[Node], words: str, say
     assert says in result.output
 
 
-def run_with(ran: list[Node], code: dict[str, Any], *words: str) -> tuple[Node, list[Any]]:
-    """Return the node that `ringcast up --node` runs if its code has these arguments, and the warnings' subjects."""
+def refused_with(code: dict[str, Any], *words: str) -> str:
+    """Return the options that `ringcast up --node` refuses if its code has these arguments."""
     vars(sys.modules["own"])["node"] = lambda: Node(**code)
-    with capture_logs() as logs:
-        result = CliRunner().invoke(cli, ["up", "--node=own:node", *words])
-    assert result.exit_code == 0, result.output
-    return ran.pop(), [log.get("option") or log["added"] for log in logs if log.get("application") == "own:node"]
+    result = CliRunner().invoke(cli, ["up", "--node=own:node", *words])
+    found = re.search(r"Error: (.*) has no effect", result.output)
+    assert result.exit_code == (2 if found else 0), result.output
+    return found[1] if found else ""
+
+
+def test_the_option_fills_the_fields_that_the_code_leaves_open(ran: list[Node]) -> None:
+    assert refused_with({"config": NodeConfig(weight=2)}, "--config=ask_timeout=3", "--label=zones=a,b") == ""
+    assert ran[0]._options.config == NodeConfig(weight=2, ask_timeout=3)
+    assert ran[0]._options.labels == {"zones": "a,b"}
+
+
+def test_the_code_may_overrule_a_name_in_quotes(ran: list[Node], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RINGCAST_CLUSTER", '"shop"')
+    assert refused_with({"cluster": '"shop"'}) == ""
 
 
 @pytest.mark.parametrize(
@@ -132,15 +150,15 @@ def run_with(ran: list[Node], code: dict[str, Any], *words: str) -> tuple[Node, 
         ([Seeds(["127.0.0.1:1"])], "--dns=localhost:2", [Dns("localhost", 2)]),
         ([Dns("localhost", 1)], "--seed=127.0.0.1:2", [Seeds(["127.0.0.1:2"])]),
         ([Seeds(["127.0.0.1:1", "127.0.0.1:2"])], "--seed=127.0.0.1:2", []),
+        ([Dns("localhost", 1)], "--seed=127.0.0.1:2,127.0.0.1:3", [Seeds(["127.0.0.1:2", "127.0.0.1:3"])]),
         ([Dns("localhost", 2)], "--dns=localhost:2", []),
     ],
 )
 def test_a_seed_adds_to_the_discovery_in_the_code(
     ran: list[Node], code: list[object], option: str, added: list[object]
 ) -> None:
-    node, warned = run_with(ran, {"discovery": code}, option)
-    assert repr(list(node._options.discovery)) == repr(code + added)
-    assert warned == ([repr(added)] if added else [])
+    assert refused_with({"discovery": code}, option) == ""
+    assert repr(list(ran.pop()._options.discovery)) == repr(code + added)
 
 
 async def test_a_node_joins_through_the_added_seed_and_keeps_its_refs(ran: list[Node]) -> None:
@@ -155,24 +173,24 @@ async def test_a_node_joins_through_the_added_seed_and_keeps_its_refs(ran: list[
                 assert await ref.count() == 3
 
 
-def test_files_that_the_code_overrules_are_named(ran: list[Node], tmp_path: Path) -> None:
+def test_files_that_the_code_overrules_are_refused(ran: list[Node], tmp_path: Path) -> None:
     secret, token, other = (str(tmp_path / name) for name in ("secret", "token", "other"))
-    create_private(Path(secret), Secret((new_key(time.time()),)).render())
+    for path in secret, other:
+        create_private(Path(path), Secret((new_key(time.time()),)).render())
     create_private(Path(token), "sesame")
     code = {"secret": secret, "http": "127.0.0.1:0", "http_token": Path(token)}
-    for own in code, {"http": "127.0.0.1:0"}:
-        assert run_with(ran, own, f"--secret={tmp_path}/./secret", f"--http-token={token}")[1] == []
-    node, warned = run_with(ran, code, f"--secret={other}", f"--http-token={other}")
-    assert warned == ["--secret", "--http-token"]
-    assert node._options.given["secret"] == (secret, "code")
-    assert run_with(ran, {"secret": Path(secret).read_bytes()}, f"--secret={other}")[1] == ["--secret"]
+    for own in code, {"http": "127.0.0.1:0"}, code | {"secret": Path(secret).read_bytes()}:
+        assert refused_with(own, "--alone", f"--secret={tmp_path}/./secret", f"--http-token={token}") == ""
+    assert refused_with(code, f"--secret={other}", f"--http-token={other}") == "--secret, --http-token"
+    assert refused_with({"secret": Path(secret).read_bytes()}, f"--secret={other}") == "--secret"
     tls = ["--tls-ca", "--tls-cert", "--tls-key"]
-    assert run_with(ran, {"tls": False}, *(f"{option}={other}" for option in tls))[1] == tls
+    assert refused_with({"tls": False}, *(f"{option}={other}" for option in tls)) == ", ".join(tls)
+    assert "no listen" in CliRunner().invoke(cli, ["up", f"--secret={secret}", "--workers=2"]).output
 
 
-def test_an_address_is_compared_as_it_was_given(ran: list[Node]) -> None:
-    assert run_with(ran, {}, "--advertise=127.0.0.1")[1] == []
-    assert run_with(ran, {"advertise": "127.0.0.1:1"}, "--advertise=127.0.0.1:2")[1] == ["--advertise"]
+def test_an_advertised_address_is_compared_with_its_port(ran: list[Node]) -> None:
+    assert refused_with({}, "--advertise=127.0.0.1") == ""
+    assert refused_with({"advertise": "127.0.0.1:1"}, "--advertise=127.0.0.1:2") == "--advertise"
 
 
 APPLICATION = """

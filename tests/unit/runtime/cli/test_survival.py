@@ -103,8 +103,7 @@ def test_status_says_whether_both_sides_of_a_split_go_on() -> None:
     assert one_lacks_it.found.endswith("only some members would continue; not 1")
 
 
-@pytest.mark.parametrize("listen", [None, "127.0.0.1:0"])
-async def test_a_secret_without_listen_is_warned_of(options: dict[str, Any], listen: str | None) -> None:
+def test_a_secret_without_listen_is_warned_of(options: dict[str, Any], listen: str | None) -> None:
     with capture_logs() as logs:
         async with Node(discovery=[], listen=listen, **options) as node:
             _, text = await said(node, options, "doctor")

@@ -39,7 +39,7 @@ def transcribe(seconds: float = 0.0) -> str:
 
 @job(name="gpu_work.picky", placement=GPU, tries=3, backoff=Backoff(first=0.1))
 def picky() -> str:
-    if fit() == "broken":
+    if fit() == "GPU-broken":
         raise MemoryError
     return fit()
 

@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from ringcast import ConfigError, Device, Node, job
+from ringcast.runtime.cli.findings import about_environment
 from ringcast.runtime.cli.up import Up
-from ringcast.runtime.devices.declaration import checked_devices, hidden_gpus
+from ringcast.runtime.devices.declaration import checked_devices
 from tests.unit.runtime.cli.beside_nodes import invoke
 
 UUID = "GPU-8932f937-d72c-4106-c12f-20bd9faed9f6"
@@ -51,6 +52,11 @@ def test_an_id_stays_as_it_is_and_the_size_is_one_by_default() -> None:
         ("gpu:0;gpu:1", "semicolons"),
         ("gpu:0,GPU:0", "named twice"),
         ('{"gpu:0": 24}', "not a word"),
+        ('"gpu:0=24', "quotes"),
+        ("gpu:0-1", "neither one GPU's number nor its UUID"),
+        ("gpu:all", "neither"),
+        ("gpu:00", "neither"),
+        ("cuda:0", "write gpu:0"),
         (" ".join(f"gpu:{id}" for id in range(300)), "at most 256"),
         (" ".join(f"gpu:{id}={id}" for id in range(1, 100)), "too many different"),
     ],
@@ -76,11 +82,34 @@ async def test_the_command_takes_devices_and_passes_them_to_its_workers() -> Non
     assert "--device='gpu'" in result.error
 
 
+def test_an_id_keeps_its_apostrophes_and_backslashes() -> None:
+    ids = ["camera:Bob's", r"port:\\.\COM3", "board:pi@lab", "gpu:MIG-GPU-89/1/0", "camera:front door"]
+    assert list(checked_devices(None, " ".join(ids[:-1]) + ' camera:"front door"')) == ids
+
+
 @pytest.mark.parametrize(
-    ("visible", "hidden"), [(None, []), (f"0, {UUID}", []), ("0", [f"gpu:{UUID}"]), ("", ["gpu:0", f"gpu:{UUID}"])]
+    "device",
+    [
+        "camera:rtsp://admin:hush@10.0.0.5/stream",
+        "camera:rtsp://admin:a,hush b@10.0.0.5/stream",
+        "camera:http://10.0.0.5/video?password=hush",
+        "rtsp://10.0.0.5/hush",
+        "camera:admin:hush@10.0.0.5",
+        "cuda:rtsp://admin:hush@10.0.0.5",
+    ],
 )
-def test_gpus_are_compared_with_those_that_the_node_sees(visible: str | None, hidden: list[str]) -> None:
-    assert hidden_gpus(["gpu:0", f"gpu:{UUID}", "camera:1"], visible) == hidden
+async def test_a_cameras_password_is_never_repeated(device: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    said = [(await invoke("up", "--alone", "--device", device)).error]
+    said += [finding.found for finding in about_environment({"RINGCAST_DEVICES": device})]
+    monkeypatch.setenv("RINGCAST_DEVICES", device)
+    arguments: list[Any] = [None, {device: 1}, {"gpu:0": 0, device: 1}, [device], device]
+    for given in arguments:
+        with pytest.raises(ConfigError, match="camera:door") as refusal:
+            Node(discovery=[], devices=given)
+        said.append(str(refusal.value))
+    with pytest.raises(ConfigError) as refusal:
+        Device(device)
+    assert "hush" not in f"{said} {refusal.value}"
 
 
 def test_a_device_is_a_value() -> None:

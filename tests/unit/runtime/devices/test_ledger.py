@@ -156,7 +156,19 @@ def test_a_process_gets_the_ids_in_order(kind: str, names: list[str]) -> None:
     claim = DeviceClaim("a", 1, "a", "a", (), 2, False, (f"{kind}:10", f"{kind}:9"))
     hold = DeviceHold(DeviceWish("a", DeviceNeed(kind, 0, 2)), claim, None, 0.0, 0.0)
     assert hold.process is None
-    assert hold.environment == dict.fromkeys(["RINGCAST_DEVICE", *names], "9,10")
+    assert {name for name, ids in hold.environment({}).items() if ids == "9,10"} == {"RINGCAST_DEVICE", *names}
+
+
+@pytest.mark.parametrize(("given", "order"), [("", "PCI_BUS_ID"), ("FASTEST_FIRST", "FASTEST_FIRST")])
+def test_no_inherited_variable_selects_another_gpu(given: str, order: str) -> None:
+    claim = DeviceClaim("a", 1, "a", "a", (), 1, False, ("gpu:3",))
+    hold = DeviceHold(DeviceWish("a", DeviceNeed("gpu", 0, 1)), claim, None, 0.0, 0.0)
+    inherited = dict.fromkeys(["CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "OTHER"], "2,3")
+    assert hold.environment(inherited | {"CUDA_DEVICE_ORDER": given}) == {
+        **dict.fromkeys(["RINGCAST_DEVICE", "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"], "3"),
+        "CUDA_DEVICE_ORDER": order,
+        "OTHER": "2,3",
+    }
 
 
 @pytest.mark.parametrize("text", ["", "gpu", "gpu 0 0", "gpu -1 1", "gpu 0 1x"])

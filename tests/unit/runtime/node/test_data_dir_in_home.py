@@ -1,15 +1,15 @@
-"""A ``~`` in a ``data_dir`` stands for the home directory, unless a node relies on a folder of that name."""
+"""A ``~`` in a ``data_dir`` stands for the home directory. A node's data in a folder of that name must move."""
 
 from __future__ import annotations
 
+import asyncio
 import os
+import subprocess
 from pathlib import Path
-from typing import Any, NamedTuple
 
 import pytest
-from structlog.testing import capture_logs
 
-from ringcast import Actor, Node
+from ringcast import Actor, ConfigError, Node
 
 SECRET = os.urandom(32)
 
@@ -21,18 +21,10 @@ class Thermostat(Actor, name="home.Thermostat"):
         return before
 
 
-class Start(NamedTuple):
-    """What a node has found in its checkpoint, and whether it has warned of a folder called ``~``."""
-
-    degrees: int
-    has_warned: bool
-
-
-async def start_and_set(data_dir: str | Path | None) -> Start:
-    with capture_logs() as entries:
-        async with Node(discovery=[], listen="127.0.0.1:0", secret=SECRET, store="memory:", data_dir=data_dir) as node:
-            degrees = await node.ref(Thermostat, "hall").set(21)
-    return Start(degrees, any("folder called ~" in entry["event"] for entry in entries))
+async def start_and_set(data_dir: str | Path | None) -> int:
+    """Return what the node has found in its checkpoint."""
+    async with Node(discovery=[], listen="127.0.0.1:0", secret=SECRET, store="memory:", data_dir=data_dir) as node:
+        return await node.ref(Thermostat, "hall").set(21)
 
 
 @pytest.fixture(autouse=True)
@@ -49,38 +41,37 @@ async def test_the_checkpoints_are_found_from_any_working_directory(
 ) -> None:
     if given is None:
         monkeypatch.setenv("RINGCAST_DATA_DIR", "~/lab")
-    assert await start_and_set(given) == Start(0, has_warned=False)
+    assert await start_and_set(given) == 0
     monkeypatch.chdir(tmp_path / "second")
-    assert await start_and_set(given) == Start(21, has_warned=False)
+    assert await start_and_set(given) == 21
     assert (tmp_path / "home/lab/node").exists()
     assert not (tmp_path / "first/~").exists()
 
 
-async def test_the_literal_folder_of_an_earlier_release_stays_in_use(tmp_path: Path) -> None:
-    assert await start_and_set("./~/lab") == Start(0, has_warned=False)
-    (tmp_path / "home/lab").mkdir()
-    assert await start_and_set("~/lab") == Start(21, has_warned=True)
-    assert await start_and_set("~/other") == Start(0, has_warned=False)
-    assert (tmp_path / "home/other/node").exists()
+async def test_data_in_a_folder_called_tilde_is_found_after_the_named_move(tmp_path: Path) -> None:
+    assert await start_and_set("./~/my lab/a") == 0
+    assert await start_and_set("~/other") == 0
+    with pytest.raises(ConfigError, match="literally called ~") as refusal:
+        await start_and_set("~/my lab/a")
+    await asyncio.to_thread(subprocess.check_call, str(refusal.value).split("`")[1], shell=True)
+    assert await start_and_set("~/my lab/a") == 21
 
 
-async def test_a_node_without_a_usable_home_still_starts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_folder_in_the_home_is_neither_preferred_nor_overwritten(tmp_path: Path) -> None:
+    await start_and_set("~/lab")
+    await start_and_set("./~/lab")
+    with pytest.raises(ConfigError, match=f"exists already.*data_dir='{tmp_path}/first/~/lab'"):
+        await start_and_set("~/lab")
+    assert await start_and_set(f"{tmp_path}/first/~/lab") == 21
+
+
+async def test_a_node_without_a_usable_home_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "file").touch()  # Permissions would not stop root.
     monkeypatch.setenv("HOME", str(tmp_path / "file"))
-    assert await start_and_set("~/lab") == Start(0, has_warned=True)
-    assert (tmp_path / "first/~/lab/node").exists()
+    with pytest.raises(ConfigError, match="data_dir="):
+        await start_and_set("~/lab")
 
-
-async def test_a_home_that_has_become_read_only_does_not_start_an_empty_node(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await start_and_set("~/lab")
-    real_access = os.access
-
-    def access(path: str | Path, mode: int, **options: Any) -> bool:  # Permissions would not stop root.
-        is_refused = mode == os.W_OK and Path(path).is_relative_to(tmp_path / "home")
-        return not is_refused and real_access(path, mode, **options)
-
-    monkeypatch.setattr(os, "access", access)
-    assert await start_and_set("~/lab") == Start(21, has_warned=False)
+    monkeypatch.setattr(os.path, "expanduser", str)  # as for a container's user without a name
+    with pytest.raises(ConfigError, match="no home directory"):
+        await start_and_set("~/lab")
     assert not (tmp_path / "first/~").exists()

@@ -50,7 +50,7 @@ def test_quotes_and_blanks_around_a_value_do_not_count(tmp_path: Path) -> None:
     assert (found.listen, found.advertise, found.expect) == ("127.0.0.1:7400", "[::1]:0", 3)
     assert repr(found.discovery[0]) == repr(Seeds(["10.0.0.5:7400", "[::1]:7400"]))
     assert (found.hosts, found.labels) == (("shop.carts", "shop.users"), {"gpu": "1", "zone": "a"})
-    assert read(CLUSTER='"shop"').cluster == '"shop"', "nodes of earlier releases take it so"
+    assert read(HOSTS="'shop.carts' shop.users").hosts == found.hosts
 
 
 def test_options_say_where_each_value_came_from() -> None:

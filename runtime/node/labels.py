@@ -1,0 +1,47 @@
+"""Reads a node's labels from text: the variable ``RINGCAST_LABELS`` and the option ``--label``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from ringcast._typed_text import quoted, split_pairs, unquoted
+from ringcast.errors import ConfigError
+
+_BARE_NAME = re.compile(r"[\w./-]+")
+_AFTER_SEMICOLON = re.compile(r";\s*[\w./-]+\s*=")
+
+
+def parsed_labels(text: str, source: str) -> dict[str, str]:
+    """Return the labels in a text such as ``room=living room,gpu=1``. One without a value has the empty one.
+
+    Raises:
+        ConfigError: If the text is malformed. The message begins with `source`, the variable or the option.
+    """
+    labels: dict[str, str] = {}
+    try:
+        for name, value in split_pairs(text, values_have_spaces=True):
+            if len(name.split()) != 1 or (value is None and not _BARE_NAME.fullmatch(name)):
+                raise ValueError(f"{name!r} is not the name of a label")
+            if value and _AFTER_SEMICOLON.search(value) and quoted(value) not in text.replace("'", '"'):
+                raise ValueError("labels are not separated by semicolons, and a value like this one needs quotes")
+            if labels.setdefault(name, value or "") != (value or ""):
+                raise ValueError(f"{name!r} has two values")
+    except ValueError as error:
+        raise ConfigError(f"{source}={text!r}: {error}. It takes room=cellar,gpu=1") from None
+    return labels
+
+
+def labels_of_options(options: Iterable[str]) -> dict[str, str]:
+    """Return the labels of some ``--label`` options, in which a later one replaces an earlier one.
+
+    Raises:
+        ConfigError: If one is malformed.
+    """
+    labels: dict[str, str] = {}
+    for option in options:
+        name, _, value = option.partition("=")
+        # An option's labels all have values, so zones=a,b is one label.
+        is_one = "," in value and "=" not in value and unquoted(option) == option
+        labels |= parsed_labels(f"{name}={quoted(unquoted(value))}" if is_one else option, "--label")
+    return labels
