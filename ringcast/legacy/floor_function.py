@@ -36,13 +36,7 @@ async def renew_guard(connection: Any, store: str) -> list[str]:
     """
     if (function := await connection.fetchval(_OUTDATED)) is None:
         return []
-    if schema := await connection.fetchval(_LOADED_THROUGH_TRIGGER):
-        raise ConfigError(
-            f"{store} may lack rows: its data was loaded after its schema, whose trigger from ringcast 0.3 drops rows "
-            "during a load. Load the dump again into an empty database, and run this between the schema and the data:\n"
-            f"DROP TRIGGER ringcast_floor ON {schema}.ringcast_state;\n"
-            "To go on with the rows that are here instead, run it now"
-        )
+    await _require_whole(connection, store)
     statement = FUNCTION.format(function=function)
     try:
         async with connection.transaction():
@@ -54,3 +48,13 @@ async def renew_guard(connection: Any, store: str) -> list[str]:
                 f"not replace it. Let its owner run:\n{statement}"
             ]
     return []
+
+
+async def _require_whole(connection: Any, store: str) -> None:
+    if schema := await connection.fetchval(_LOADED_THROUGH_TRIGGER):
+        raise ConfigError(
+            f"{store} may lack rows: its data was loaded after its schema, whose trigger from ringcast 0.3 drops rows "
+            "during a load. Load the dump again into an empty database, and run this between the schema and the data:\n"
+            f"DROP TRIGGER ringcast_floor ON {schema}.ringcast_state;\n"
+            "To go on with the rows that are here instead, run it now"
+        )

@@ -5,7 +5,7 @@ Another process packs equal sets differently, so its retry does not match that d
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from ..runtime.codec.codec import Codec
@@ -14,4 +14,5 @@ if TYPE_CHECKING:
 def digest_of_stored_call(codec: Codec, call: bytes) -> bytes:
     """Return today's digest of the arguments in a run's stored call."""
     args, kwargs, *_ = codec.unpack_stored(call, spare=lambda parts: parts)
-    return codec.digest([list(args), kwargs or {}])
+    arguments: list[Any] = [list(args), kwargs or {}]
+    return codec.digest(arguments)

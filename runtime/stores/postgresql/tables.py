@@ -56,7 +56,9 @@ _GRANTS = f"""SELECT coalesce(string_agg(format('GRANT %s ON %s TO %I;', needs, 
         FROM pg_class, aclexplode(relacl) AS acl JOIN pg_roles ON pg_roles.oid = acl.grantee
         WHERE pg_class.oid = 'ringcast_reply'::regclass AND rolname NOT IN ({VISITORS})
         AND privilege_type IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE')
-        AND has_table_privilege(pg_roles.oid, 'ringcast_state'::regclass, 'SELECT') GROUP BY rolname) AS granted"""
+        AND has_table_privilege(pg_roles.oid, 'ringcast_state'::regclass,
+            CASE privilege_type WHEN 'SELECT' THEN 'SELECT' ELSE 'UPDATE' END)
+        GROUP BY rolname) AS granted"""
 """Gives the statements that let the roles of other nodes and of backups use a table as they use the other tables."""
 _NAMES = "ringcast_state, ringcast_reply, ringcast_store"
 _ARE_THERE = """SELECT bool_and(to_regclass(name) IS NOT NULL)

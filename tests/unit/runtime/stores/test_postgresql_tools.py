@@ -113,6 +113,7 @@ async def test_the_table_of_items_gets_the_grants_of_the_others(postgresql: Serv
     await admin.execute(
         """DROP TABLE ringcast_item; CREATE ROLE "the backup"; CREATE ROLE other_node; CREATE ROLE of_replies;
         GRANT SELECT ON ringcast_state, ringcast_reply, ringcast_store TO "the backup";
+        GRANT DELETE ON ringcast_reply TO "the backup";
         GRANT SELECT, INSERT, UPDATE, DELETE ON ringcast_state, ringcast_reply, ringcast_store TO other_node;
         GRANT SELECT ON ringcast_reply TO of_replies"""
     )
