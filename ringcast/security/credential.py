@@ -9,7 +9,7 @@ During a key rotation there are two CAs, and credential files are not updated wh
 * A client trusts the CA that signed its credential, and the current signing CA as reported by nodes. Until the drop,
   nodes present a certificate from the older CA, unless the client requests the newer one (`sni_name`).
 * A node's credential trusts the older CA for `OLD_CA_GRACE` seconds after issue, long enough for all members to load
-  the new signing key. Credentials from the first release lack this deadline. They trust both CAs until they expire, or
+  the new signing key. Credentials without this deadline trust both CAs until they expire, or
   until a member reports the drop (`Trust.drop_retired_keys`).
 """
 
