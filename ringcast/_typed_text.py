@@ -65,6 +65,8 @@ def split_pairs(text: str, *, values_have_spaces: bool = False) -> list[tuple[st
     rest = re.sub(r"^[\s,]+", "", text)
     while rest:
         found = item.match(rest)
+        if found is None and (enclosed := re.fullmatch(r"""\s*(["'])(.*)\1\s*""", text, re.DOTALL)):
+            return split_pairs(enclosed[2], values_have_spaces=values_have_spaces)  # Its items use the same quotes.
         if found is None:
             raise ValueError("an item has no name, or its quotes do not enclose a whole name or value")
         rest = rest[found.end() :]

@@ -8,7 +8,9 @@ from collections.abc import Iterable
 from ringcast._typed_text import quoted, split_pairs, unquoted
 from ringcast.errors import ConfigError
 
-_BARE_NAME = re.compile(r"[\w./-]+")
+_OTHER_SYNTAX = re.compile(r"[:;{}\[\]]")
+"""In an item without ``=``, these show that the text is JSON, YAML or the like."""
+
 _AFTER_SEMICOLON = re.compile(r";\s*[\w./-]+\s*=")
 
 
@@ -21,7 +23,7 @@ def parsed_labels(text: str, source: str) -> dict[str, str]:
     labels: dict[str, str] = {}
     try:
         for name, value in split_pairs(text, values_have_spaces=True):
-            if len(name.split()) != 1 or (value is None and not _BARE_NAME.fullmatch(name)):
+            if len(name.split()) != 1 or (value is None and _OTHER_SYNTAX.search(name)):
                 raise ValueError(f"{name!r} is not the name of a label")
             if value and _AFTER_SEMICOLON.search(value) and quoted(value) not in text.replace("'", '"'):
                 raise ValueError("labels are not separated by semicolons, and a value like this one needs quotes")

@@ -164,6 +164,18 @@ async def is_in_line(node: Node) -> None:
     await until(lambda: node._host.devices.rows()[0]["waiting"])
 
 
+async def test_a_process_inherits_no_variable_that_selects_another_gpu(
+    app: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("CUDA_DEVICE_ORDER", raising=False)
+    for name in ("HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"):
+        monkeypatch.setenv(name, f"{UUID},GPU-other")
+    async with node_with_gpu(app) as node:
+        names = "CUDA_DEVICE_ORDER", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"
+        found = [await node.tasks(on=GPU).submit(os.getenv, name) for name in names]
+    assert found == ["PCI_BUS_ID", UUID, None]
+
+
 @pytest.mark.smoke
 async def test_a_process_keeps_its_device_until_somebody_else_waits(app: Any) -> None:
     async with node_with_gpu(app) as node:

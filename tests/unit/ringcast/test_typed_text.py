@@ -8,7 +8,19 @@ from ringcast._typed_text import parse_duration, parse_seconds, parse_size, quot
 
 
 @pytest.mark.parametrize(
-    "text", ["a,b", "a b", " a ,\n\tb, ", ",a,,b", '"a,b"', "'a', 'b'", '"a" b', "\u201ca b\u201d", "\u2018a\u2019,b"]
+    "text",
+    [
+        "a,b",
+        "a b",
+        " a ,\n\tb, ",
+        ",a,,b",
+        '"a,b"',
+        "'a', 'b'",
+        '"a" b',
+        '""a","b""',
+        "\u201ca b\u201d",
+        "\u2018a\u2019,b",
+    ],
 )
 def test_a_list_is_read_as_people_type_it(text: str) -> None:
     assert split_list(text) == ["a", "b"]

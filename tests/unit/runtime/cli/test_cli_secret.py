@@ -162,7 +162,9 @@ def test_invalid_durations_are_refused(here: Path, ttl: str) -> None:
     assert "is not a duration such as 30m, 24h or 7d" in result.stderr
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("90s", 90), ("30m", 1800), ("24h", 86400), ("7d", 604800)])
+@pytest.mark.parametrize(
+    ("text", "seconds"), [("90s", 90), ("30m", 1800), ("30min", 1800), ("1.5h", 5400), ("24h", 86400), ("7d", 604800)]
+)
 def test_durations_are_parsed(here: Path, text: str, seconds: float) -> None:
     told("new", "secret")
     told(*issue("--role", "client", "--ttl", text))

@@ -394,6 +394,7 @@ async def test_drop_takes_only_failed_runs_unless_told(
         "retry --status done",
         "cancel --status failed",
         "cancel --since yesterday",
+        "cancel --since 22:00:00",
         "cancel --since 1h --until 2h",
     ],
 )

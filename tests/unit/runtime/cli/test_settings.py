@@ -52,6 +52,11 @@ def test_sizes_durations_and_quotes_work_for_each_field() -> None:
     assert found == NodeConfig(task_memory=3 << 29, drain_timeout=120, profile="wan", task_bytes=4_000_000)
 
 
+def test_the_timeout_of_a_command_may_have_a_unit() -> None:
+    context = cli.commands["status"].make_context("status", ["--timeout=2min"])
+    assert context.params["timeout"] == 120
+
+
 @pytest.mark.parametrize(
     ("setting", "says"),
     [

@@ -145,7 +145,7 @@ def test_devices_that_are_declared_in_the_singular_are_refused(value: str, monke
         ("room=cellar gpu=1", {"room": "cellar", "gpu": "1"}),
         ("room='cellar' 'gpu'='1'", {"room": "cellar", "gpu": "1"}),
         ('"room=cellar, gpu = 1"', {"room": "cellar", "gpu": "1"}),
-        ("room= gpu=1,fast", {"room": "", "gpu": "1", "fast": ""}),
+        ("room= gpu=1,c++", {"room": "", "gpu": "1", "c++": ""}),
         ("room=Ann's living room,key=YQ==", {"room": "Ann's living room", "key": "YQ=="}),
         ('room=the "big" one #2;3,path=C:\\lab', {"room": 'the "big" one #2;3', "path": "C:\\lab"}),
         ("note='a, b;c=d e=f'", {"note": "a, b;c=d e=f"}),
