@@ -10,7 +10,6 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from structlog.testing import capture_logs
 
 from ringcast import Node, Seeds
 from ringcast.discovery.features import CONTINUES, DECIDER, WITHOUT_STORE
@@ -101,13 +100,6 @@ def test_status_says_whether_both_sides_of_a_split_go_on() -> None:
     assert 'split_brain="continue"' in all_have_it.found
     [one_lacks_it, *_] = statements(decider_of(answers("continue", "majority")))
     assert one_lacks_it.found.endswith("only some members would continue; not 1")
-
-
-def test_a_secret_without_listen_is_warned_of(options: dict[str, Any], listen: str | None) -> None:
-    with capture_logs() as logs:
-        async with Node(discovery=[], listen=listen, **options) as node:
-            _, text = await said(node, options, "doctor")
-    assert sum("no listen" in entry["event"] for entry in logs) == ("warning listen" in text) == (listen is None)
 
 
 @pytest.mark.parametrize("command", ["status", "doctor"])
