@@ -32,6 +32,9 @@ _NICKNAMES = {
     "@yearly": "0 0 1 1 *",
 }
 
+_DELAY_MAX = 1e8
+"""Seconds, about three years, below which the argument of `At` is meant as a delay."""
+
 
 def in_seconds(delay: float | timedelta) -> float:
     """Return a duration in seconds."""
@@ -49,7 +52,7 @@ class At:
     when: datetime | float
 
     def __post_init__(self) -> None:
-        """Raise `TypeError` unless `when` is an aware datetime or a timestamp."""
+        """Raise `TypeError` unless `when` is an aware datetime or a timestamp, and `ValueError` if it is a delay."""
         if isinstance(self.when, datetime):
             if self.when.tzinfo is None:
                 raise TypeError(
@@ -58,6 +61,11 @@ class At:
                 )
         elif isinstance(self.when, bool) or not isinstance(self.when, (int, float)) or not abs(self.when) < 1e12:
             raise TypeError(f"At({self.when!r}): it takes a datetime with a time zone, or Unix seconds")
+        elif 0 < self.when < _DELAY_MAX < time.time():  # A test's clock may stand in that year.
+            raise ValueError(
+                f"At({self.when!r}) is a Unix time of long ago, and would fire at once: for a delay, use "
+                f"After({self.when!r})"
+            )
 
     @classmethod
     def after(cls, delay: float | timedelta) -> At:

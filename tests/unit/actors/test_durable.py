@@ -144,7 +144,9 @@ def test_at_takes_a_point_in_time(when: Any) -> None:
 
 def test_at_is_unix_seconds() -> None:
     assert At(datetime(1970, 1, 2, tzinfo=UTC)).seconds == 86400.0
-    assert At(5).seconds == 5.0
+    assert (At(1_800_000_000).seconds, At(0).seconds) == (1.8e9, 0.0)
+    with pytest.raises(ValueError, match=r"use After\(3600\)"):
+        At(3600)
 
 
 @pytest.mark.parametrize("arguments", [(0,), (-1,), ("1",), (True,), (float("nan"),), (1, "never")])

@@ -235,19 +235,19 @@ class Clock(DurableActor[list[str]], name="test.Clock", supervision=OneForOne(ba
         context: Any = self.context
         match which:
             case 0:
-                await context.remind("", At(1), self.ring, "x")
+                await context.remind("", At(0), self.ring, "x")
             case 1:
                 await context.remind("x", 5.0, self.ring, "x")
             case 2:
-                await context.remind("x", At(1), print)
+                await context.remind("x", At(0), print)
             case 3:
-                await context.remind("x", At(1), self.read)
+                await context.remind("x", At(0), self.read)
             case _:
-                await context.remind("x", At(1), self.ring, what="x")
+                await context.remind("x", At(0), self.ring, what="x")
 
     @handler(read_only=True)
     async def read_and_remind(self) -> None:
-        await self.context.remind("x", At(1), self.ring, "x")
+        await self.context.remind("x", At(0), self.ring, "x")
 
     @handler(read_only=True)
     async def read(self) -> list[str]:

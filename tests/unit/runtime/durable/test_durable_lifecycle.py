@@ -68,7 +68,7 @@ class Plain(Actor, name="test.PlainActor"):
         await self.context.delete_state()
 
     async def remind(self) -> None:
-        await self.context.remind("x", At(1), self.save)
+        await self.context.remind("x", At(0), self.save)
 
     async def forget(self) -> None:
         await self.context.forget("x")

@@ -283,7 +283,7 @@ class Device(DurableActor[int], name="test.AgreeingDevice"):
     async def _private(self) -> None: ...
 
     async def remind(self) -> None:
-        await self.context.remind("at once", At(30), self.alarm)
+        await self.context.remind("at once", At(0), self.alarm)
         await self.context.remind("later", At.after(timedelta(seconds=5)), self.alarm)
 
     async def alarm(self) -> None:
