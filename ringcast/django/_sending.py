@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, ParamSpec
 
 from django.conf import settings
-from django.db import connection
+from django.db import connection, connections
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
@@ -46,11 +46,13 @@ def send(job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwar
     Raises:
         TypeError: If `job` is not a job, or the arguments do not match its parameters.
         CodecError: If an argument cannot be stored.
-        ConfigError: If Django's database is not PostgreSQL, lacks the tables, or is not the store.
+        ConfigError: If Django's database is not PostgreSQL, lacks the tables, or is not the store. Also if only
+            another database is in ``atomic``.
         StoreError: If the arguments are too large, or the store of ``RINGCAST_STORE`` cannot be reached.
     """
     require_job(job, "send")
     job._check_arguments(args, kwargs)
+    require_default_transaction(job.name)
     message = job._to_send(job_ref, kwargs)
     if is_eager():
         from ._eager import EagerJob
@@ -67,8 +69,31 @@ def send(job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwar
 
 
 def is_eager() -> bool:
-    """Return the present value of the setting ``RINGCAST_EAGER``."""
-    return bool(getattr(settings, "RINGCAST_EAGER", False))
+    """Return the present value of the setting ``RINGCAST_EAGER``. Raise `ConfigError` unless it is a bool."""
+    value: object = getattr(settings, "RINGCAST_EAGER", False)
+    if not isinstance(value, bool):
+        raise ConfigError(
+            f"the setting RINGCAST_EAGER = {value!r}: it takes True or False. To read it from the environment, write "
+            'RINGCAST_EAGER = os.environ.get("EAGER") == "True"'
+        )
+    return value
+
+
+def require_default_transaction(name: str) -> None:
+    """Raise `ConfigError` if only another database is in ``atomic``, whose rollback the job `name` would survive."""
+    others = [other.alias for other in connections.all(initialized_only=True) if _is_in_atomic(other)]
+    if not others or _is_in_atomic(connection):
+        return
+    if connection.in_atomic_block or connection.get_autocommit():  # Otherwise the application commits by hand.
+        raise ConfigError(
+            f"{name} cannot be enqueued inside atomic(using={others[0]!r}) alone: jobs belong to the default database, "
+            f"so it would survive a rollback. Enqueue it from transaction.on_commit(…, using={others[0]!r})"
+        )
+
+
+def _is_in_atomic(database: Any) -> bool:
+    """Return whether the application has entered ``atomic``. The blocks around a ``TestCase`` do not count."""
+    return any(not block._from_testcase for block in database.atomic_blocks)
 
 
 def job_ref(cls: type[Actor], key: str) -> Any:

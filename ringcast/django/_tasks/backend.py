@@ -15,7 +15,7 @@ from ...runtime.durable.workflows.history.status import RunStatus
 from ...runtime.jobs.definition import AnyJob
 from ...runtime.jobs.stored_job import StoredJob
 from .._eager import EagerJob
-from .._sending import find_sent_job, is_eager, send
+from .._sending import find_sent_job, is_eager, require_default_transaction, send
 from .library import BaseTaskBackend, ResultDoesNotExist, signals
 from .queues import check_queues, jobs_of_backend
 from .results import stored_task, task_result, through_json, update_result
@@ -49,6 +49,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
     def enqueue(self, task: Any, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
         """Store a task in the current transaction of the default database, and return its ``TaskResult``."""
         self.validate_task(task)
+        require_default_transaction(task.module_path)
         call = TaskCall(
             task=task.module_path,
             args=through_json(args),

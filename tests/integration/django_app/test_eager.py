@@ -109,3 +109,8 @@ def test_sent_jobs_and_tasks_run_in_the_senders_thread(project: Project) -> None
     project.append("test_shop.py", PROJECT_TESTS)
     assert "Found 8 test" in project.manage("test")
     assert "ringcast.W001" in project.manage("check", "--deploy", "--fail-level=WARNING", code=1)
+
+
+def test_the_setting_takes_only_a_bool(project: Project) -> None:
+    project.append("shop/settings.py", SQLITE + "RINGCAST_EAGER = 'False'\n")
+    assert "RINGCAST_EAGER = 'False': it takes True or False" in project.manage("check", code=1)

@@ -110,3 +110,27 @@ def test_import_star_works_beside_a_backport_that_is_too_old_for_the_backend(pro
     (project.folder / "django_tasks-0.8.1.dist-info").mkdir()
     project.append("django_tasks-0.8.1.dist-info/METADATA", "Name: django-tasks\nVersion: 0.8.1\n")
     project.script("from ringcast.django import *")
+
+
+TWO_DATABASES = """
+from django_tasks import task
+from ringcast import ConfigError
+
+with transaction.atomic(using="other"):
+    for enqueue in (lambda: send(jobs.write, "early"), lambda: task(tasks.plain).enqueue()):
+        try:
+            enqueue()
+        except ConfigError as error:
+            print("on_commit(…, using='other')" in str(error))
+    transaction.on_commit(lambda: send(jobs.write, "afterwards"), using="other")
+    with transaction.atomic():
+        send(jobs.write, "in both")
+"""
+
+
+def test_a_job_is_refused_in_the_transaction_of_another_database_alone(project: Project) -> None:
+    project.append("shop/settings.py", BACKEND + "DATABASES['other'] = dict(DATABASES['default'])\n")
+    project.append("shop/tasks.py", "\n\ndef plain():\n    pass\n")
+    project.migrate()
+    assert project.script(TWO_DATABASES).split() == ["True", "True"]
+    assert project.query("SELECT count(*) FROM ringcast.ringcast_item") == [2]
