@@ -99,6 +99,8 @@ class Inserter:
 
     async def insert(self, connection: ApplicationConnection, item: Item) -> None:
         """Insert a message. Raise `ConfigError` if the connection leads to another database than the store's."""
+        # The locks of the changed rows come first, so that messages have the order of the updates beside them.
+        await connection.flush()
         if self._location is not None and await self._try_insert(connection, self._location, item):
             return
         # The location is unknown, or has changed with a restart of the server or a failover.

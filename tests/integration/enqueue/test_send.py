@@ -10,9 +10,9 @@ from typing import Any, cast
 
 import asyncpg
 import pytest
-from sqlalchemy import NullPool, create_engine
+from sqlalchemy import NullPool, create_engine, event
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 import ringcast
 from ringcast import Client, CodecError, ConfigError, Node, NodeConfig, RunHandle, StoreError
@@ -146,8 +146,7 @@ async def test_a_node_that_was_never_started_sends_only_to_its_own_store(server:
         record = node.ref(Ledger, "a").record
         with pytest.raises(ConfigError, match="no ringcast store"):
             await node.send(database.admin, record, -1)
-        async with database.node():
-            pass
+        ringcast.init_store(database.address)
         with pytest.raises(ConfigError, match="another database"):
             await node.send(other.admin, record, -2)
         await database.admin.execute("SET search_path = others")
@@ -198,8 +197,7 @@ async def test_such_a_memory_store_still_takes_messages(database: Database) -> N
 
 async def test_a_client_refuses_to_guess_between_two_stores(database: Database) -> None:
     for schema in ("one", "two"):
-        async with database.node(store=f"{database.address}?schema={schema}"):
-            pass
+        ringcast.init_store(f"{database.address}?schema={schema}")
     client = Client(NOWHERE)
     with pytest.raises(ConfigError, match="one, two"):
         await client.send(database.admin, client.ref(Ledger, "a").record, 1)
@@ -207,6 +205,36 @@ async def test_a_client_refuses_to_guess_between_two_stores(database: Database) 
     await client.send(database.admin, client.ref(Ledger, "a").record, 2)
     async with database.node(store=f"{database.address}?schema=two") as node:
         assert await recorded(node, "a", 1) == [2]
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class OrderRow(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+@pytest.mark.parametrize("autoflush", [True, False])
+async def test_a_session_is_flushed_first_if_it_has_autoflush(database: Database, autoflush: bool) -> None:
+    ringcast.init_store(database.address)
+    client = Client(NOWHERE)
+    record = client.ref(Ledger, "a").record
+    engine = create_async_engine(database.address.replace("postgresql:", "postgresql+asyncpg:"), poolclass=NullPool)
+    async with AsyncSession(engine, autoflush=autoflush) as session:
+        session.add(OrderRow(id=1))
+        await client.send(session, record, 1)
+        assert bool(session.new) != autoflush
+
+    blocking = create_engine(database.address.replace("postgresql:", "postgresql+psycopg:"), poolclass=NullPool)
+    with Session(blocking, autoflush=autoflush) as plain, ringcast.connect(NOWHERE) as actors:
+        record = actors.ref(Ledger, "a").record
+        event.listen(plain, "after_flush", lambda *_: actors.send(plain, record, 2))
+        plain.add(OrderRow(id=1))
+        actors.send(plain, record, 1)
+        assert bool(plain.new) != autoflush
+        plain.commit()
 
 
 class Wrapper(PostgreSQLStore):
