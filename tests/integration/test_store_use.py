@@ -1,4 +1,4 @@
-"""Nodes of another cluster may use a store that both have named; a killed node does not block it."""
+"""Nodes of another cluster are refused unless they say that they share the store. A killed node blocks nobody."""
 
 from __future__ import annotations
 
@@ -11,9 +11,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from structlog.testing import capture_logs
 
-from ringcast import DurableActor, Node, Seeds
+from ringcast import DurableActor, Node, Seeds, StoreError
 from tests.integration.auction import Auction
 from tests.servers import postgresql_server, redis_server
 
@@ -66,14 +65,17 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         yield server.address
 
 
-async def test_a_named_store_is_shared_with_a_warning_until_the_service_is_killed(store: str) -> None:
+async def test_a_named_store_is_refused_to_another_cluster_until_the_service_is_killed(
+    store: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with service(store, "auctions", NOWHERE) as running:
-        with capture_logs() as logs:
+        with pytest.raises(StoreError, match=r"cluster 'auctions'.*test\.Auction.*RINGCAST_STORE_SHARED=yes"):
             async with Node(cluster="others", discovery=[Seeds([NOWHERE])], store=store) as other:
                 await other.ref(Auction, "vase").bid(5)
-        [warning] = [one for one in logs if one["event"].startswith("another cluster uses")]
-        assert warning["actor_class"] == "test.Auction"
-        assert "cluster 'auctions'" in warning["other"]
+        with monkeypatch.context() as patch:
+            patch.setenv("RINGCAST_STORE_SHARED", "yes")
+            async with Node(cluster="others", discovery=[Seeds([NOWHERE])], store=store) as other:
+                await other.ref(Auction, "vase").bid(5)
         async with (
             Node(cluster="notes", hosts=[__name__], discovery=[], store=store) as one,
             Node(cluster="other notes", hosts=[__name__], discovery=[], store=store) as two,

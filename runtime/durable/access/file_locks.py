@@ -157,11 +157,10 @@ def _opened(path: Path, file: Path) -> _SlotFile:
 
 
 class Slot:
-    """The slot of one node. `stranger` is a node of another cluster that was using the same rows, if any."""
+    """The slot of one node."""
 
-    def __init__(self, file: Path, number: int, stranger: StoreUser | None) -> None:
+    def __init__(self, file: Path, number: int) -> None:
         """Refer to an occupied slot; see `take_slot`."""
-        self.stranger = stranger
         self._file = file
         self._number = number
         self._process = os.getpid()
@@ -210,31 +209,33 @@ def take_slots(file: Path, users: Sequence[StoreUser], is_alive: Callable[[], bo
             if other is not None:
                 by_class[other.actor].append(other)
 
-        strangers: list[StoreUser | None] = []
         for user in users:
             there = by_class[user.actor] + by_class[""]  # An empty name stands for all classes.
-            stranger = None if not there or any(map(user.may_join, there)) else there[0]
-            if stranger is not None and not all(map(user.may_share, there)):
-                refusal = InUseError(stranger, user)
+            if there and not any(map(user.may_join, there)):
+                refusal = InUseError(there[0], user)
                 break  # Raised outside the block, so that the file is cleaned up as usual.
-            strangers.append(stranger)
         else:
             free = chain((number for number, other in slots if other is None), count(len(slots) + 1))
             taken: list[Slot] = []
-            for user, stranger, number in zip(users, strangers, free, strict=False):
+            for user, number in zip(users, free, strict=False):
                 table.occupy(number, user, is_alive)
-                taken.append(Slot(file, number, stranger))
+                taken.append(Slot(file, number))
             return taken
     raise refusal
 
 
 def is_used(file: Path) -> bool:
     """Return whether a node on this machine uses the file."""
+    return bool(users_of(file))
+
+
+def users_of(file: Path) -> list[StoreUser]:
+    """Return the descriptions of the nodes on this machine that use the file, one for each node and class."""
     file = Path(os.path.realpath(file))
     if not _beside(file).exists():
-        return False
+        return []
     with _locked(file) as table:
-        return table.is_held()
+        return [user for _, user in table.slots() if user is not None]
 
 
 def _beside(file: Path) -> Path:

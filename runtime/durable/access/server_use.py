@@ -52,8 +52,6 @@ class ServerUse:
 
     def __init__(self, store: Store, user: Callable[[], StoreUser], is_alive: Callable[[], bool]) -> None:
         """Prepare to register in an open store. `user` returns the node's current description."""
-        self.stranger: StoreUser | None = None
-        """A node of another cluster that was using the same rows, if any."""
         self._store = store
         self._user = user
         self._is_alive = is_alive
@@ -85,7 +83,7 @@ class ServerUse:
             if other is None or _is_gone(other):
                 if await self._write(found, only.packed()):
                     return
-            elif mine.may_join(other) or self.stranger is not None:
+            elif mine.may_join(other):
                 # The other node is no longer the sole user, so its lock must not stand for all users.
                 if not other.life or await self._write(found, mine.packed()):
                     return
@@ -95,9 +93,7 @@ class ServerUse:
                 if is_answered:
                     other = other if again.payload is None else StoreUser.unpacked(again.payload)
                     if not mine.may_join(other):
-                        if not mine.may_share(other):
-                            raise InUseError(other, mine)
-                        self.stranger = other
+                        raise InUseError(other, mine)
                 elif again.payload == found.payload and await self._write(again, only.packed(), keep=0):
                     return
 

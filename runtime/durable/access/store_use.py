@@ -103,32 +103,17 @@ async def begin_use(store: Store, users: Sequence[Callable[[], StoreUser]]) -> U
     try:
         if kind is StoreKind.SQLITE:
             slots = take_slots(file_of(store.name), [user() for user in users], is_alive)
-            for slot in slots:
-                _warn_of(slot.stranger, store)
             return FileUse(slots, users)
         if kind is not None:  # Every other kind is a server.
             uses = [ServerUse(store, user, is_alive) for user in users]
             together = ServerUses(store, uses)
             await together.take()
-            for use in uses:
-                _warn_of(use.stranger, store)
             return together
     except InUseError as error:
         raise StoreError(f"{store.name} {error.refused.refusal(error.other)}", certainty=NOT_SENT) from error
     except OSError as error:
         get_logger("ringcast").warning("cannot check for other users of the store", store=store.name, reason=str(error))
     return None
-
-
-def _warn_of(stranger: StoreUser | None, store: Store) -> None:
-    if stranger is not None:
-        get_logger("ringcast").warning(
-            "another cluster uses the rows of the same class: an actor that both use loses calls and gives stale reads",
-            store=store.name,
-            actor_class=stranger.actor,
-            other=f"node {stranger.node} of cluster {stranger.cluster!r} on {stranger.host}",
-            advice="give each cluster a store of its own, or set RINGCAST_STORE_SHARED=yes if their keys differ",
-        )
 
 
 def is_refusal(error: BaseException) -> bool:

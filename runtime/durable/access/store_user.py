@@ -8,8 +8,8 @@ node, such as a test on a production machine, from overwriting the service's dat
 Descriptions are kept per durable class, so services with no class in common may share a database.
 
 Other instances of the same service are also accepted, such as a worker, or a new container that starts before the old
-one ends. They need not form one cluster, and claims fence them. Unrelated nodes that have both named the store are
-accepted with a warning, since clusters may divide the keys of a class among them. They cannot divide a shared object.
+one ends. They need not form one cluster, and claims fence them. Clusters that divide the keys of a class among
+them must say so, with ``RINGCAST_STORE_SHARED``.
 """
 
 from __future__ import annotations
@@ -121,10 +121,6 @@ class StoreUser:
         if self.looks == NOBODY or self.cluster != other.cluster or not set(self.tags) & set(other.tags):
             return False
         return other.looks != NOBODY or self.looks == BY_NAME
-
-    def may_share(self, other: StoreUser) -> bool:
-        """Return whether this node may use the rows beside a node that it cannot join."""
-        return self.is_store_named and other.is_store_named and not self.is_exclusive
 
     @property
     def _needs_one_view(self) -> bool:

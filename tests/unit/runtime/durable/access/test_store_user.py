@@ -58,9 +58,8 @@ def test_services_without_a_common_class_share_a_file(tmp_path: Path) -> None:
         take_slot(tmp_path / "state.db", bank.for_rows_of("Cart", is_store_named=False), lambda: True)
     carts = bank.for_rows_of("Cart", is_store_named=True)
     with pytest.raises(InUseError):
-        take_slot(tmp_path / "state.db", replace(carts, is_exclusive=True), lambda: True)
-    slots.append(take_slot(tmp_path / "state.db", carts, lambda: True))
-    assert [slot.stranger and slot.stranger.cluster for slot in slots] == [None, None, "shop"]
+        take_slot(tmp_path / "state.db", carts, lambda: True)
+    slots.append(take_slot(tmp_path / "state.db", replace(carts, is_shared=True), lambda: True))
     for slot in slots:
         slot.leave()
 
