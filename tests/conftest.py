@@ -24,6 +24,7 @@ from ringcast.logger import load
 from ringcast.runtime.jobs.definition import defined_jobs
 from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
+from ringcast.system.mounts import mount_of
 from tests import cpu_times, resuming, seeds, thirds
 from tests.halves import is_in_half, runs_on_every_python
 from tests.servers import turn
@@ -199,7 +200,11 @@ def _runs_alone(item: pytest.Item) -> bool:
 @pytest.fixture(scope="session", autouse=True)
 def _data_of_the_tests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("XDG_DATA_HOME", str(tmp_path_factory.mktemp("data")))
+        folder = tmp_path_factory.mktemp("data")
+        patch.setenv("XDG_DATA_HOME", str(folder))
+        mount = mount_of(folder)
+        if mount is not None and (mount.is_container_layer or mount.is_scratch):
+            patch.setenv("DEVCONTAINER", "true")  # or the nodes of the tests would refuse their default store
         for name in ("RINGCAST_SECRET", "RINGCAST_SECRET_FILE"):
             patch.delenv(name, raising=False)
         yield

@@ -41,6 +41,7 @@ from ..stores.interfaces import Loss
 from .assembly import Parts
 from .cluster_events import ClusterEvents
 from .control import Control
+from .default_store import DefaultStore
 from .handover import hand_over, wait_out_lease_gap
 from .hosting import hosted_with
 from .node_requests import ControlledNode, NodeRequests
@@ -185,8 +186,8 @@ class NodeInstance:
 
     # ---- starting and leaving --------------------------------------------------------------------
 
-    async def start(self) -> None:
-        """See `Node.start`."""
+    async def start(self, *, is_serving: bool = False) -> None:
+        """See `Node.start`. A node that `is_serving` belongs to a service, and not to a script."""
         if self.state != "new":
             raise NodeStopped(
                 f"node {self.id} is {self.state}: a node starts once and cannot be reused, so create a new Node",
@@ -201,6 +202,7 @@ class NodeInstance:
         self.parts.bind(self.loop)
         for warning in start_warnings(self.options):
             self.log.warning(warning)
+        self._judge_default_store(is_serving=is_serving)
 
         self._first_view = self.loop.create_future()
         classes = self._hosted()
@@ -223,6 +225,10 @@ class NodeInstance:
 
         self._begin_serving()
         self._log_start()
+
+    def _judge_default_store(self, *, is_serving: bool) -> None:
+        if isinstance(self.options.store, DefaultStore):
+            self.parts.store.refusal = self.options.store.refusal(is_serving=is_serving)
 
     async def _join(self, classes: frozenset[str], first_view: asyncio.Future[None]) -> None:
         """Open what actors need, and then become a member, because calls may arrive from that moment on."""
@@ -269,6 +275,9 @@ class NodeInstance:
     async def serve_forever(self) -> None:
         """See `Node.serve_forever`."""
         if self.state != "stopped":
+            self._judge_default_store(is_serving=True)
+            if self.parts.store.successes:  # Its first durable use is past, and active actors would go on saving.
+                self.parts.store.require_lasting()
             stop = asyncio.Event()
             self._stop_serving.append(stop)
             try:

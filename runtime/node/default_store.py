@@ -1,0 +1,118 @@
+"""The store of a node that was given none: a file in the user's data folder. It is refused where it would not last."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import sys
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import quote
+
+from ringcast.errors import ConfigError
+from ringcast.security.private import user_data, usual_data
+from ringcast.system.mounts import Mount, mount_of
+
+from ..stores import Store
+
+_PLATFORMS = (
+    "AWS_LAMBDA_FUNCTION_NAME",
+    "CLOUD_RUN_JOB",
+    "CONTAINER_APP_JOB_NAME",
+    "CONTAINER_APP_NAME",
+    "DYNO",
+    "FLY_APP_NAME",
+    "GAE_SERVICE",
+    "K_SERVICE",
+    "KOYEB_APP_NAME",
+    "RAILWAY_ENVIRONMENT",
+    "RAILWAY_ENVIRONMENT_NAME",
+    "RENDER",
+    "VERCEL",
+    "WEBSITE_SITE_NAME",
+)
+"""Variables that hosting platforms set."""
+
+_SCHEDULERS = (
+    "ECS_CONTAINER_METADATA_URI",
+    "ECS_CONTAINER_METADATA_URI_V4",
+    "KUBERNETES_SERVICE_HOST",
+    "NOMAD_ALLOC_ID",
+)
+"""Those of platforms that also run development containers and CI."""
+
+_DEVELOPMENT = (
+    "CI",
+    "CODEBUILD_CI",
+    "CODER",
+    "CODESPACES",
+    "DEVCONTAINER",
+    "GITPOD_WORKSPACE_ID",
+    "JPY_PARENT_PID",
+    "REMOTE_CONTAINERS",
+)
+"""Those of development containers, notebooks and CI, which are meant to be thrown away."""
+
+
+@dataclass(frozen=True, slots=True)
+class DefaultStore:
+    """Makes the default store when it is called. `is_local` says whether the node listens only on the loopback."""
+
+    cluster: str
+    is_local: bool
+
+    def __call__(self) -> Store:
+        """Return the store, or raise `ConfigError` if the node has no default."""
+        if not self.is_local:
+            raise ConfigError(
+                "a durable actor needs a store, and a node that listens on a network address has no default: give all "
+                "nodes the same one with Node(store=…) or RINGCAST_STORE. Several machines can share postgresql://… "
+                "and redis://… (which may lose acknowledged state in a crash); nodes of one machine sqlite:///path"
+            )
+        from ..stores.sqlite.store import SQLiteStore
+
+        return SQLiteStore(self._file())
+
+    def _file(self) -> Path:
+        name = quote(self.cluster, safe=" ")
+        if len(name) > 200:  # too long for the name of a file
+            name = hashlib.sha256(self.cluster.encode("utf-8", "surrogatepass")).hexdigest()
+        return user_data() / "state" / f"{name}.db"
+
+    def refusal(self, *, is_serving: bool) -> str:
+        """Return why a node must not save in this store, or an empty string. Commands may still read it."""
+        try:
+            if not self.is_local or _is_test_run():
+                return ""
+            file = self._file()
+        except ConfigError:  # There is no default store, as its first use will say.
+            return ""
+        mount = mount_of(file)
+        why = "" if mount is None else why_lost(file, mount, os.environ, is_serving=is_serving)
+        return why and (
+            f"a durable actor or a job needs a store, and the default one would be lost with this container: {why}. "
+            "Set RINGCAST_STORE to postgresql://…, or to sqlite:////path on a volume. If its data may be lost, set "
+            f"RINGCAST_STORE=sqlite:///{file}"
+        )
+
+
+def why_lost(file: Path, mount: Mount, environment: Mapping[str, str], *, is_serving: bool) -> str:
+    """Return the evidence that a deployment would lose a file on this mount, or an empty string."""
+    is_development = any(environment.get(name, "").lower() not in ("", "0", "false") for name in _DEVELOPMENT)
+    names = _PLATFORMS if is_development else (*_PLATFORMS, *_SCHEDULERS)
+    platform = next((name for name in names if environment.get(name)), None)
+
+    # Heroku gives each dyno an ordinary disk, with the home folder at /app, and discards it.
+    is_on_dyno = "DYNO" in environment and file.is_relative_to("/app") and mount.point in ("/", "/app")
+    if platform is not None and (mount.is_container_layer or mount.is_scratch or is_on_dyno):
+        return f"{platform} is set, and {file.parent} is on no lasting volume"
+    if is_serving and mount.is_container_layer and not is_development:
+        return f"this node serves, and {file.parent} is on no volume"
+    return ""
+
+
+def _is_test_run() -> bool:
+    """Return whether pytest has given this process a temporary data folder, or it is ``python -m unittest``."""
+    main = getattr(sys.modules.get("__main__"), "__spec__", None)
+    return user_data() != usual_data() or getattr(main, "name", "") == "unittest.__main__"
