@@ -126,8 +126,8 @@ def index(
         version: Increase this when you change the function, or the values of an enum that it returns. The index is then
             rebuilt in the background.
         expose: Whether clients may use the index with `find` and `count`. Any exposed index also allows `read`, so
-            clients can see the whole state of every actor of the class. Defaults to the class's ``expose``, with a
-            warning if that is true.
+            clients can see the whole state of every actor of the class. The class's own ``expose`` opens
+            no index.
         many: Whether the function returns multiple values (up to 256), such as a list of tags. The actor is indexed
             under each.
     """
@@ -151,7 +151,7 @@ def values_of(index: Index[Any, Any] | DeclaredIndex[Any], state: object) -> lis
 def open_indexes(actor: ActorType) -> list[DeclaredIndex[Any]]:
     """Return the indexes of a class that clients may use."""
     declared: tuple[DeclaredIndex[Any], ...] = getattr(actor.cls, "__indexes__", ())
-    return [one for one in declared if (actor.options.expose if one.expose is None else one.expose)]
+    return [one for one in declared if one.expose]
 
 
 def indexes_in(cls: type) -> tuple[DeclaredIndex[Any], ...]:

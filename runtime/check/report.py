@@ -32,6 +32,8 @@ class ProblemKind(enum.StrEnum):
     COLLECTION = "collection"
     REMINDER = "reminder"
     MESSAGE = "message"
+    INDEX = "index"
+    STORE = "store"
     UNHOSTED = "unhosted"
     PROVIDER = "provider"
     TYPE = "type"

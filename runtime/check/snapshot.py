@@ -19,7 +19,7 @@ from ..durable.workflows.history.keys import KEPT
 from ..stores.interfaces import RECEIPT
 from ..stores.transfer import Batch, Table, TransferSource
 
-_ID, _SCHEMA, _PAYLOAD, _DUE = (Table.ROWS.columns.index(name) for name in ("id", "schema", "payload", "due"))
+_ID, _SCHEMA, _PAYLOAD, _DUE, _OP_ID = map(Table.ROWS.columns.index, ("id", "schema", "payload", "due", "op_id"))
 
 
 class SnapshotRow(NamedTuple):
@@ -29,6 +29,7 @@ class SnapshotRow(NamedTuple):
     schema: int
     payload: bytes
     is_due: bool
+    op_id: bytes | None
 
 
 class StoreSnapshot:
@@ -42,7 +43,7 @@ class StoreSnapshot:
         self.row_count = 0
         self._file = sqlite3.connect("")
         self._file.execute("PRAGMA journal_mode = OFF")
-        self._file.execute("CREATE TABLE rows (id TEXT, schema INTEGER, payload BLOB, is_due INTEGER)")
+        self._file.execute("CREATE TABLE rows (id TEXT, schema INTEGER, payload BLOB, is_due INTEGER, op_id BLOB)")
         self._file.execute("CREATE TABLE items (id TEXT, key TEXT, value BLOB)")
 
     async def fill(self, source: TransferSource, progress: Callable[[int], None]) -> None:
@@ -63,11 +64,11 @@ class StoreSnapshot:
         """Add the records that new code will have to read. Replies, receipts and ended runs are left out."""
         if batch.table is Table.ROWS:
             rows = [
-                (row[_ID], row[_SCHEMA], row[_PAYLOAD], row[_DUE] is not None)
+                (row[_ID], row[_SCHEMA], row[_PAYLOAD], row[_DUE] is not None, row[_OP_ID])
                 for row in batch.records
                 if row[_PAYLOAD] is not None
             ]
-            self._file.executemany("INSERT INTO rows VALUES (?, ?, ?, ?)", rows)
+            self._file.executemany("INSERT INTO rows VALUES (?, ?, ?, ?, ?)", rows)
             self.row_count += len(rows)
         elif batch.table is Table.ITEMS:
             items = [(row, key, value) for row, key, value in batch.records if not key.startswith((KEPT, RECEIPT))]
@@ -82,6 +83,17 @@ class StoreSnapshot:
         self._file.create_function("crc32", 1, zlib.crc32)
         for (number,) in self._file.execute("SELECT rowid FROM rows ORDER BY crc32(CAST(id AS BLOB))"):
             yield SnapshotRow(*self._file.execute("SELECT * FROM rows WHERE rowid = ?", (number,)).fetchone())
+
+    def payloads_under(self, prefix: str) -> list[bytes]:
+        """Return the payloads of the rows whose names begin with `prefix`."""
+        return [
+            payload for (payload,) in self._file.execute("SELECT payload FROM rows WHERE instr(id, ?) = 1", [prefix])
+        ]
+
+    def item(self, row: str, key: str) -> bytes | None:
+        """Return the value of one item, or None if there is none."""
+        found = self._file.execute("SELECT value FROM items WHERE id = ? AND key = ?", (row, key)).fetchone()
+        return None if found is None else bytes(found[0])
 
     def items_under(self, row: str, prefix: str, after: str = "") -> Iterator[Item]:
         """Yield the items of a row whose keys extend `prefix` and follow `after`, in the order of their keys."""

@@ -27,9 +27,9 @@ def source_of(store: Store) -> TransferSource:
 
         return SQLiteReader(file_of(name))
     if kind is StoreKind.POSTGRESQL and address is not None:
-        from ..stores.postgresql.transfer import PostgreSQLTransfer
+        from ..stores.postgresql.transfer import PostgreSQLReader
 
-        return PostgreSQLTransfer(address)
+        return PostgreSQLReader(address)
     if kind is StoreKind.REDIS and address is not None:
         from ..stores.redis.reader import RedisReader
 

@@ -19,6 +19,7 @@ from ringcast.security.private import is_dry_run
 
 from ..logs.printable import as_json as json_line
 from ..logs.printable import on_lines
+from ..node.default_store import DefaultStore
 from ..node.store_option import store_option
 from ..reports.wording import counted
 from ..run import run_on_new_loop
@@ -31,6 +32,7 @@ from .up import imported
 
 if TYPE_CHECKING:
     from ..check.report import CheckReport, ProblemGroup
+    from ..check.snapshot import StoreSnapshot
     from ..node.node import Node
     from ..stores.transfer import TransferSource
 
@@ -110,7 +112,9 @@ def check(
         with contextlib.redirect_stdout(sys.stderr), contextlib.closing(ProgressLine()) as progress:
             node = _load_node(application)
             source = _source(node, address, backup)
-            run_on_new_loop(_check(node, source, sample, timeout, progress, report))
+            run_on_new_loop(
+                _check(node, source, sample, timeout, progress, report, is_own=address is None and backup is None)
+            )
     except (ConfigError, StoreError, click.ClickException) as error:
         raise CheckFailed(on_lines(str(error.args[0]))) from None
     except sqlite3.Error as error:
@@ -171,7 +175,14 @@ def _source(node: Node, address: str | None, backup: str | None) -> TransferSour
 
 
 async def _check(
-    node: Node, source: TransferSource, sample: int | None, patience: float, progress: ProgressLine, report: CheckReport
+    node: Node,
+    source: TransferSource,
+    sample: int | None,
+    patience: float,
+    progress: ProgressLine,
+    report: CheckReport,
+    *,
+    is_own: bool,
 ) -> None:
     from ..check.checker import STALLED_MAX, CheckOptions, DeploymentChecker
     from ..check.snapshot import StoreSnapshot
@@ -184,6 +195,25 @@ async def _check(
         checker = DeploymentChecker(node, snapshot, options, report)
         await checker.run(lambda count: progress.show("checking", f"{count:,} of {snapshot.row_count:,} rows"))
         checker.check_providers()
+        _check_store(node, source, snapshot, report, is_own=is_own)
+
+
+def _check_store(
+    node: Node, source: TransferSource, snapshot: StoreSnapshot, report: CheckReport, *, is_own: bool
+) -> None:
+    """Report why the store itself would be refused. `is_own` says that the source is the node's own store."""
+    from ..check.other_clusters import shared_classes
+    from ..check.report import CheckProblem, ProblemKind
+
+    store = node._options.store
+    objection: str = getattr(source, "objection", "")
+    if is_own and isinstance(store, DefaultStore):
+        objection = store.refusal(is_serving=True)
+    if objection:
+        report.add(source.name, None, CheckProblem(ProblemKind.STORE, objection))
+    if is_own:
+        for name, problem in shared_classes(node._options, source.name, snapshot):
+            report.add(name, None, problem)
 
 
 def _print_report(report: CheckReport, source_name: str) -> None:

@@ -28,7 +28,7 @@ from ..reports.throttling import THROTTLED, THROTTLING_ADVICE, throttling_text
 from ..transport.frames import PROTOCOL
 from .inquiry import Answer
 from .network_interfaces import Interface, interfaces, multicast_fails
-from .probes import DatagramResult, Examined, ProbeFailure, examine, public_access_remedy, try_datagrams
+from .probes import DatagramResult, Examined, ProbeFailure, examine, try_datagrams
 from .survival import statements
 
 SKEW_WARNS = 1.0
@@ -103,9 +103,6 @@ async def findings(
         found += about_node(trust, address, what, datagrams)
     replies = {at: what.status for at, (what, _) in examined.items() if isinstance(what, Examined)}
     found += [*about_views(replies), *about_decider(replies)]
-    remedies = await asyncio.gather(*(public_access_remedy(trust, address, limit) for address in replies))
-    for remedy in sorted(set(filter(None, remedies))):
-        found.append(Finding(Level.WARNING, "store", "every database role may call ringcast_send", remedy))
     if not examined:
         found.append(
             Finding(

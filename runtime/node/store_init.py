@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, cast
 
 from ringcast.errors import ConfigError
 
 from ..durable.access.release_mark import check_release
 from ..durable.enqueue.feature import enqueued_in, function_limits
 from ..stores import Store
+from ..stores.address import StoreKind, kind_of
 from ..stores.memory_enqueued import MemoryEnqueued
 from .config_variable import config_from_environment
 from .store_option import store_option
+
+if TYPE_CHECKING:
+    from ..stores.postgresql.store import PostgreSQLStore
 
 
 def init_store(address: str) -> bool:
@@ -22,7 +27,7 @@ def init_store(address: str) -> bool:
     is safe to repeat, even while nodes are running.
 
     On PostgreSQL it also creates or updates the function ``ringcast_send``, and revokes it from ``PUBLIC``. Grants to
-    individual roles are kept.
+    individual roles are kept. Unlike a node, it makes a store in a database that has one in another schema.
 
     Args:
         address: The address that you give to ``Node(store=…)``.
@@ -49,6 +54,8 @@ def unopened_store(address: str | None, cluster: str = "") -> Store:
 
 async def initialize(store: Store) -> bool:
     """Open a store, create what applications need in it, and close it. Return whether it is new."""
+    if kind_of(store.name) is StoreKind.POSTGRESQL:
+        cast("PostgreSQLStore", store)._may_add_store = True  # Unlike a node, the caller has asked for a store here.
     try:
         await store.open()
         await check_release(store)  # An older release would replace the function with its own.

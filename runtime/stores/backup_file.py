@@ -39,6 +39,8 @@ _unpack = cast("Callable[..., Any]", msgpack.unpackb)  # pyright: ignore[reportU
 class BackupSource:
     """A backup file as a `TransferSource`."""
 
+    store_id: str | None = None
+
     def __init__(self, path: Path) -> None:
         """Name the file without opening it."""
         self.name = str(path)
@@ -123,7 +125,7 @@ class BackupTarget:
         for batch in _batches(self._file, self.name):
             yield batch
 
-    async def finish(self) -> None:
+    async def finish(self, new_id: str) -> None:
         """See `Target`."""
         with _refusing(self.name, "written"):
             self._require_free()

@@ -70,7 +70,8 @@ UNCOMMITTED = f"""SELECT key, value FROM {{schema}}.ringcast_item, txid_current_
 """The keys and values of the messages that the open transaction has sent, oldest first."""
 
 # Types are qualified because temporary ones are found first, even with an empty search path.
-_FUNCTION = f"""CREATE OR REPLACE FUNCTION {{schema}}.ringcast_send(
+# A restore without ACLs opens the function to PUBLIC, so it checks by itself that its caller is meant.
+_FUNCTION = f"""CREATE OR REPLACE FUNCTION {{home}}.ringcast_send(
     class pg_catalog.text, key {{key_type}}, handler pg_catalog.text, arguments pg_catalog.jsonb DEFAULT '{{{{}}}}')
 RETURNS pg_catalog.text LANGUAGE plpgsql SECURITY DEFINER SET search_path = '' AS $ringcast_send$
 DECLARE
@@ -78,7 +79,17 @@ DECLARE
     body pg_catalog.bytea := convert_to(CAST(arguments AS pg_catalog.text), 'UTF8');
     message_id pg_catalog.text := left(md5(CAST(gen_random_uuid() AS pg_catalog.text)), {ID_DIGITS - ID_TIME_DIGITS})
         || {_clock(1000, ID_TIME_DIGITS)};
+    caller pg_catalog.name := coalesce(nullif(current_setting('role'), 'none'), session_user);
+    own pg_catalog.oid := CAST({{signature}} AS pg_catalog.regprocedure);
 BEGIN
+    IF has_function_privilege('public', own, 'EXECUTE') THEN
+        IF NOT EXISTS (SELECT FROM pg_catalog.pg_proc LEFT JOIN aclexplode(proacl) ON grantee <> 0
+            WHERE oid = own AND (pg_has_role(caller, proowner, 'USAGE') OR pg_has_role(caller, grantee, 'USAGE'))) THEN
+            RAISE 'ringcast_send: a grant to PUBLIC does not count, and the role % has no other', caller
+                USING ERRCODE = 'insufficient_privilege', HINT = format('Let its owner run: GRANT EXECUTE ON FUNCTION '
+                    || '%1$s TO %2$I; REVOKE ALL ON FUNCTION %1$s FROM PUBLIC;', {{signature}}, caller);
+        END IF;
+    END IF;
     IF class IS NULL OR key IS NULL OR handler IS NULL OR arguments IS NULL THEN
         RAISE 'ringcast_send: class, key, handler and arguments must not be NULL'
             USING ERRCODE = 'null_value_not_allowed';
@@ -131,12 +142,17 @@ def function_signatures(schema: str) -> list[str]:
     ]
 
 
-def function_definitions(schema: str, limits: Limits) -> list[str]:
-    """Return the statements that create or replace the functions of `function_signatures`, in the same order."""
-    return [
-        _FUNCTION.format(schema=schema, key_type=key_type, letter=letter, limits=limits)
-        for key_type, letter in KEY_TYPES.items()
-    ]
+def function_definitions(home: str, schema: str, limits: Limits) -> list[str]:
+    """Return the statements that create or replace the `function_signatures` of `home`, for the store in `schema`."""
+    definitions: list[str] = []
+    for key_type, letter in KEY_TYPES.items():
+        signature = literal(f"{home}.ringcast_send(pg_catalog.text, {key_type}, pg_catalog.text, pg_catalog.jsonb)")
+        definitions.append(
+            _FUNCTION.format(
+                home=home, schema=schema, signature=signature, key_type=key_type, letter=letter, limits=limits
+            )
+        )
+    return definitions
 
 
 def argument_limit_in(source: str) -> int | None:

@@ -13,7 +13,7 @@ from ringcast.errors import ConfigError
 from .interfaces import Store
 from .opting_in import not_own
 
-__all__ = ["JSON_ITEM", "ViewStore", "literal", "quoted", "rows_with", "with_views"]
+__all__ = ["JSON_ITEM", "JSONStore", "ViewStore", "literal", "quoted", "rows_with", "with_views"]
 
 JSON_ITEM = "^json"
 
@@ -27,6 +27,14 @@ class ViewStore(Store, Protocol):
         Raises:
             StoreError: If the store is unavailable, the name is taken, or the role lacks the right.
         """
+        ...
+
+
+class JSONStore(Protocol):
+    """A store that can tell whether a class has left JSON behind."""
+
+    async def has_json(self, prefix: str) -> bool:
+        """Return whether the store has had a view, and a row whose id starts with `prefix` has a `JSON_ITEM`."""
         ...
 
 

@@ -28,6 +28,7 @@ import msgpack
 from ringcast._timing.cancellation import heeding_cancellation
 from ringcast.errors import NOT_SENT, StoreError
 
+from .epochs import id_of_copy
 from .registers import ROW_PREFIX
 
 __all__ = [
@@ -112,6 +113,8 @@ class TransferSource(Protocol):
 
     name: str
     """The path, or the address without its password."""
+    store_id: str | None
+    """The id of the open store; None for a backup."""
 
     async def open(self) -> None:
         """Check that there is a whole store. Nothing is created."""
@@ -148,8 +151,8 @@ class Target(Protocol):
         """Yield the records that the target holds."""
         ...
 
-    async def finish(self) -> None:
-        """Make the records durable, and remove the mark."""
+    async def finish(self, new_id: str) -> None:
+        """Make the records durable, and replace the mark by the new store's id."""
         ...
 
     async def aclose(self) -> None:
@@ -193,7 +196,7 @@ async def transfer(source: TransferSource, target: Target, progress: Progress) -
                 "Make sure that nothing else uses it and that it evicts nothing, and run the command again",
             )
         has_changed = await source.has_changed()
-        await target.finish()
+        await target.finish(id_of_copy(source.store_id))
     return copied, has_changed
 
 

@@ -9,6 +9,7 @@ from ringcast.errors import ConfigError
 
 from ....actors.index_tokens import has_indexes
 from ..turn.participant import DurableFeature
+from .leftover_json import JSONRemoval, LeftoverJSON
 from .stamps import stamped_owner
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ class Indexing(DurableFeature):
         self._timeout = timeout
         self._indexes: NodeIndexes | None = None
         self._unindexed: set[ActorType] = set()
+        self.leftover_json = LeftoverJSON(store)
         self.expiry: Callable[[], ExpiryCheck]
         """Tells which states have expired; set by `Retention`."""
         store.owner_name = self._owner_name
@@ -41,7 +43,10 @@ class Indexing(DurableFeature):
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed | None:
         """See `OwnEntries.load`."""
-        if (entries := self.entries_of(cell.actor_class.actor)) is None:
+        actor = cell.actor_class.actor
+        if (entries := self.entries_of(actor)) is None:
+            if claimed.schema and await self.leftover_json.exists(actor):  # Every write stores a schema.
+                cell.join(JSONRemoval())
             return claimed
         from .own_entries import OwnEntries
 

@@ -16,6 +16,7 @@ fences an actor that runs, and what it has done is recorded in the rows themselv
 from __future__ import annotations
 
 STAMP_BYTES = 4
+NO_STAMP = bytes(STAMP_BYTES)
 _COUNTER_BYTES = 6
 
 
@@ -37,6 +38,11 @@ def repair_operation(stamp: bytes, random: bytes, ver: int) -> bytes:
 def is_repair(op_id: bytes, ver: int) -> bool:
     """Return whether a repair has made the version `ver`."""
     return int.from_bytes(op_id[-_COUNTER_BYTES:]) == ver
+
+
+def is_left_out(op_id: bytes | None) -> bool:
+    """Return whether a build has reported that it cannot give a row its entries. The next build tries again."""
+    return op_id is not None and op_id.startswith(NO_STAMP)
 
 
 def is_kept(stamp: bytes, ver: int, owner: str, op_id: bytes | None) -> bool:

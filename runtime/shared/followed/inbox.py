@@ -13,6 +13,7 @@ from ....actors.stored import Stored, declared_in
 from ....actors.topics import Inbox
 from ....actors.turn import refuse_between_steps
 from ...flow.inbox import count_missed
+from ...stores.epochs import epoch_of
 from .extents import ListAddress
 from .feeds import ListFeed, ListFeeds
 from .rules import ListCursor, ListPlace, parse_position
@@ -108,7 +109,8 @@ class ListInbox(Inbox[T]):
             await self.__aexit__()
             raise
 
-        self._cursor = ListCursor(self._feed.copy.extent, self._after, self._last)
+        epoch = epoch_of(shared.store.store_id or "")
+        self._cursor = ListCursor(self._feed.copy.extent, self._after, self._last, epoch)
         self._catch_up()
         self.position = self._cursor.position
         return self

@@ -156,6 +156,11 @@ def parse_position(position: object) -> ListPlace | None:
     return ListPlace(f"l{list_id}:" if list_id else "", int(match["number"]))
 
 
+def _in_epoch(prefix: str, epoch: int) -> str:
+    """Turn a list's prefix into that of its positions, or back. A position of another epoch names no list."""
+    return f"l{int(prefix[1:-1], 16) ^ epoch:012x}:" if prefix and epoch else prefix
+
+
 class ListCursor:
     """One reader's place in a list.
 
@@ -165,14 +170,18 @@ class ListCursor:
         page: Items that were read from the store for this reader, by number.
     """
 
-    def __init__(self, extent: KnownExtent, after: ListPlace | None, last: int | None) -> None:
-        """Start at `after`, or else at the `last` newest items of a freshly checked list, or else at its oldest."""
+    def __init__(self, extent: KnownExtent, after: ListPlace | None, last: int | None, epoch: int = 0) -> None:
+        """Start at `after`, or else at the `last` newest items of a freshly checked list, or else at its oldest.
+
+        `epoch` is that of the store; see `stores.epochs`.
+        """
+        self._epoch = epoch
         self.page: dict[int, bytes] = {}
         self.extent = extent
         self._largest_in_last_page: int | None = None
         if after is not None:
             # `catch_up` moves on from here, and corrects a place that is outdated or made up.
-            self.extent = KnownExtent(after.prefix)
+            self.extent = KnownExtent(_in_epoch(after.prefix, epoch))
             self.number = after.number
         elif last is not None:
             self.number = max(extent.first, extent.end - last)
@@ -182,7 +191,7 @@ class ListCursor:
     @property
     def position(self) -> str:
         """The place as a text that is safe in a URL. A prefix is the letter ``l``, the list's id and a colon."""
-        list_id = self.extent.prefix[1:-1]
+        list_id = _in_epoch(self.extent.prefix, self._epoch)[1:-1]
         return f"{list_id}-{self.number}"
 
     def catch_up(self, current: KnownExtent) -> int:

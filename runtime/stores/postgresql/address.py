@@ -108,7 +108,7 @@ class PostgreSQLAddress:
         places: The (host, port) pairs to try, in order. None selects the driver's default.
         driver: Arguments for the driver's `connect`, except host and port.
         files: Paths that the driver will read, by parameter name.
-        schema: The schema of the tables, or an empty string if the ``search_path`` finds them.
+        schema: The schema of the tables, or an empty string if the address names none; see `schemas`.
         settings: Session settings.
         connect_timeout: The connection timeout in seconds, if given.
         cache: The size of each connection's prepared statement cache, if given.

@@ -119,12 +119,11 @@ class PostgreSQLEnqueued:
         await self._run(partial(self._create_function, limits))
 
     async def _create_function(self, limits: Limits, connection: Any) -> None:
-        schema = await connection.fetchval(_SCHEMA)
         statements = ""
         try:
             async with connection.transaction(isolation="read_committed"):
                 await connection.execute(_LOCK)
-                statements = await _missing_statements(connection, schema, limits)
+                statements = await _missing_statements(connection, limits)
                 if statements:
                     await connection.execute(statements)
         except _asyncpg.InsufficientPrivilegeError:
@@ -138,20 +137,10 @@ class PostgreSQLEnqueued:
         """Return the most bytes of arguments that ``ringcast_send`` takes, or None if it does not exist."""
 
         async def read_source(connection: Any) -> Any:
-            signatures = function_signatures(await connection.fetchval(_SCHEMA))
+            signatures = await _signatures(connection)
             return await connection.fetchval(_SOURCE, signatures[0])
 
         return argument_limit_in(await self._run(read_source) or "")
-
-    async def public_access_remedy(self) -> str | None:
-        """If every role may call ``ringcast_send``, as after a restore without ACLs, return what to do about it."""
-        signatures = await self._run(_open_to_public)
-        if signatures is None:
-            return None
-        return (
-            "let its owner run these statements, the first for each role that calls it or fires a trigger that does: "
-            f"GRANT EXECUTE ON FUNCTION {signatures} TO your_role; REVOKE ALL ON FUNCTION {signatures} FROM PUBLIC;"
-        )
 
     async def revoke_from_public(self) -> None:
         """Close ``ringcast_send`` to the roles without a grant of their own."""
@@ -164,22 +153,38 @@ class PostgreSQLEnqueued:
 
         await self._run(revoke)
         # PostgreSQL only warns if a role that does not own the function tries to revoke it.
-        if remedy := await self.public_access_remedy():
+        if remedy := await self._run(public_access_remedy):
             raise StoreError(
                 f"{self.store_name}: this role may not revoke ringcast_send from PUBLIC; {remedy}", certainty=NOT_SENT
             )
 
 
+async def public_access_remedy(connection: Any) -> str | None:
+    """If ``ringcast_send`` is granted to PUBLIC, as after a restore without ACLs, return what to do about it."""
+    signatures = await _open_to_public(connection)
+    if signatures is None:
+        return None
+    return (
+        "let its owner run these statements, the first for each role that calls it or fires a trigger that does: "
+        f"GRANT EXECUTE ON FUNCTION {signatures} TO your_role; REVOKE ALL ON FUNCTION {signatures} FROM PUBLIC;"
+    )
+
+
+async def _signatures(connection: Any) -> list[str]:
+    return function_signatures(await connection.store_schema.for_applications(connection))
+
+
 async def _open_to_public(connection: Any) -> str | None:
-    """Return the signatures of ``ringcast_send`` that every role may call, as a list in SQL, or None."""
-    signatures = function_signatures(await connection.fetchval(_SCHEMA))
-    return cast("str | None", await connection.fetchval(_OPEN_TO_PUBLIC, signatures))
+    """Return the signatures of ``ringcast_send`` that are granted to PUBLIC, as a list in SQL, or None."""
+    return cast("str | None", await connection.fetchval(_OPEN_TO_PUBLIC, await _signatures(connection)))
 
 
-async def _missing_statements(connection: Any, schema: str, limits: Limits) -> str:
+async def _missing_statements(connection: Any, limits: Limits) -> str:
     """Return the statements that bring the functions up to date. Replacing a function keeps its grants."""
+    home = await connection.store_schema.for_applications(connection)
+    definitions = function_definitions(home, await connection.fetchval(_SCHEMA), limits)
     statements = ""
-    for signature, definition in zip(function_signatures(schema), function_definitions(schema, limits), strict=True):
+    for signature, definition in zip(function_signatures(home), definitions, strict=True):
         source = await connection.fetchval(_SOURCE, signature)
         if source is None:
             statements += definition + closing_statement(signature)

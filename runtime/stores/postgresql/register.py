@@ -22,6 +22,7 @@ from ringcast.logger import get_logger
 from ..connections import ConnectionPool
 from ..registers import register_row
 from .address import PostgreSQLAddress
+from .schemas import StoreSchema
 from .server import FAILURES, PREPARED_STATEMENT_LOST, TIMEOUT, PostgreSQLServer
 from .tables import DURABLY
 
@@ -65,6 +66,7 @@ class PostgreSQLRegister:
         lend: Callable[[str, list[Any]], Awaitable[Any]],
         *,
         is_pooled: bool = False,
+        schema: StoreSchema | None = None,
     ) -> None:
         """Prepare to connect. `lend` runs a statement on a connection of the store, and returns its row."""
         self._lend = lend
@@ -73,7 +75,7 @@ class PostgreSQLRegister:
         self._borrows_until = 0.0
         self._name = address.name
         self._row = register_row(cluster)
-        self._server = PostgreSQLServer(address)
+        self._server = PostgreSQLServer(address, schema)
         self._connections = ConnectionPool(self._server.connect, _ATTEMPTS, _CLOSE_TIMEOUT)
 
     async def swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:

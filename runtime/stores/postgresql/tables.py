@@ -1,8 +1,8 @@
 """Create the PostgreSQL store's tables, and check the server's settings.
 
 The first node creates the tables if its role may. If they already exist, the role only needs privileges on their rows.
-They are in the address's ``schema``, or else found through the ``search_path``. The table of items is created when
-items are first used, so a role that may not create it can do everything else. It gets the grants of the other tables.
+`schemas` decides where they are. The table of items is created when items are first used, so a role that may not create
+it can do everything else. It gets the grants of the other tables.
 
 References:
     PostgreSQL documentation, "Reliability"; "Synchronous Replication"; "Schemas", on the right to create in `public`.
@@ -20,8 +20,9 @@ from ringcast.errors import NOT_SENT, StoreError
 from ringcast.logger import get_logger
 
 from .access import VISITORS, keep_private, open_to_visitors, row_security
+from .stand_ins import create_stand_ins, drop_stand_ins
 
-__all__ = ["DURABLY", "TABLES", "create", "prepare", "prepare_items", "require_visible", "warnings"]
+__all__ = ["DURABLY", "TABLES", "are_there", "create", "prepare", "prepare_items", "require_visible", "warnings"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
@@ -61,9 +62,11 @@ _GRANTS = f"""SELECT coalesce(string_agg(format('GRANT %s ON %s TO %I;', needs, 
         GROUP BY rolname) AS granted"""
 """Gives the statements that let the roles of other nodes and of backups use a table as they use the other tables."""
 _NAMES = "ringcast_state, ringcast_reply, ringcast_store"
-_ARE_THERE = """SELECT bool_and(to_regclass(name) IS NOT NULL)
-    FROM unnest(ARRAY['ringcast_state', 'ringcast_reply', 'ringcast_store']) AS name"""
-_SCHEMA_OF = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass($1)"
+_ARE_THERE = """SELECT count(*) = 3 FROM pg_class WHERE relkind <> 'v'
+    AND oid IN (to_regclass('ringcast_state'), to_regclass('ringcast_reply'), to_regclass('ringcast_store'))"""
+_ROLE_WITHOUT_USAGE = "SELECT quote_ident(current_user) WHERE NOT has_schema_privilege(to_regnamespace($1), 'USAGE')"
+_LOCK = "SELECT pg_advisory_xact_lock(7214063)"
+"""Concurrent CREATE statements would conflict."""
 _MISSING_RIGHTS = """SELECT string_agg(needed.need || ' ON ' || needed.name, ', ')
     FROM (VALUES ('ringcast_state', 'SELECT'), ('ringcast_state', 'INSERT'), ('ringcast_state', 'UPDATE'),
         ('ringcast_reply', 'SELECT'), ('ringcast_reply', 'INSERT'), ('ringcast_reply', 'UPDATE'),
@@ -80,19 +83,23 @@ _SETTINGS = """SELECT current_setting('fsync', true) AS fsync, current_setting('
         to_regclass('ringcast_item'))) AS unlogged"""
 
 
-async def prepare(connection: Any, store: str) -> tuple[str, bool]:
+async def prepare(connection: Any, store: str, *, may_add: bool = False) -> tuple[str, bool]:
     """Create missing tables, check the role's privileges, and return the store's id and whether it is new.
 
     Args:
         connection: A connection to the database.
         store: The store's name, for errors.
+        may_add: Whether to make the store even if the database has another.
 
     Raises:
+        ConfigError: If the address may mean another store.
         StoreError: If the role lacks a privilege. The message contains the SQL for an administrator to run.
         PostgresError: For any other server error.
     """
-    if not await connection.fetchval(_ARE_THERE):
-        await _make(connection, store)
+    await connection.store_schema.find(connection)  # again, since the store may have been closed for long
+    await _require_schema_usage(connection, store)
+    if not await are_there(connection):
+        await _make(connection, store, may_add=may_add)
     if missing := await connection.fetchval(_MISSING_RIGHTS):
         role = await connection.fetchval("SELECT quote_ident(current_user)")
         raise StoreError(
@@ -103,6 +110,23 @@ async def prepare(connection: Any, store: str) -> tuple[str, bool]:
     await require_visible(connection, store)
     found: str | None = await connection.fetchval("SELECT id FROM ringcast_store")
     return found or await _name(connection), found is None
+
+
+async def _require_schema_usage(connection: Any, store: str) -> None:
+    """Raise `StoreError` if the store's schema exists, and is closed to the role."""
+    schema = connection.schema
+    if schema and (role := await connection.fetchval(_ROLE_WITHOUT_USAGE, schema)):
+        raise StoreError(
+            f"{store}: the role {role} may not use the schema {schema}. For a store of its own, name another with "
+            f"schema= in the address. Otherwise let the schema's owner run:\nGRANT USAGE ON SCHEMA {schema} TO {role};"
+            f"\nGRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {role};",
+            certainty=NOT_SENT,
+        ) from PermissionError(schema)
+
+
+async def are_there(connection: Any) -> bool:
+    """Return whether the store's tables exist."""
+    return bool(await connection.fetchval(_ARE_THERE))
 
 
 async def require_visible(connection: Any, store: str) -> None:
@@ -137,7 +161,7 @@ async def prepare_items(connection: Any, store: str) -> str:
 async def create(connection: Any, store: str, tables: list[str], statements: str) -> None:
     """Run the statements that create some tables or views, and close those to visitors."""
     async with connection.transaction(isolation="read_committed"):
-        await connection.execute("SELECT pg_advisory_xact_lock(7214063)")  # concurrent CREATEs would conflict
+        await connection.execute(_LOCK)
         new = [table for table in tables if await connection.fetchval("SELECT to_regclass($1) IS NULL", table)]
         if connection.schema and await connection.fetchval("SELECT to_regnamespace($1) IS NULL", connection.schema):
             await connection.execute(f"CREATE SCHEMA {connection.schema}")  # IF NOT EXISTS would need the right, too
@@ -151,27 +175,47 @@ async def create(connection: Any, store: str, tables: list[str], statements: str
         )
 
 
-async def _make(connection: Any, store: str) -> None:
-    names = connection.qualified(_NAMES)
-    if connection.schema and (other := await connection.fetchval(_SCHEMA_OF, "ringcast_store")):
-        get_logger("ringcast").warning(
-            f"a new, empty store is made in the schema {connection.schema}, although the schema {other} has one. To "
-            "use that one, leave schema= out of the address",
-            store=store,
-        )
+async def _make(connection: Any, store: str, *, may_add: bool) -> None:
+    schema = connection.store_schema
     try:
-        await create(connection, store, names.split(", "), TABLES)
+        async with connection.transaction(isolation="read_committed"):
+            await connection.execute(_LOCK)
+            await schema.find(connection)  # Another node may have been first.
+            if not await are_there(connection):
+                if not may_add:
+                    await schema.require_no_other(connection)
+                await _create_store(connection, store)
     except (_asyncpg.InsufficientPrivilegeError, _asyncpg.InvalidSchemaNameError) as error:
-        role = await connection.fetchval("SELECT quote_ident(current_user)")
-        start = ", in a schema of the role's search_path:\n"
-        if schema := connection.schema:
-            start = f":\nCREATE SCHEMA IF NOT EXISTS {schema};\nGRANT USAGE ON SCHEMA {schema} TO {role};"
-        raise StoreError(
-            f"{store}: its tables do not exist, and the role {role} cannot make them: {error}. Let an administrator "
-            f"run this in the database{start}{connection.qualified(TABLES)}"
-            f"GRANT SELECT, INSERT, UPDATE, DELETE ON {names} TO {role};",
-            certainty=NOT_SENT,
-        ) from None
+        raise await _cannot_make(connection, store, error) from None
+    await schema.find(connection)
+
+
+async def _create_store(connection: Any, store: str) -> None:
+    names = connection.qualified(_NAMES).split(", ")
+    if not connection.store_schema.is_default:
+        await drop_stand_ins(connection)
+        await create(connection, store, names, TABLES)
+        return
+    # Until 0.13: the stand-ins, and the table of items that they need.
+    items = connection.qualified("ringcast_item")
+    await create(connection, store, [*names, items], TABLES + _ITEMS.format(table=items))
+    await create_stand_ins(connection)
+
+
+async def _cannot_make(connection: Any, store: str, error: Exception) -> StoreError:
+    role, usual = await connection.fetchrow("SELECT quote_ident(current_user), coalesce(current_schema(), 'NAME')")
+    start = ", in a schema of the role's search_path:\n"
+    if schema := connection.schema:
+        start = f":\nCREATE SCHEMA IF NOT EXISTS {schema};\nGRANT USAGE ON SCHEMA {schema} TO {role};"
+    choice = ""
+    if connection.store_schema.is_default:
+        choice = f"To use an existing schema, add schema={usual} to the address, and keep migrations off its tables. "
+    return StoreError(
+        f"{store}: its tables do not exist, and the role {role} cannot make them: {error}. {choice}Let an "
+        f"administrator run this in the database{start}{connection.qualified(TABLES)}"
+        f"GRANT SELECT, INSERT, UPDATE, DELETE ON {connection.qualified(_NAMES)} TO {role};",
+        certainty=NOT_SENT,
+    )
 
 
 async def _name(connection: Any) -> str:

@@ -17,11 +17,12 @@ from ..registers import ROW_PREFIX
 from ..transfer import BATCH, BATCH_BYTES, Batch, Table, no_store, not_empty, refusal, taken_over
 from .access import row_security
 from .address import PostgreSQLAddress
+from .enqueued import public_access_remedy
 from .floor import guard_floor
 from .server import FAILURES, PostgreSQLServer
-from .tables import DURABLY, prepare, prepare_items
+from .tables import DURABLY, are_there, prepare, prepare_items
 
-__all__ = ["PostgreSQLTransfer"]
+__all__ = ["PostgreSQLReader", "PostgreSQLTransfer"]
 
 _STATEMENT_TIMEOUT = 3600.0
 """Seconds for a statement that may walk a whole table."""
@@ -48,6 +49,7 @@ class PostgreSQLTransfer:
         """Parse the address without connecting; see `PostgreSQLStore`."""
         self._server = PostgreSQLServer(PostgreSQLAddress(address))
         self.name = self._server.address.name
+        self.store_id: str | None = None
         self._connection: Any = None
         self._mark = UNFINISHED + uuid.uuid4().hex
         self._versions: object = None
@@ -60,11 +62,11 @@ class PostgreSQLTransfer:
         with self._refusing():
             await self._connect()
             await self._require_all_rows()
-            is_there = await self._connection.fetchval("SELECT to_regclass('ringcast_store') IS NOT NULL")
+            is_there = await are_there(self._connection)
             found = is_there and await self._connection.fetchval("SELECT id FROM ringcast_store")
         if not found:
             raise no_store(self.name)
-        require_finished(self.name, found)
+        self.store_id = require_finished(self.name, found)
 
     async def _connect(self) -> None:
         self._connection = await self._server.connect()
@@ -124,7 +126,7 @@ class PostgreSQLTransfer:
         """See `Target`."""
         with self._refusing():
             await self._connect()
-            await prepare(self._connection, self.name)
+            await prepare(self._connection, self.name, may_add=True)
             await self._require_all_rows()
         async with self._transaction() as connection:
             await connection.execute(f"SELECT {DURABLY}")
@@ -151,20 +153,20 @@ class PostgreSQLTransfer:
             await self._require_mark()
             await connection.copy_records_to_table(
                 batch.table.value,
-                schema_name=self._server.address.schema or None,
+                schema_name=self._server.schema.name or None,
                 records=batch.records,
                 columns=batch.table.columns,
                 timeout=_STATEMENT_TIMEOUT,
             )
 
-    async def finish(self) -> None:
+    async def finish(self, new_id: str) -> None:
         """See `Target`."""
         with self._refusing():
             if await self._connection.fetchval("SELECT true FROM ringcast_state WHERE id = $1", FLOOR):
                 await guard_floor(self._connection)  # a role that may not can remove no row
         async with self._transaction() as connection:
             await self._require_mark()
-            await connection.execute(f"UPDATE ringcast_store SET id = $1 RETURNING {DURABLY}", uuid.uuid4().hex)
+            await connection.execute(f"UPDATE ringcast_store SET id = $1 RETURNING {DURABLY}", new_id)
 
     async def _require_mark(self) -> None:
         """Check the mark, and keep it from changing until the transaction ends."""
@@ -192,3 +194,20 @@ class PostgreSQLTransfer:
             yield
         except FAILURES as error:
             raise refusal(self.name, f"cannot be used: {str(error) or type(error).__name__}") from error
+
+
+class PostgreSQLReader(PostgreSQLTransfer):
+    """The `TransferSource` of a check.
+
+    Attributes:
+        objection: What would be refused because of the database's settings, once it is open.
+    """
+
+    objection = ""
+
+    async def open(self) -> None:
+        """See `TransferSource`."""
+        await super().open()
+        with self._refusing():
+            if remedy := await public_access_remedy(self._connection):
+                self.objection = f"ringcast_send would refuse the roles that rely on its grant to PUBLIC: {remedy}"

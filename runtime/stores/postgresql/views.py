@@ -1,4 +1,4 @@
-"""Creates the SQL views of the PostgreSQL store, beside its tables; see `sql_views`.
+"""Creates the SQL views of the PostgreSQL store; see `sql_views`, and `schemas` for their place.
 
 A view runs with the rights of its owner, so a role that may read it needs none on the tables. Its comment tells it from
 any other relation of that name.
@@ -22,7 +22,7 @@ from ..sql_views import JSON_ITEM, literal, quoted, rows_with
 from .access import VISITORS, open_to_visitors
 from .tables import create
 
-__all__ = ["create_view"]
+__all__ = ["create_view", "has_had_views", "has_json"]
 
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
@@ -55,6 +55,9 @@ _PLACE = f"""SELECT relnamespace::regnamespace::text, quote_ident(current_user),
     FROM pg_class WHERE oid = 'ringcast_state'::regclass"""
 _FOUND = """SELECT oid::regclass::text, obj_description(oid, 'pg_class') FROM pg_class
     WHERE oid = coalesce(to_regclass($1), to_regclass($2))"""
+_HAS_HAD_VIEWS = """SELECT EXISTS (
+    SELECT FROM pg_trigger WHERE tgrelid = to_regclass('ringcast_item') AND tgname = 'ringcast_parse')"""
+_HAS_JSON = f"SELECT EXISTS (SELECT FROM ringcast_item WHERE key = '{JSON_ITEM}' AND id >= $1 AND id < $2)"
 _BRIEFLY = "SELECT set_config('lock_timeout', '1000', true), set_config('statement_timeout', '2000', true);"
 """Begins a request that saves wait for. One request is one transaction, so a client that stalls holds no lock."""
 
@@ -62,13 +65,14 @@ _BRIEFLY = "SELECT set_config('lock_timeout', '1000', true), set_config('stateme
 async def create_view(connection: Any, store: str, name: str, prefix: str) -> str:
     """Create a view unless it exists. Return why that is impossible, or an empty string."""
     schema, role, visitors, has_index, is_parsing = await connection.fetchrow(_PLACE)
-    view = f"{schema}.{quoted(name)}"
+    view = f"{await connection.store_schema.for_applications(connection)}.{quoted(name)}"
     comment = f"ringcast: the states in the rows {prefix}KEY]"
     low, high = map(_literal, rows_with(prefix))
     own = f"key = '{JSON_ITEM}' AND id >= {low} AND id < {high}"
     statement = _VIEW.format(view=view, schema=schema, own=own, comment=_literal(comment))
     parsing = "" if is_parsing else _PARSING.format(schema=schema)
-    names = view, view if connection.schema else quoted(name)  # it must not hide a table later in the search_path
+    is_on_path = not connection.schema or connection.store_schema.is_default
+    names = view, quoted(name) if is_on_path else view  # it must not hide a table later in the search_path
     try:
         if await connection.fetchrow(_FOUND, *names) is None:
             if parsing:
@@ -91,6 +95,16 @@ async def create_view(connection: Any, store: str, name: str, prefix: str) -> st
         if warning:
             get_logger("ringcast").warning(warning, store=store)
     return ""
+
+
+async def has_had_views(connection: Any) -> bool:
+    """Return whether a view was ever created on this store."""
+    return bool(await connection.fetchval(_HAS_HAD_VIEWS))
+
+
+async def has_json(connection: Any, prefix: str) -> bool:
+    """See `JSONStore`."""
+    return bool(await connection.fetchval(_HAS_JSON, *rows_with(prefix)))
 
 
 async def _index(connection: Any, schema: str) -> str:

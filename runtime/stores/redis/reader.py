@@ -12,6 +12,7 @@ from typing import Any
 
 from ..transfer import BATCH, Batch, Record, Table
 from .scripts import DUE, ITEM_KEYS, ITEMS, STATE
+from .server import is_durability_required, why_lossy
 from .transfer import ROW_FIELDS, RedisKeySet, RedisTransfer, row_record
 
 TRIES = 10
@@ -29,11 +30,21 @@ class RedisReader(RedisTransfer):
 
     Attributes:
         unsettled_rows: The rows that changed during each try, so that their items may not fit together.
+        objection: Why nodes would refuse the server, once it is open. A replica's settings say nothing of that.
     """
 
     def __init__(self, url: str, name: str) -> None:
         super().__init__(url, name)
         self.unsettled_rows: set[str] = set()
+        self.objection = ""
+
+    async def open(self) -> None:
+        """See `TransferSource`."""
+        await super().open()
+        with self._refusing():
+            info = await self._info()
+        if info.get("role") != "slave" and is_durability_required() and (why := why_lossy(info)):
+            self.objection = f"nodes would refuse this server, which {why}"
 
     async def read(self) -> AsyncGenerator[Batch]:
         """Yield all rows that exist from the beginning of the read to its end."""

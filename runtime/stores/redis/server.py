@@ -12,15 +12,19 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from ringcast.security.variables import switch_variable, variable
+
 __all__ = [
     "OLDEST",
     "SETTINGS",
     "advice",
     "describe_risks",
+    "is_durability_required",
     "is_full",
     "is_read_only",
     "parse_info",
     "unsafe_settings",
+    "why_lossy",
     "why_unusable",
 ]
 
@@ -100,6 +104,31 @@ def why_unusable(info: Mapping[str, str]) -> str:
             f"(it is {policy}), or use another server"
         )
     return ""
+
+
+def is_durability_required() -> bool:
+    """Return False if ``RINGCAST_STORE_DURABLE`` accepts a loss of data. Raise `ConfigError` for an invalid value."""
+    name = "RINGCAST_STORE_DURABLE"
+    return variable(name) is None or switch_variable(name)
+
+
+def why_lossy(info: Mapping[str, str]) -> str:
+    """Return how a server is known to lose more than its last second of saves and what to do, or an empty string."""
+    harms: list[str] = []
+    commands: list[str] = []
+    if info.get("appendonly") == "no" and info.get("loading", "0") == "0":  # A loading server always says no.
+        harms.append("loses every save since its last snapshot in a crash (appendonly no)")
+        commands.append("CONFIG SET appendonly yes")
+    policy = info.get("maxmemory-policy", "")
+    if policy.startswith("volatile-") and info.get("maxmemory", "0") != "0":
+        harms.append(f"evicts stored replies, so that a retried call runs twice (maxmemory-policy {policy})")
+        commands.append("CONFIG SET maxmemory-policy noeviction")
+    if not harms:
+        return ""
+    return (
+        f"{', and '.join(harms)}: run {', '.join(commands)} and CONFIG REWRITE on it, or use postgresql://. "
+        "To accept such losses, set RINGCAST_STORE_DURABLE=no"
+    )
 
 
 def unsafe_settings(info: Mapping[str, str]) -> list[str]:

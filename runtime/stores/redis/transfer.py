@@ -28,7 +28,7 @@ from redis.exceptions import RedisError, ResponseError, WatchError
 from ..interfaces import UNFINISHED, require_finished
 from ..transfer import BATCH, BATCH_BYTES, Batch, Record, Table, no_store, not_empty, refusal, taken_over
 from .scripts import CLOCK, DUE, ID, ITEM_KEYS, ITEMS, REGISTER, REPLIES, STATE, reply_key
-from .server import advice, parse_info, why_unusable
+from .server import advice, is_durability_required, parse_info, why_lossy, why_unusable
 
 __all__ = ["RedisTransfer"]
 
@@ -104,6 +104,7 @@ class RedisTransfer:
     def __init__(self, url: str, name: str) -> None:
         """Take an address as the driver reads it, and its display name, without connecting."""
         self.name = name
+        self.store_id: str | None = None
         self._client = _Redis.from_url(
             url, socket_timeout=_TIMEOUT, socket_connect_timeout=_TIMEOUT, protocol=2, retry=Retry(NoBackoff(), 0)
         )
@@ -116,7 +117,7 @@ class RedisTransfer:
             found: bytes | None = await self._client.get(ID)
         if found is None:
             raise no_store(self.name)
-        require_finished(self.name, found.decode())
+        self.store_id = require_finished(self.name, found.decode())
 
     async def read(self) -> AsyncGenerator[Batch]:
         """See `TransferSource`."""
@@ -207,13 +208,20 @@ class RedisTransfer:
         """Run a script that returns msgpack. A missing value is False."""
         return _unpack(await self._client.eval(script, len(keys), *keys, *arguments), raw=True)
 
+    async def _info(self) -> dict[str, str]:
+        """Return the server's INFO fields, or none if the user may not read them."""
+        try:
+            info = await self._client.info()
+        except ResponseError:
+            return {}
+        return parse_info("\n".join(f"{name}:{value}" for name, value in info.items()))
+
     async def begin(self) -> None:
         """See `Target`."""
         with self._refusing():
-            with contextlib.suppress(ResponseError):  # the user may not read it
-                info = await self._client.info()
-                if why := why_unusable(parse_info("\n".join(f"{name}:{value}" for name, value in info.items()))):
-                    raise refusal(self.name, why)
+            info = await self._info()
+            if why := why_unusable(info) or (is_durability_required() and why_lossy(info)):
+                raise refusal(self.name, why)
             found: bytes | None = await self._client.get(ID)
             is_unfinished = found is not None and found.startswith(UNFINISHED.encode())
             async for page in self._scan():
@@ -228,7 +236,7 @@ class RedisTransfer:
         with self._refusing():
             await self._commit(list(_commands(batch)), self._mark)
 
-    async def finish(self) -> None:
+    async def finish(self, new_id: str) -> None:
         """See `Target`."""
         with self._refusing():
             cursor = None
@@ -236,7 +244,7 @@ class RedisTransfer:
                 cursor, page = await self._client.hscan(_EXPIRIES, cursor or 0, count=BATCH)
                 expiring = [("PEXPIREAT", key, max(ceil(float(at) * 1000), 1)) for key, at in page.items()]
                 await self._commit(expiring, self._mark)
-            await self._commit([("UNLINK", _EXPIRIES), ("SET", ID, uuid.uuid4().hex)], self._mark)
+            await self._commit([("UNLINK", _EXPIRIES), ("SET", ID, new_id)], self._mark)
 
     async def _commit(self, commands: Sequence[Command], id: bytes | None) -> None:
         """Run commands in a transaction if the store has this id."""

@@ -37,6 +37,7 @@ class SQLiteTransfer:
         """Name the file without opening it."""
         self.name = f"sqlite:///{path}"
         self.path = Path(os.path.realpath(path))
+        self.store_id: str | None = None
         self._cleanup = contextlib.ExitStack()
         self._connection: sqlite3.Connection
         self._mark = UNFINISHED + uuid.uuid4().hex
@@ -50,7 +51,7 @@ class SQLiteTransfer:
             self._connect()
             if "ringcast_store" not in self._tables():
                 raise no_store(self.name)
-            require_finished(self.name, store_id(self._connection))
+            self.store_id = require_finished(self.name, store_id(self._connection))
 
     def _connect(self) -> None:
         if why := why_incomplete(self.path):
@@ -111,14 +112,14 @@ class SQLiteTransfer:
             self._require_mark()
             connection.executemany(statement, batch.records)
 
-    async def finish(self) -> None:
+    async def finish(self, new_id: str) -> None:
         """See `Target`."""
         with self._refusing():
             self._connection.execute("PRAGMA synchronous = FULL")
         with self._transaction() as connection:
             self._require_mark()
             guard_floor(connection)
-            connection.execute("UPDATE ringcast_store SET id = ?", (uuid.uuid4().hex,))
+            connection.execute("UPDATE ringcast_store SET id = ?", (new_id,))
 
     def _require_mark(self) -> None:
         if store_id(self._connection) != self._mark:

@@ -6,7 +6,7 @@ import sqlite3
 
 from ..sql_views import JSON_ITEM, literal, quoted, rows_with
 
-__all__ = ["create_view"]
+__all__ = ["create_view", "has_json"]
 
 # It calls no JSON function, so every SQLite that can open the store can read the view.
 _VIEW = f"""CREATE VIEW {{name}} AS
@@ -26,3 +26,11 @@ def create_view(name: str, prefix: str, connection: sqlite3.Connection) -> str:
         return f"has another {found[0]} named {quoted(name)}, which is left as it is: drop it, or choose another name"
     connection.execute(_INDEX)
     return ""
+
+
+def has_json(prefix: str, connection: sqlite3.Connection) -> bool:
+    """See `JSONStore`. The index comes with the first view."""
+    if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'ringcast_item_json'").fetchone() is None:
+        return False
+    query = f"SELECT 1 FROM ringcast_item WHERE key = '{JSON_ITEM}' AND id >= ? AND id < ? LIMIT 1"
+    return connection.execute(query, rows_with(prefix)).fetchone() is not None

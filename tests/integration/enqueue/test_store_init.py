@@ -1,18 +1,16 @@
-"""``ringcast store init`` prepares a database without a node, and nobody misses a function that is open to PUBLIC."""
+"""``ringcast store init`` prepares a database without a node, and a function that is granted to PUBLIC stays closed."""
 
 from __future__ import annotations
 
 import asyncio
-import json
 from typing import Any, cast
+from urllib.parse import urlsplit
 
 import asyncpg
 import pytest
-import structlog
 
-from ringcast import Client, Node, NodeConfig, StoreError, init_store
+from ringcast import Client, NodeConfig, StoreError, init_store
 from tests.integration.enqueue.shop import NOWHERE, Database, Ledger, connected, recorded
-from tests.unit.runtime.cli.beside_nodes import invoke
 
 pytestmark = pytest.mark.slow
 
@@ -28,12 +26,6 @@ async def may_send(address: str) -> bool:
         except errors.InsufficientPrivilegeError:
             return False
     return True
-
-
-async def doctors_advice(node: Node) -> list[str]:
-    options = [f"--node={node.address}", "--interface=127.0.0.1", "--seconds=0", "--timeout=30", "--json"]
-    done = await invoke("doctor", *options)
-    return [finding["todo"] for finding in json.loads(done.stdout)["findings"] if finding["about"] == "store"]
 
 
 @pytest.mark.smoke
@@ -59,7 +51,6 @@ async def test_it_revokes_the_function_from_public_and_keeps_other_grants(databa
     not_the_owner = await database.role("ALL ON ALL TABLES IN SCHEMA public")
     with pytest.raises(StoreError, match=r"may not revoke.*REVOKE ALL ON FUNCTION"):
         init_store(not_the_owner)
-    assert await may_send(stranger)
 
     init_store(database.address)
     assert not await may_send(stranger)
@@ -73,18 +64,19 @@ async def test_it_keeps_the_limit_of_running_nodes(database: Database) -> None:
             await database.admin.execute("SELECT ringcast_send('a', 1, 'b', to_jsonb(repeat('x', 80000)))")
 
 
-async def test_a_node_and_the_doctor_warn_while_the_function_is_open(database: Database) -> None:
+async def test_a_grant_to_public_lets_nobody_in(database: Database) -> None:
     init_store(database.address)
-    await database.admin.execute(OPEN_TO_PUBLIC)
     stranger = await database.role()
-    with structlog.testing.capture_logs() as lines:
-        async with database.node() as node:
-            [advice] = await doctors_advice(node)
-            assert await may_send(stranger), "a node must not stop the application's triggers"
+    billing = await database.role("EXECUTE ON FUNCTION ringcast_send(text, text, text, jsonb)")
+    await database.admin.execute(OPEN_TO_PUBLIC)
+    assert await may_send(billing)
+    assert await may_send(database.address)
 
-            await database.admin.execute(advice[advice.index("GRANT") :].replace("your_role", "CURRENT_USER"))
-            assert not await may_send(stranger)
-            assert await doctors_advice(node) == []
-        async with database.node():
-            pass
-    assert [line["advice"] for line in lines if "every database role" in line["event"]] == [advice]
+    role = urlsplit(stranger).username
+    with pytest.raises(errors.InsufficientPrivilegeError, match="PUBLIC does not count"):
+        await database.admin.execute(f"SET LOCAL ROLE {role}; {SEND}")  # as PostgREST runs a visitor's request
+    async with connected(stranger) as connection:
+        with pytest.raises(errors.InsufficientPrivilegeError) as caught:
+            await connection.execute(SEND)
+    await database.admin.execute(caught.value.hint.partition("run: ")[2])
+    assert await may_send(stranger)

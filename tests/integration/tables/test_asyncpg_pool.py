@@ -11,7 +11,7 @@ from typing import Any, NewType, cast
 import asyncpg
 import pytest
 
-from ringcast import NOT_SENT, ConfigError, DurableActor, Node, StaleActivation, StoreError, provided
+from ringcast import NOT_SENT, ConfigError, DurableActor, Node, StaleActivation, StoreError, init_store, provided
 from tests.integration.tables.packet_proxy import Fault, PacketProxy, packet_proxy
 from tests.servers import Server
 
@@ -46,6 +46,7 @@ async def stock_in(server: Server) -> AsyncIterator[tuple[Stock, Any, PacketProx
             async with _asyncpg.create_pool(proxy.address, min_size=0, max_size=1, **options) as pool:
                 yield pool
 
+        await asyncio.to_thread(init_store, f"{server.address}?schema={schema}")  # Other tests have left stores.
         node = Node(discovery=[], store=f"{server.address}?schema={schema}", provide={Pool: open_pool})
         await stack.enter_async_context(node)
         yield node.ref(Stock, "bolts"), admin, proxy

@@ -140,6 +140,14 @@ async def test_it_exits_with_2_if_it_cannot_check(
     assert "hunter2" not in result.error
 
 
+async def test_it_names_a_class_whose_rows_another_cluster_is_using(tmp_path: Path) -> None:
+    store = f"sqlite:///{tmp_path}/shop.db"
+    async with node_with_runs(store):
+        [finding] = json.loads((await checked("same_code", "--json", RINGCAST_STORE=store)).stdout)["findings"]
+        assert (finding["class"], finding["kind"]) == ("check.Shipment", "store")
+        assert (await checked("same_code", RINGCAST_STORE=store, RINGCAST_STORE_SHARED="yes")).exit_code == 0
+
+
 async def in_own_process(code: str, store: str) -> tuple[int | None, Any]:
     words = ["-m", "ringcast", "check", f"--node=tests.unit.runtime.check.test_command:{code}", f"--store={store}"]
     process = await asyncio.create_subprocess_exec(sys.executable, *words, "--json", stdout=asyncio.subprocess.PIPE)
@@ -187,6 +195,7 @@ async def read_only_address(store: str) -> str:
         return store
     if parts.scheme == "postgresql":
         await execute(store, "CREATE ROLE reader LOGIN PASSWORD 'x'")
+        await execute(store, "GRANT USAGE ON SCHEMA ringcast TO reader")
         await execute(store, "GRANT SELECT ON ringcast_store, ringcast_state, ringcast_reply, ringcast_item TO reader")
         await execute(store, "ALTER ROLE reader SET default_transaction_read_only = on")
     else:

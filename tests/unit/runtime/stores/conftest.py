@@ -58,7 +58,8 @@ async def empty(where: str) -> None:
     if where.startswith("postgresql:"):
         connection = await drivers[0].connect(where)
         await connection.execute(
-            "DROP TABLE IF EXISTS ringcast_state, ringcast_reply, ringcast_store, ringcast_item CASCADE"
+            "DROP SCHEMA IF EXISTS ringcast CASCADE; DROP SCHEMA public CASCADE; CREATE SCHEMA public;"
+            "GRANT USAGE ON SCHEMA public TO PUBLIC"
         )
         await connection.close()
     elif where.startswith("redis:"):

@@ -22,6 +22,7 @@ from ringcast.runtime.stores.postgresql.transfer import PostgreSQLTransfer
 from ringcast.runtime.stores.transfer import transfer
 from tests.postgresql_pair import pgbouncer, postgresql_pair
 from tests.servers import Server
+from tests.unit.runtime.stores.conftest import empty
 from tests.unit.runtime.stores.test_postgresql_places import opened, use
 
 DRIVER = cast("Any", asyncpg)  # untyped
@@ -48,8 +49,10 @@ async def host(postgresql: Server) -> AsyncIterator[Host]:
     name, server = f"hosted_{next(_numbers)}", await DRIVER.connect(postgresql.address)
     await server.execute("".join(f"CREATE ROLE {role} LOGIN;" for role in ROLES))
     await server.execute(f"CREATE DATABASE {name} OWNER tenant")
+    await server.execute(f"ALTER DATABASE {name} SET search_path = ringcast, public")
     address = postgresql.address.removesuffix("postgres") + name
     admin = await DRIVER.connect(address)
+    await admin.execute("CREATE SCHEMA ringcast AUTHORIZATION tenant; GRANT USAGE ON SCHEMA ringcast TO PUBLIC")
     yield Host(name, admin, address)
     await admin.close()
     await server.execute(f"DROP DATABASE {name} WITH (FORCE)")
@@ -94,7 +97,7 @@ async def test_new_tables_are_closed_to_visitors_and_stay_open_to_other_roles(ho
         "ALTER DEFAULT PRIVILEGES FOR ROLE tenant GRANT ALL ON TABLES TO anon, authenticated, nightly"
     )
     warnings = await fill(host.of())
-    assert ["let nightly use the new" in warning for warning in warnings] == [True, True]
+    assert ["let nightly use the new" in warning for warning in warnings] == [True]
     for role, table in itertools.product(("anon", "authenticated"), TABLES):
         assert not await host.admin.fetchval("SELECT has_table_privilege($1, $2, 'SELECT, UPDATE')", role, table)
     assert await fill(host.of("nightly")) == []
@@ -239,8 +242,10 @@ async def test_an_encoding_that_refuses_keys_is_reported(host: Host) -> None:
 )
 async def test_addresses_that_hosts_hand_out(postgresql: Server, address: str, tmp_path: Path) -> None:
     address = address.replace("PLACE", postgresql.address.partition("//")[2]).replace("PORT", str(postgresql.port))
+    await empty(postgresql.address)
     await fill(address)
     assert await back_up(address, tmp_path / "backup") >= 2
+    await empty(postgresql.address)
 
 
 def test_keywords_keep_their_quoted_values() -> None:
@@ -269,9 +274,7 @@ def test_a_schema_is_one_plain_name(schema: str) -> None:
 async def test_a_schema_is_made_and_holds_a_store_of_its_own(host: Host, schema: str, tmp_path: Path) -> None:
     await fill(host.of())
     address = f"{host.of()}?schema={schema}"
-    with capture_logs() as logs:
-        await transfer(PostgreSQLTransfer(host.of()), PostgreSQLTransfer(address), quietly)
-    assert ["the schema public has one" in log["event"] for log in logs] == [True]
+    await transfer(PostgreSQLTransfer(host.of()), PostgreSQLTransfer(address), quietly)
     await host.admin.execute(f"DROP TABLE {', '.join(TABLES)}")
     assert await back_up(address, tmp_path / "backup") == 2
     assert await fill(address) == []

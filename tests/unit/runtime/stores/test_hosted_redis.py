@@ -23,7 +23,8 @@ class Draft(DurableActor[str], name="hosted.Draft"):
 
 
 @pytest.fixture
-def server() -> Iterator[Server]:
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    monkeypatch.setenv("RINGCAST_STORE_DURABLE", "no")
     with redis_server(settings={"appendonly": "no"}) as made:
         yield made
 

@@ -156,7 +156,8 @@ async def test_a_role_that_does_not_own_the_tables_writes(
 ) -> None:
     await methods_of_writes(f"{postgresql.address}?default_toast_compression=pglz", admin)
     role = f"guest_{method}"
-    await admin.execute(f"CREATE ROLE {role} LOGIN; GRANT ALL ON ALL TABLES IN SCHEMA public TO {role}")
+    await admin.execute(f"CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA ringcast TO {role}")
+    await admin.execute(f"GRANT ALL ON ALL TABLES IN SCHEMA ringcast TO {role}")
     if not sees_settings:
         await admin.execute("REVOKE SELECT ON pg_settings FROM PUBLIC")
     try:

@@ -68,6 +68,7 @@ async def test_addresses_that_psql_takes(postgresql: Server, address: str) -> No
     folder = folder_of(postgresql)
     for word, value in (("PORT", str(postgresql.port)), ("FOLDER", folder), ("SOCKET", folder.replace("/", "%2F"))):
         address = address.replace(word, value)
+    await empty(postgresql.address)
     store = await opened(address)
     await use(store)
     await store.close()
@@ -145,7 +146,7 @@ async def test_the_statements_for_an_administrator_are_all_that_is_needed(postgr
     with pytest.raises(StoreError, match="the role app cannot make them") as caught:
         await opened(role)
     assert "hidden" not in str(caught.value)
-    _, _, statements = str(caught.value.args[0]).partition("search_path:\n")
+    _, _, statements = str(caught.value.args[0]).partition("in the database:\n")
     for statement in filter(str.strip, statements.split(";")):
         said(postgresql, statement)
     store = await opened(role)
@@ -155,9 +156,10 @@ async def test_the_statements_for_an_administrator_are_all_that_is_needed(postgr
 
 async def test_rights_that_are_missing_are_named_when_the_store_is_opened(postgresql: Server, role: str) -> None:
     await (await opened(postgresql.address)).close()
+    said(postgresql, "GRANT USAGE ON SCHEMA ringcast TO app")
     said(postgresql, "GRANT SELECT, INSERT ON ringcast_state, ringcast_reply, ringcast_store TO app")
     with pytest.raises(
-        StoreError, match="may not UPDATE ON ringcast_state, UPDATE ON ringcast_reply, DELETE ON"
+        StoreError, match=r"may not UPDATE ON \S*ringcast_state, UPDATE ON \S*ringcast_reply, DELETE ON"
     ) as caught:
         await opened(role)
     said(postgresql, str(caught.value.args[0]).rpartition("\n")[2])
@@ -170,6 +172,7 @@ async def test_tables_are_made_and_found_in_the_roles_own_schema(postgresql: Ser
     await (await opened(postgresql.address)).close()
     said(postgresql, "CREATE SCHEMA shop AUTHORIZATION app")
     said(postgresql, "ALTER ROLE app SET search_path = shop")
+    await (await opened(f"{role}?schema=shop")).close()
     store = await opened(role)
     await use(store)
     await store.close()
@@ -230,7 +233,9 @@ async def test_through_pgbouncer(postgresql: Server, mode: str, level: str) -> N
 async def test_a_role_that_may_not_create_tables_needs_an_administrator_only_for_items(postgresql: Server) -> None:
     await empty(postgresql.address)
     await (await opened(postgresql.address)).close()
+    said(postgresql, "DROP TABLE ringcast_item")
     said(postgresql, "CREATE ROLE upgraded LOGIN")
+    said(postgresql, "GRANT USAGE ON SCHEMA ringcast TO upgraded")
     said(postgresql, "GRANT ALL ON ringcast_state, ringcast_reply, ringcast_store TO upgraded")
     store = with_items(await opened(postgresql.address.replace("ringcast@", "upgraded@")))
     await use(store)

@@ -148,6 +148,7 @@ async def test_the_tables_can_move_to_another_schema_after_the_released_function
         assert (claimed and claimed.ver) == 2
     finally:
         await store.close()
+        await admin.execute("DROP SCHEMA moved CASCADE")
 
 
 async def test_one_setting_bounds_the_connections_and_idle_ones_go(

@@ -15,12 +15,14 @@ import pytest
 import redis
 import structlog.testing
 
+from ringcast import Node
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Reply, Write, commit, store_at
 from ringcast.runtime.stores.redis.server import describe_risks, parse_info, why_unusable
 from ringcast.runtime.stores.redis.store import RedisStore
 from tests import servers
 from tests.servers import NoServer, Server, free_port
+from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.stores.proxy import proxy_before
 
 Start = Callable[..., Server]
@@ -173,7 +175,7 @@ async def test_a_server_that_may_evict_actors_is_refused(start: Start, policy: s
     ("settings", "expected"),
     [
         ({"maxmemory": "0", "maxmemory_policy": "allkeys-lru"}, "noeviction (it is allkeys-lru)"),
-        ({"maxmemory": "64mb", "maxmemory_policy": "volatile-lru"}, "noeviction (it is volatile-lru)"),
+        ({"appendfsync": "everysec"}, "appendfsync always (it is everysec)"),
         ({"no_appendfsync_on_rewrite": "yes"}, "no-appendfsync-on-rewrite no (it is yes)"),
     ],
 )
@@ -185,6 +187,44 @@ async def test_a_lesser_risk_is_a_warning(start: Start, settings: dict[str, str]
     (event,) = logs
     assert event["log_level"] == "warning"
     assert expected in event["event"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "remedy"),
+    [
+        ({"appendonly": "no"}, "CONFIG SET appendonly yes"),
+        ({"maxmemory": "64mb", "maxmemory_policy": "volatile-lru"}, "CONFIG SET maxmemory-policy noeviction"),
+    ],
+)
+async def test_a_server_that_loses_saves_is_refused_unless_that_is_accepted(
+    start: Start, settings: dict[str, str], remedy: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    server = start(**settings)
+    with pytest.raises(StoreError, match=f"store is unfit: .*{remedy}.*RINGCAST_STORE_DURABLE=no"):
+        await Node(store=server.address, discovery=[]).start()
+    async with Node(store=f"sqlite:///{tmp_path}/a.db", discovery=[]):
+        pass
+    assert remedy in (await invoke("store", "copy", f"sqlite:///{tmp_path}/a.db", server.address)).error
+    with asking(server) as admin:
+        assert admin.keys("*") == []
+
+    monkeypatch.setenv("RINGCAST_STORE_DURABLE", "no")
+    with structlog.testing.capture_logs() as logs:
+        async with opened(server.address) as store:
+            await commit(store, saving(await claimed(store)), 5.0)
+    assert "warning" not in [event["log_level"] for event in logs]
+    check = "check", f"--node={__name__}:lone_node", "--store", server.address, "--json"
+    assert (await invoke(*check)).exit_code == 0
+    monkeypatch.delenv("RINGCAST_STORE_DURABLE")
+    assert remedy in (await invoke(*check)).stdout
+
+    monkeypatch.setenv("RINGCAST_STORE_DURABLE", "perhaps")
+    with pytest.raises(ConfigError, match="RINGCAST_STORE_DURABLE"):
+        Node(store=server.address, discovery=[])
+
+
+def lone_node() -> Node:
+    return Node(discovery=[])
 
 
 def test_the_risk_of_a_failover_is_reported_if_there_is_a_replica() -> None:

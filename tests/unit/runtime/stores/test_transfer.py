@@ -70,9 +70,10 @@ def new(request: pytest.FixtureRequest, tmp_path: Path) -> New:
                 await client.flushdb()
             return address
         connection = await DRIVERS[0].connect(server.address)
-        await connection.execute(f"CREATE SCHEMA {(schema := f's{uuid.uuid4().hex}')}")
+        name = f"copy_{uuid.uuid4().hex}"
+        await connection.execute(f"CREATE DATABASE {name}")
         await connection.close()
-        return f"{server.address}?search_path={schema}"
+        return server.address.removesuffix("postgres") + name
 
     return make
 
@@ -298,7 +299,7 @@ async def test_of_two_copies_into_one_target_the_earlier_fails(kind: str, new: N
         with pytest.raises(StoreError, match="taken over"):
             await earlier.write(Batch(Table.ITEMS, [("deleted", "stray", b"")]))
         with pytest.raises(StoreError, match="taken over"):
-            await earlier.finish()
+            await earlier.finish("new")
     await require_filled(target)
 
 

@@ -21,6 +21,7 @@ from ringcast import After, DurableActor, NodeConfig, index, stored_list, testin
 from ringcast.errors import StoreError
 from ringcast.runtime.stores.sql_views import JSON_ITEM
 from ringcast.testing import cluster, simulated
+from tests.unit.runtime.check.in_memory import check
 
 NOW = datetime(2027, 1, 15, tzinfo=UTC)
 HOSTS = [sys.modules[__name__]]
@@ -53,7 +54,7 @@ def release(
     base = cast("Any", DurableActor)[state]
     body = {name: it for name, it in vars(Base).items() if not name.startswith("_")}
     body |= {"__module__": __name__, "__orig_bases__": (base,), "schema": schema}
-    body |= {"by": cast("Any", index)(function, **options)}
+    body |= {"by": cast("Any", index)(function, **{"expose": True} | options)}
     cls = type("Ticket", (DurableActor,), body, name="exact.Ticket", expose=True, sql_view=view)
     setattr(sys.modules[__name__], "Ticket", cls)  # noqa: B010
     return cls
@@ -107,12 +108,34 @@ async def test_a_wrong_entry_outside_the_sample_is_refused_until_its_actor_saves
 
 
 @simulated
-async def test_an_actor_that_a_changed_function_would_add_is_logged() -> None:
+async def test_an_actor_that_a_changed_function_would_add_is_refused_until_the_version_is_raised() -> None:
     cls = release(lambda case: None)
     async with cluster(1, hosts=HOSTS) as c:
         await c.ref(cls, 1).put("a")
         cls = await deploy(c, lambda case: case.value)
-        assert (await c.count(cls.by), logged(c, "an index lacks an actor")) == (0, True)
+        for query in (c.count(cls.by), keys(c, cls.by)):
+            with pytest.raises(StoreError, match=r"lacks .*Ticket\[1\].* raise its version="):
+                await query
+        cls = await deploy(c, lambda case: case.value, version=2)
+        assert await c.count(cls.by) == 1
+
+
+@simulated
+async def test_the_check_compares_every_entry() -> None:
+    cls = release(lambda case: case.value if case.value < 139 else None)
+    async with cluster(1, hosts=HOSTS) as c:
+        for number in range(100, 140):
+            await c.ref(cls, number).put(number)
+        store = cast("Any", c.sim.store)
+        assert (await check(store, hosts=HOSTS)).problems == []
+
+        release(lambda case: max(case.value, 101))
+        [finding] = (await check(store, hosts=HOSTS)).findings
+        assert (finding.kind, sorted(finding.keys), "version=2" in finding.remedy) == ("index", ["100", "139"], True)
+
+        release(lambda case: max(case.value, 101), version=2, expose=None)
+        report = await check(store, hosts=HOSTS)
+        assert (report.findings, ["NotAllowed" in group.cause for group in report.unchecked]) == ([], [True])
 
 
 @pytest.mark.parametrize("schema", [1, 2])

@@ -31,7 +31,7 @@ def checked(card: Card) -> Any:
 
 
 class Shelf(DurableActor[Card], name="tests.Shelf", expose=True):
-    by_value = index(checked)
+    by_value = index(checked, expose=True)
     log = stored_list(str)
 
     async def on_start(self) -> None:
@@ -290,7 +290,7 @@ async def test_a_class_that_is_sent_by_value_and_turns_that_share_a_commit() -> 
 
 
 class Survey(DurableActor[int], name="test.IndexSurvey"):
-    by_number = index(lambda state: state)
+    by_number = index(lambda state: state, expose=True)
 
     @handler(resumable=True)
     async def run(self) -> int:

@@ -44,7 +44,7 @@ class Catalog(Stored, name="queries.Catalog"):
     unsaid = index(len)
 
 
-class Released(Stored, name="queries.Released", expose=True):
+class Profile(Stored, name="queries.Profile", expose=True):
     unsaid = index(len)
 
 
@@ -88,11 +88,11 @@ async def first(client: Client, by: Any = Document.everything) -> Any:
 async def test_an_index_says_whether_clients_may_use_it() -> None:
     async with cluster(1) as c:
         client = await c.client()
-        for cls in (Document, Login, Catalog, Released):
+        for cls in (Document, Login, Catalog, Profile):
             await c.ref(cls, 1).put(b"abc")
         for is_open, by in (
-            *((True, by) for by in (Document.by_size, Catalog.public, Released.unsaid)),
-            *((False, by) for by in (Document.for_admins, Login.for_admins, Catalog.unsaid)),
+            *((True, by) for by in (Document.by_size, Catalog.public)),
+            *((False, by) for by in (Document.for_admins, Login.for_admins, Catalog.unsaid, Profile.unsaid)),
         ):
             assert await c.count(by) == 1
             for query in (client.count(by), client.run(functools.partial(first, by=by))):
@@ -101,12 +101,10 @@ async def test_an_index_says_whether_clients_may_use_it() -> None:
                 else:
                     with pytest.raises(NotAllowed, match="expose=True"):
                         await query
-        assert [await client.read(client.ref(cls, 1)) for cls in (Document, Catalog, Released)] == [b"abc"] * 3
-        with pytest.raises(NotAllowed, match="expose=True"):
-            await client.read(client.ref(Login, 1))
-        [warning] = [str(line) for line in c.sim.log if "an index lets clients" in str(line)]
-        assert "queries.Released" in warning
-        assert "unsaid" in warning
+        assert [await client.read(client.ref(cls, 1)) for cls in (Document, Catalog)] == [b"abc"] * 2
+        for cls in (Login, Profile):
+            with pytest.raises(NotAllowed, match="expose=True"):
+                await client.read(client.ref(cls, 1))
     with pytest.raises(TypeError, match="expose='no'"):
         index(len, expose="no")  # type: ignore[call-overload]
 

@@ -1,0 +1,164 @@
+"""The default store is refused where a deployment would lose it, and nowhere else."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from ringcast import Actor, ConfigError, DurableActor, Node
+from ringcast.runtime.node import default_store
+from ringcast.runtime.node.default_store import why_lost
+from ringcast.system.mounts import Mount, mount_of
+from tests.servers import NoServer, program
+from tests.unit.runtime.cli.beside_nodes import invoke
+
+LAYER = Mount("/", "overlay", "/")
+DISK = Mount("/", "ext4", "/")
+MEMORY = Mount("/home", "tmpfs", "/")
+
+
+class Account(DurableActor[int], name="default_store.Account"):
+    async def deposit(self) -> int:
+        self.state += 1
+        return self.state
+
+
+class Echo(Actor):
+    async def echo(self) -> str:
+        return "echo"
+
+
+def new_node(store: str | None = None) -> Node:
+    return Node(store=store, discovery=[], hosts=[__name__])
+
+
+@pytest.mark.parametrize(
+    ("mount", "variables", "is_serving", "is_lost"),
+    [
+        (LAYER, "K_SERVICE", False, True),
+        (MEMORY, "DYNO container", False, True),
+        (LAYER, "KUBERNETES_SERVICE_HOST", False, True),
+        (Mount("/home", "ext4", "/pods/1/volumes/kubernetes.io~empty-dir/a"), "KUBERNETES_SERVICE_HOST", False, True),
+        (LAYER, "container", True, True),
+        (LAYER, "container", False, False),
+        (LAYER, "CODESPACES", True, False),
+        (LAYER, "CI KUBERNETES_SERVICE_HOST", True, False),
+        (DISK, "DYNO FLY_APP_NAME", True, False),
+        (MEMORY, "", True, False),
+    ],
+)
+def test_where_the_file_would_be_lost(mount: Mount, variables: str, is_serving: bool, is_lost: bool) -> None:
+    environment = dict.fromkeys(variables.split(), "true")
+    assert bool(why_lost(Path("/home/ann/a.db"), mount, environment, is_serving=is_serving)) == is_lost
+
+
+def test_the_disk_of_a_dyno_does_not_last_but_a_volume_on_it_does() -> None:
+    file = Path("/app/data/a.db")
+    assert why_lost(file, DISK, {"DYNO": "web.1"}, is_serving=False)
+    assert not why_lost(file, Mount("/app/data", "ext4", "/"), {"DYNO": "web.1"}, is_serving=False)
+
+
+def test_a_folder_belongs_to_the_last_of_its_nearest_mounts(tmp_path: Path) -> None:
+    table = tmp_path / "mountinfo"
+    assert mount_of(Path("/"), table) is None
+    table.write_text(
+        "1 0 0:1 / / rw - overlay overlay rw\n"
+        "2 1 0:2 / /my\\040data rw shared:1 - tmpfs tmpfs rw\n"
+        "3 2 8:1 /volume /my\\040data rw - ext4 /dev/sda rw\n"
+    )
+    assert mount_of(Path("/my data/new/folder"), table) == Mount("/my data", "ext4", "/volume")
+    assert mount_of(Path("/my database"), table) == LAYER
+
+
+@pytest.fixture
+def container(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Let the data folder seem to be on the layer of a container in production."""
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setattr(default_store, "mount_of", lambda folder: LAYER)
+    for name in (*default_store._DEVELOPMENT, *default_store._SCHEDULERS, *default_store._PLATFORMS):
+        monkeypatch.delenv(name, raising=False)
+
+
+@pytest.mark.usefixtures("container")
+async def test_a_service_is_refused_at_its_first_durable_use_until_it_names_the_file() -> None:
+    async with new_node() as script:
+        assert await script.ref(Account, "ann").deposit() == 1
+    node = new_node()
+    async with node.lifespan(None):
+        assert await node.ref(Echo, 1).echo() == "echo"
+        with pytest.raises(ConfigError, match="this node serves") as caught:
+            await node.ref(Account, "ann").deposit()
+    checked = await invoke("check", f"--node={__name__}:new_node")
+    assert (checked.exit_code, "RINGCAST_STORE" in checked.stdout) == (1, True)
+
+    node = new_node(str(caught.value).rpartition("RINGCAST_STORE=")[2])
+    async with node.lifespan(None):
+        assert await node.ref(Account, "ann").deposit() == 2
+
+
+@pytest.mark.usefixtures("container")
+async def test_serve_forever_refuses_what_was_opened_before_it() -> None:
+    async with new_node() as node:
+        await node.ref(Account, "ann").deposit()
+        with pytest.raises(ConfigError, match="this node serves"):
+            await node.serve_forever()
+    async with new_node() as node:
+        serving = asyncio.create_task(node.serve_forever())
+        assert await node.ref(Echo, 1).echo() == "echo"
+        with pytest.raises(ConfigError, match="this node serves"):
+            await node.ref(Account, "ann").deposit()
+    await serving
+
+
+SHOP = """
+import asyncio
+from ringcast import DurableActor, Node
+
+class Account(DurableActor[int], name="shop.Account"):
+    async def deposit(self) -> None:
+        self.state += 1
+
+async def script():
+    async with Node(discovery=[]) as node:
+        await node.ref(Account, "ann").deposit()
+
+async def service():
+    node = Node(discovery=[])
+    async with node.lifespan(None):
+        await node.ref(Account, "ann").deposit()
+
+def test_service():
+    asyncio.run(service())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "is_refused"),
+    [
+        ("$PYTHON -c 'import asyncio, shop; asyncio.run(shop.script())'", False),
+        ("K_SERVICE=shop $PYTHON -c 'import asyncio, shop; asyncio.run(shop.script())'", True),
+        ("$PYTHON -c 'import asyncio, shop; asyncio.run(shop.service())'", True),
+        ("$PYTHON -m pytest -q shop.py", False),
+        ("$PYTHON -m ringcast up shop --alone >out & until grep -q alone out; do sleep .1; done; kill $!; wait", True),
+    ],
+)
+def test_on_a_real_overlay(tmp_path: Path, command: str, is_refused: bool) -> None:
+    for name in ("image", "layer", "work", "home"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "shop.py").write_text(SHOP)
+    mount = "mount -t overlay -o lowerdir=image,upperdir=layer,workdir=work none home"
+    unshare = [program("unshare"), "--mount", "sh", "-c"]
+    if subprocess.run([*unshare, mount], cwd=tmp_path, capture_output=True, check=False).returncode:
+        raise NoServer("this test mounts an overlay, which takes root")
+    variables = {"PATH": os.environ["PATH"], "HOME": str(tmp_path / "home"), "PYTHON": sys.executable}
+    done = subprocess.run(
+        [*unshare, f"{mount}; {command}"], cwd=tmp_path, env=variables, capture_output=True, text=True, check=False
+    )
+    assert ("would be lost with this container" in done.stderr) == is_refused, done.stderr
+    assert is_refused or done.returncode == 0, done.stdout + done.stderr
