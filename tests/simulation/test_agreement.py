@@ -20,7 +20,7 @@ COUNT = int(os.environ.get("SEEDS", "8"))
 FOUND_BY = {
     "2 no lease check": 5,
     "3 no promise": 19,
-    "4 no seal and no carry-over": 6058,
+    "4 no seal and no carry-over": 502,
     "5 no freeze": 48,
     "6 no drain barrier": 0,
     "8 forgotten fsync": 49,

@@ -33,6 +33,7 @@ def crowded(one: Member, *dropped: str) -> Member:
 
 
 BEFORE = listing(B, SPARES_CALLERS)
+LIMITED_BEFORE = listing(replace(B, id="edge.1"), f"closed_pins,needs,{SPARES_CALLERS},weight=100")
 OLD = listing(C, "closed_pins")
 
 
@@ -40,7 +41,9 @@ def test_the_release_of_a_member() -> None:
     assert [release_of(one) for one in (ME, BEFORE, OLD, Member("a", "a:1"))] == [THIS_RELEASE, 11, 10, 10]
 
 
-@pytest.mark.parametrize("other", [B, BEFORE, crowded(BEFORE), listing(B, f"release={THIS_RELEASE + 1}")])
+@pytest.mark.parametrize(
+    "other", [B, BEFORE, LIMITED_BEFORE, crowded(BEFORE), listing(B, f"release={THIS_RELEASE + 1}")]
+)
 def test_the_same_and_the_neighbouring_releases_are_welcome(other: Member) -> None:
     assert refusal_of_member(ME, other) == ""
 
