@@ -53,11 +53,12 @@ def split_pairs(text: str, *, values_have_spaces: bool = False) -> list[tuple[st
     """
     name_char = "[^,=]" if values_have_spaces else r"[^\s,=]"
     value_char = rf"(?!\s+{_NEXT_NAME})[^,]" if values_have_spaces else r"[^\s,]"
+    # No possessive quantifiers: early versions of Python 3.11 get them wrong beside a lookahead.
     item = re.compile(
         rf"""
-        (?P<name> {_QUOTED} | (?![{QUOTES}]) (?: :{_QUOTED} | {name_char} )++ )
-        (?: \s*= (?: \s+(?!{_NEXT_NAME}) )?+ (?P<value> {_QUOTED} | (?![{QUOTES}]) (?:{value_char})*+ ) )?+
-        (?: [\s,]+ | $ )
+        (?P<name> {_QUOTED} | (?![{QUOTES}]) (?: :{_QUOTED} | {name_char} )+ )
+        (?: \s*= (?: \s+(?!{_NEXT_NAME}) )? (?P<value> {_QUOTED} | (?:{value_char})* ) )?
+        (?P<end> [\s,]+ | $ )?
         """,
         re.VERBOSE,
     )
@@ -65,9 +66,9 @@ def split_pairs(text: str, *, values_have_spaces: bool = False) -> list[tuple[st
     rest = re.sub(r"^[\s,]+", "", text)
     while rest:
         found = item.match(rest)
-        if found is None and (enclosed := re.fullmatch(r"""\s*(["'])(.*)\1\s*""", text, re.DOTALL)):
-            return split_pairs(enclosed[2], values_have_spaces=values_have_spaces)  # Its items use the same quotes.
-        if found is None:
+        if found is None or found["end"] is None or _is_left_open(found["value"]):
+            if enclosed := re.fullmatch(r"""\s*(["'])(.*)\1\s*""", text, re.DOTALL):
+                return split_pairs(enclosed[2], values_have_spaces=values_have_spaces)  # Its items use the same quotes.
             raise ValueError("an item has no name, or its quotes do not enclose a whole name or value")
         rest = rest[found.end() :]
         name, value = found["name"], found["value"]
@@ -77,6 +78,10 @@ def split_pairs(text: str, *, values_have_spaces: bool = False) -> list[tuple[st
             name = re.sub(f":({_QUOTED})", lambda part: f":{unquoted(part[1])}", unquoted(name))
             pairs.append((name, None if value is None else unquoted(value)))
     return pairs
+
+
+def _is_left_open(value: str | None) -> bool:
+    return value is not None and value.startswith(tuple(QUOTES)) and not re.fullmatch(_QUOTED, value)
 
 
 def split_list(text: str) -> list[str]:

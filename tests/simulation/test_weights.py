@@ -77,7 +77,7 @@ def test_a_pickled_config_keeps_its_weight(config: Any) -> None:
 def test_a_pickled_config_has_the_fields_of_a_subclass_before_the_weight() -> None:
     config = ConfigWithRoom(weight=4, room="attic")
     values = [getattr(config, each.name) for each in dataclasses.fields(config) if each.name != "weight"]
-    assert config.__getstate__() == [*values, 4]
+    assert config.__getstate__() == [*values, 4, {"room", "weight"}]
 
 
 def test_the_weight_can_be_given_as_a_setting() -> None:
