@@ -9,10 +9,12 @@ References:
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 
-from ringcast.security.variables import switch_variable, variable
+from ringcast._typed_text import parse_switch, unquoted
+from ringcast.errors import ConfigError
 
 __all__ = [
     "OLDEST",
@@ -108,8 +110,11 @@ def why_unusable(info: Mapping[str, str]) -> str:
 
 def is_durability_required() -> bool:
     """Return False if ``RINGCAST_STORE_DURABLE`` accepts a loss of data. Raise `ConfigError` for an invalid value."""
-    name = "RINGCAST_STORE_DURABLE"
-    return variable(name) is None or switch_variable(name)
+    value = unquoted(os.environ.get("RINGCAST_STORE_DURABLE", "")) or "yes"
+    try:
+        return parse_switch(value)
+    except ValueError:
+        raise ConfigError(f"RINGCAST_STORE_DURABLE={value!r}: it takes yes or no, or 1 or 0") from None
 
 
 def why_lossy(info: Mapping[str, str]) -> str:

@@ -19,7 +19,7 @@ from tests.unit.runtime.cli.beside_nodes import invoke
 
 LAYER = Mount("/", "overlay", "/")
 DISK = Mount("/", "ext4", "/")
-MEMORY = Mount("/home", "tmpfs", "/")
+MEMORY = Mount("/data", "tmpfs", "/")
 
 
 class Account(DurableActor[int], name="default_store.Account"):
@@ -43,7 +43,7 @@ def new_node(store: str | None = None) -> Node:
         (LAYER, "K_SERVICE", False, True),
         (MEMORY, "DYNO container", False, True),
         (LAYER, "KUBERNETES_SERVICE_HOST", False, True),
-        (Mount("/home", "ext4", "/pods/1/volumes/kubernetes.io~empty-dir/a"), "KUBERNETES_SERVICE_HOST", False, True),
+        (Mount("/data", "ext4", "/pods/1/volumes/kubernetes.io~empty-dir/a"), "KUBERNETES_SERVICE_HOST", False, True),
         (LAYER, "container", True, True),
         (LAYER, "container", False, False),
         (LAYER, "CODESPACES", True, False),
@@ -54,7 +54,7 @@ def new_node(store: str | None = None) -> Node:
 )
 def test_where_the_file_would_be_lost(mount: Mount, variables: str, is_serving: bool, is_lost: bool) -> None:
     environment = dict.fromkeys(variables.split(), "true")
-    assert bool(why_lost(Path("/home/ann/a.db"), mount, environment, is_serving=is_serving)) == is_lost
+    assert bool(why_lost(Path("/data/a.db"), mount, environment, is_serving=is_serving)) == is_lost
 
 
 def test_the_disk_of_a_dyno_does_not_last_but_a_volume_on_it_does() -> None:
@@ -78,8 +78,12 @@ def test_a_folder_belongs_to_the_last_of_its_nearest_mounts(tmp_path: Path) -> N
 @pytest.fixture
 def container(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Let the data folder seem to be on the layer of a container in production."""
+
+    def on_layer(folder: Path) -> Mount:
+        return LAYER
+
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-    monkeypatch.setattr(default_store, "mount_of", lambda folder: LAYER)
+    monkeypatch.setattr(default_store, "mount_of", on_layer)
     for name in (*default_store._DEVELOPMENT, *default_store._SCHEDULERS, *default_store._PLATFORMS):
         monkeypatch.delenv(name, raising=False)
 

@@ -77,7 +77,7 @@ async def test_beside_a_standby_lz4_must_be_chosen(postgresql: Server, admin: An
 async def test_a_standby_without_a_slot_is_noticed_by_any_role() -> None:
     with postgresql_pair() as pair:
         admin: Any = await cast("Any", asyncpg).connect(pair.primary.address)
-        await admin.execute("CREATE ROLE guest LOGIN; GRANT CREATE ON SCHEMA public TO guest")
+        await admin.execute("CREATE ROLE guest LOGIN; GRANT CREATE ON DATABASE postgres TO guest")
         await admin.execute("ALTER SYSTEM SET synchronous_standby_names = ''")
         await admin.execute("SELECT pg_reload_conf()")
         assert await methods_of_writes(pair.primary.address.replace("ringcast@", "guest@"), admin) == {"pglz"}

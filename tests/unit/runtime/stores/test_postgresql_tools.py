@@ -94,7 +94,7 @@ async def test_a_dump_with_the_released_function_is_whole_or_refused(
             await store.close()
             await admin.execute("DROP DATABASE loaded WITH (FORCE)")
 
-    await fill(postgresql.address)
+    await fill(f"{postgresql.address}?schema=public")  # where that release has its function
     released = RELEASED_FUNCTION.read_text()
     await admin.execute(released[: released.index("$$;") + 3].replace("CREATE", "CREATE OR REPLACE", 1))
     target = postgresql.address.rpartition("/")[0] + "/loaded"
@@ -134,7 +134,7 @@ async def test_the_table_of_items_gets_the_grants_of_the_others(postgresql: Serv
 async def test_the_tables_can_move_to_another_schema_after_the_released_function_is_renewed(
     postgresql: Server, admin: Any
 ) -> None:
-    await fill(postgresql.address)
+    await fill(f"{postgresql.address}?schema=public")  # where that release has its function
     released = RELEASED_FUNCTION.read_text()
     await admin.execute(released[: released.index("$$;") + 3].replace("CREATE", "CREATE OR REPLACE", 1))
     await admin.execute("CREATE SCHEMA moved")
