@@ -22,9 +22,6 @@ CHOSEN, OUTCOMES = "RELEASED_CHOSEN", "RELEASED_OUTCOMES"
 LIMIT = 240
 """Seconds for each test, whatever its release allowed."""
 
-SENTENCE_WORDS = 3
-"""The fewest words of a text that counts as a sentence."""
-
 
 def private(module: str, name: str) -> Any:
     """Return what a test imported from a private module, wherever it is now, or a stand-in if it is gone.
@@ -46,24 +43,12 @@ def stand_in(why: str) -> Any:
     return mock.MagicMock(name=why)
 
 
-class _Reworded(str):
-    __slots__ = ()
-
-    def __contains__(self, part: str) -> bool:  # type: ignore[override]
-        return len(part.split()) >= SENTENCE_WORDS or super().__contains__(part)
-
-
-def reworded(whole: Any) -> Any:
-    """Return a text that contains every sentence, but only its own names and figures; anything else unchanged."""
-    return _Reworded(whole) if isinstance(whole, str) else whole
-
-
 @functools.cache
 def _places() -> dict[str, list[str]]:
     """Return the modules that define each name, or that have a module of this name."""
     package = Path(importlib.import_module("ringcast").__path__[0])
     places: dict[str, list[str]] = {}
-    for part in ("security", "runtime", "actors", "discovery", "_timing"):
+    for part in ("security", "runtime", "actors", "discovery", "legacy", "_timing"):
         for file in sorted((package / part).rglob("*.py")):
             module = ".".join(("ringcast", *file.relative_to(package).with_suffix("").parts))
             defined = re.findall(r"^(?:class |def |async def )?(\w+)(?:[(:]| =)", file.read_text("utf-8"), re.MULTILINE)

@@ -30,17 +30,17 @@ OWN_RESOLVER = 'for file in hosts nsswitch.conf; do mount --bind "$0/$file" "/et
 """Makes the scenario's hosts file the only source of names. ``ip netns exec`` keeps the mounts private."""
 
 
-def why_not(release: str = RELEASE) -> str | None:
+def why_not() -> str | None:
     """Return why the scenario cannot run here, or None if it can."""
-    find = ["git", "cat-file", "-e", f"{release}^{{commit}}"]
+    find = ["git", "cat-file", "-e", f"{RELEASE}^{{commit}}"]
     if shutil.which("git") is None or subprocess.run(find, cwd=CHECKOUT, capture_output=True).returncode:
-        return f"commit {release} is not in this checkout's history"
+        return f"commit {RELEASE} is not in this checkout's history"
     return namespaces.why_not()
 
 
-def run(folder: Path, pace: str, release: str = RELEASE) -> int:
+def run(folder: Path, pace: str) -> int:
     """Run the scenario in an empty folder, and return its exit code. After a failure, print the pods' logs."""
-    _prepare(folder, release)
+    _prepare(folder)
     with namespaces.lan(4) as (driver, *pods):
         scenario = [sys.executable, "-m", "tests.upgrade.scenario", pace, str(folder)]
         command = driver.command("sh", "-c", OWN_RESOLVER, str(folder), *scenario, *(pod.namespace for pod in pods))
@@ -56,10 +56,10 @@ def run(folder: Path, pace: str, release: str = RELEASE) -> int:
     return code
 
 
-def _prepare(folder: Path, release: str) -> None:
+def _prepare(folder: Path) -> None:
     code = folder / "release"
     code.mkdir()
-    archive = subprocess.check_output(["git", "archive", release, *PACKAGES], cwd=CHECKOUT)
+    archive = subprocess.check_output(["git", "archive", RELEASE, *PACKAGES], cwd=CHECKOUT)
     subprocess.run(["tar", "x"], cwd=code, input=archive, check=True)
     (code / "tests").symlink_to(CHECKOUT / "tests")
     (folder / "hosts").touch()
@@ -70,12 +70,11 @@ def _prepare(folder: Path, release: str) -> None:
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.upgrade", description=__doc__)
     parser.add_argument("--short", action="store_true", help="a fifth of the load and short pauses, as in the tests")
-    parser.add_argument("--release", default=RELEASE, metavar="COMMIT", help="upgrade from this (default %(default)s)")
     options = parser.parse_args(arguments)
-    if reason := why_not(options.release):
+    if reason := why_not():
         parser.error(reason)
     with TemporaryDirectory() as folder:
-        return run(Path(folder).resolve(), "short" if options.short else "full", options.release)
+        return run(Path(folder).resolve(), "short" if options.short else "full")
 
 
 if __name__ == "__main__":

@@ -139,8 +139,7 @@ class StatefulSet:
         while pod.process.returncode is None:
             try:
                 package = await get(pod, APP_PORT, "/ready")
-                if pod.code == CHECKOUT:  # the release has no probes
-                    await get(pod, PROBE_PORT, "/readyz")
+                await get(pod, PROBE_PORT, "/readyz")
             except OSError:
                 await asyncio.sleep(0.1)
                 continue

@@ -35,7 +35,7 @@ class Scenario:
                 await self._wait_until_serving()
                 with self._phase(UPGRADE):
                     await self._roll(CHECKOUT)
-                await get(cluster.pods[0], APP_PORT, "/item")  # data that the release must ignore on the way back
+                await get(cluster.pods[0], APP_PORT, "/item")  # data of this checkout, for the way back
                 with self._phase(BLOCKED):
                     await self._block_one()
                 with self._phase(KILLED):

@@ -1,6 +1,6 @@
-"""Plays the same generated workflows and trees on a release and on this checkout, and compares their effects.
+"""Plays the same generated workflows and trees on the release before and on this checkout, and compares their effects.
 
-    python -m tests.released.generated [workflows | trees] [--first N] [--count N] [--release COMMIT]
+    python -m tests.released.generated [workflows | trees] [--first N] [--count N]
 
 Each seed has five workflows and one tree. In every fourth seed, the workflows begin on the release, and go on from its
 store on both sides. The release's code is taken from this checkout's history, so a shallow clone does not do.
@@ -34,7 +34,6 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("kind", nargs="?", choices=KINDS, help="both by default")
     parser.add_argument("--first", type=int, default=0, metavar="N", help="the first seed")
     parser.add_argument("--count", type=int, default=40, metavar="N", help="seeds; with 1, diffs are whole")
-    parser.add_argument("--release", default=RELEASES[-1], metavar="COMMIT", help="the newest release by default")
     parser.add_argument("--code", metavar="COMMIT", help="try this commit's code instead of the checkout's")
     parser.add_argument("--verbose", action="store_true", help="also show the corrections and the races")
     return parser.parse_args()
@@ -86,20 +85,19 @@ def check(pair: Pair, kind: str, options: argparse.Namespace) -> bool:
 
 
 def replay_command(kind: str, seed: int, options: argparse.Namespace) -> str:
-    command = f"python -m tests.released.generated {kind} --first {seed} --count 1 --release {options.release}"
+    command = f"python -m tests.released.generated {kind} --first {seed} --count 1"
     return f"{command} --code {options.code}" if options.code else command
 
 
 def main(folder: Path) -> int:
     options = arguments()
-    release = extract(options.release, folder / "release")
+    release = extract(RELEASES[-1], folder / "release")
     code = extract(options.code, folder / "code") if options.code else CHECKOUT
-    corrections = [one for one in CORRECTIONS if options.release.startswith(one.release)]
     with (
         contextlib.closing(Recorder(release, folder / "on-release")) as old,
         contextlib.closing(Recorder(code, folder / "on-code")) as new,
     ):
-        pair = Pair(old, new, corrections, folder / "store")
+        pair = Pair(old, new, CORRECTIONS, folder / "store")
         results = [check(pair, kind, options) for kind in KINDS if options.kind in (kind, None)]
     print("generated programs: " + ("as released" if all(results) else "they differ"))
     return 0 if all(results) else 1

@@ -21,12 +21,10 @@ class Correction:
     """A kind of difference that is meant, because the release's result was wrong.
 
     Attributes:
-        release: The commit that had the wrong result.
         reason: What was wrong.
         explains: Takes a program's lines on the release and on the checkout, and returns whether this is the kind.
     """
 
-    release: str
     reason: str
     explains: Callable[[list[str], list[str]], bool]
 

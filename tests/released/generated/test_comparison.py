@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.released.generated.comparison import DIFF_LINES, RACE, TIMINGS, Difference, Effects, compare
-from tests.released.generated.corrections import CORRECTIONS
+from tests.released.generated.comparison import DIFF_LINES, RACE, TIMINGS, Correction, Difference, Effects, compare
 from tests.released.generated.trees import describe
 
 CUT_OFF = [
@@ -19,6 +18,7 @@ CUT_OFF = [
 ]
 """A run whose compensation the release has cut off."""
 COMPENSATED = [*CUT_OFF[:4], "act w.2-undo ends", "outcome w.2-undo w.2-undo", *CUT_OFF[5:]]
+CORRECTIONS = [Correction("a compensation was cut off", lambda old, new: (old, new) == (CUT_OFF, COMPENSATED))]
 
 
 def excuses(old: list[str], new: list[str]) -> list[str | None]:
@@ -52,29 +52,6 @@ def test_a_correction_holds_in_one_direction() -> None:
     assert excuses(COMPENSATED, CUT_OFF) == [None]
 
 
-@pytest.mark.parametrize(
-    ("line", "replacement"),
-    [
-        ("act w.1 ends", []),
-        ("act w.1 ends", ["act w.1 ends", "act w.1 begins"]),
-        ("act w.2-undo ends", ["act w.2-undo ends", "act w.3 begins"]),
-        ("act w.2-undo begins", []),
-        ("act w.2-undo begins", ["act w.2-undo begins", "act w.2-undo begins"]),
-        ("saved w.1", []),
-        ("saved w.1", ["saved w.1", "saved w.1"]),
-        ("status cancelled", ["status failed"]),
-    ],
-)
-def test_a_correction_does_not_hide_a_further_difference(line: str, replacement: list[str]) -> None:
-    index = COMPENSATED.index(line)
-    assert excuses(CUT_OFF, [*COMPENSATED[:index], *replacement, *COMPENSATED[index + 1 :]]) == [None]
-
-
-def test_no_correction_is_about_a_run_that_was_not_cancelled() -> None:
-    old, new = ([line for line in lines if line != "act w is cancelled"] for lines in (CUT_OFF, COMPENSATED))
-    assert excuses(old, new) == [None]
-
-
 def test_a_long_diff_is_cut_unless_the_whole_is_wanted() -> None:
     difference = Difference("w", ["same"], ["same", *(f"act {number}" for number in range(100))], None)
     assert len(difference.diff().splitlines()) == DIFF_LINES + 1
@@ -85,9 +62,3 @@ def test_the_order_of_siblings_counts_unless_a_node_was_lost() -> None:
     events = [("top/a", "starts"), ("top/b", "starts")]
     assert describe(events, has_lost_node=False) != describe(events[::-1], has_lost_node=False)
     assert describe(events, has_lost_node=True) == describe(events[::-1], has_lost_node=True)
-
-
-@pytest.mark.parametrize(("step", "is_excused"), [("leave node-1", True), ("_stop top/a", False)])
-def test_a_notice_may_say_lost_only_while_a_node_leaves(step: str, is_excused: bool) -> None:
-    old, new = ([step, f"  top/a is reported to its watcher: {reason}"] for reason in ("stopped", "lost"))
-    assert excuses(old, new) == [CORRECTIONS[-1].reason if is_excused else None]

@@ -1,4 +1,4 @@
-"""Values that are exchanged with release 0.1.0, since which many modules have moved."""
+"""Values that 0.1.0 has packed, since which many modules have moved, and values that go to the release before."""
 
 import json
 import os
@@ -14,14 +14,14 @@ from ringcast.actors.naming import import_class, wire_name
 from ringcast.legacy.class_paths import CURRENT_NAMES
 from ringcast.runtime.codec.error_parts import put_together_error
 from ringcast.runtime.stores import Reply, Store
+from tests.released.check import RELEASES
 from tests.unit.runtime.codec.samples import ROOT, make_codec
 
-RELEASE = "02c5fa4"
 PACKED = {
     name: bytes.fromhex(data)
     for name, data in json.loads(Path(__file__).with_name("packed_by_0_1_0.json").read_text()).items()
 }
-"""The output of that commit's `Codec.pack`."""
+"""The output of 0.1.0's `Codec.pack`."""
 
 
 # The adapters need their agent libraries, which quick tests may not import.
@@ -124,8 +124,8 @@ if __name__ == "__main__":
 @pytest.mark.slow
 @pytest.mark.parametrize("released", ["service", "caller", "neither"])
 def test_values_cross_a_mixed_cluster(released: str, tmp_path: Path) -> None:
-    folders = ["ringcast", "actors", "discovery", "runtime", "security"]
-    archive = subprocess.run(["git", "archive", RELEASE, *folders], cwd=ROOT, capture_output=True, check=False)
+    folders = ["ringcast", "actors", "discovery", "runtime"]
+    archive = subprocess.run(["git", "archive", RELEASES[-1], *folders], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip("this checkout lacks the history of the release")
     (tmp_path / "release").mkdir()
