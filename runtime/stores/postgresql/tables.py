@@ -186,7 +186,7 @@ async def _make(connection: Any, store: str, *, may_add: bool) -> None:
                     await schema.require_no_other(connection)
                 await _create_store(connection, store)
     except (_asyncpg.InsufficientPrivilegeError, _asyncpg.InvalidSchemaNameError) as error:
-        raise await _cannot_make(connection, store, error) from None
+        raise await _cannot_make(connection, store, error) from PermissionError(str(error))
     await schema.find(connection)
 
 

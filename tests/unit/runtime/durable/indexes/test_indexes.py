@@ -53,6 +53,8 @@ class Shelf(DurableActor[Card], name="tests.Shelf", expose=True):
 class Safe(Shelf, name="tests.Safe"):
     """Not exposed."""
 
+    by_value = index(checked)
+
 
 class Plain(DurableActor[Card], name="tests.Plain", expose=True):
     async def put(self, value: Any) -> None:
@@ -230,7 +232,7 @@ async def test_an_index_answers_throughout_a_roll_that_adds_another_and_follows_
 
 
 @simulated(tls=True)
-async def test_a_client_needs_an_exposed_class_with_an_index_and_the_hooks_consent() -> None:
+async def test_a_client_needs_an_exposed_index_and_the_hooks_consent() -> None:
     def authorize(caller: Any, actor: Any, method: str) -> bool:
         return caller.role == "node" or (actor.key, method) != ("secret", "read")
 

@@ -148,7 +148,7 @@ async def test_the_next_node_fires_paged_reminders_once_and_in_order(tmp_path: P
     async with Node(**options) as node:
         node._parts.durable.alarms.stop()
         for number in range(20):
-            await node.ref(Diary, 0).change({number: 1.0})
+            await node.ref(Diary, 0).change({number: 1e9})
     async with Node(**options) as node, asyncio.timeout(60):
         while len(noted := await node.ref(Diary, 0).noted()) < 20:  # noqa: ASYNC110
             await asyncio.sleep(0.01)

@@ -15,10 +15,10 @@ def every(seconds: float, misfire: Any = "once", now: float = 100.0) -> Reminder
 
 
 def test_at_fires_once() -> None:
-    reminder = Reminder.at("r", At(150.0), 100.0, "tick", ())
-    assert reminder.due == 150.0
-    assert reminder.after(150.0) is None
-    assert not reminder.is_skipped(1e9)
+    reminder = Reminder.at("r", At(1.5e9), 1e9, "tick", ())
+    assert reminder.due == 1.5e9
+    assert reminder.after(1.5e9) is None
+    assert not reminder.is_skipped(1e10)
 
 
 def test_every_begins_after_a_period_and_keeps_step() -> None:
@@ -62,4 +62,4 @@ def test_setting_a_reminder_again_does_not_postpone_it() -> None:
     assert every(10, now=1.0).is_like(every(10, now=2.0))
     assert not every(10).is_like(every(11))
     assert not every(10).is_like(every(10, "all"))
-    assert not Reminder.at("r", At(1.0), 0.0, "tick", (1,)).is_like(every(10))
+    assert not Reminder.at("r", At(1e9), 0.0, "tick", (1,)).is_like(every(10))

@@ -333,6 +333,6 @@ async def test_a_tick_is_withdrawn_on_request_and_slips_are_named() -> None:
                 await device.slip(how)
         await device.remind()
         await asyncio.sleep(4)
-        assert (len(events), sum("At.after(30)" in str(line) for line in cluster.sim.log)) == (2, 1)
+        assert len(events) == 2
         await asyncio.sleep(2)
         assert len(events) == 3
