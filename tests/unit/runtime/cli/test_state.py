@@ -23,7 +23,10 @@ from ringcast import (
     DurableActor,
     Node,
     OneForOne,
+    RunCancelled,
     StoreError,
+    handler,
+    start,
     stored_dict,
     stored_list,
     submit,
@@ -225,3 +228,30 @@ async def test_erase_removes_the_row_even_if_it_does_not_load(
         assert (result.exit_code, result.stdout) == (0, said)
         assert await with_indexes(ringcast_store).read_rows([row], "left") == []
     assert await ringcast_node.ref(Sale, 1).bid("ann") == 1
+
+
+class Voyage(DurableActor[int], name="state.Voyage"):
+    @handler(resumable=True)
+    async def sail(self, sinks: bool) -> None:
+        if sinks:
+            raise KeyError("sunk")
+        await self.context.sleep(3600, name="at sea")
+
+
+@pytest.mark.parametrize("is_active", [False, True])
+async def test_delete_refuses_an_actor_with_an_open_run(ringcast_node: Node, command: Command, is_active: bool) -> None:
+    voyage = ringcast_node.ref(Voyage, "a")
+    with pytest.raises(KeyError):
+        await (await start(voyage.sail, True)).result()
+    run = await start(voyage.sail, False)
+    if not is_active:
+        await ringcast_node.stop(voyage)
+    refused = await command("state", "delete", "Voyage", "a", "--yes")
+    assert (refused.exit_code != 0, "ringcast state erase" in refused.stderr) == (True, True)
+    assert await run.status() in ("running", "waiting")
+
+    id = refused.stderr.partition("runs cancel ")[2][:32]
+    assert (await command("runs", "cancel", id)).exit_code == 0
+    with pytest.raises(RunCancelled):
+        await run.result()
+    assert (await command("state", "delete", "Voyage", "a", "--yes")).exit_code == 0
