@@ -10,9 +10,11 @@ import enum
 import operator
 import zoneinfo
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import Any
 
 from .extensions import Code
+from .ordered_sets import StoredOrderSet
 
 REMEMBERED_MAX = 512
 """Entries of one table, which is emptied when it is full."""
@@ -29,7 +31,7 @@ _NAMES = frozenset({str})
 
 def key_function(cls: type[Any]) -> Callable[[Any], Hashable] | None:
     """Return a function that gives instances the same key only if they pack alike, and None to any other."""
-    if cls is set:
+    if cls is set or cls is StoredOrderSet:
         return _names
     if cls is zoneinfo.ZoneInfo:
         return operator.attrgetter("key")
@@ -74,4 +76,7 @@ def remember(table: dict[bytes, Callable[[], object]], payload: bytes, value: An
     if key is not None and key(value) is not None:
         if len(table) >= REMEMBERED_MAX:
             table.clear()
-        table[payload] = value.copy().copy if value.__class__ is set else lambda: value
+        if value.__class__ is StoredOrderSet:
+            table[payload] = partial(StoredOrderSet, list(value))
+        else:
+            table[payload] = value.copy().copy if value.__class__ is set else lambda: value
