@@ -51,7 +51,7 @@ async def ship(item: str) -> None:
 class Order(DurableActor[None], name="orders.Order"):
     payments = provided(Payments)
 
-    @handler(resumable=True, strict=True)
+    @handler(resumable=True)
     async def place(self, item: str, cents: int) -> str:
         step = self.context.step
 

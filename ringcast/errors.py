@@ -159,7 +159,7 @@ class WrongArguments(CallError, TypeError):
 
 
 class RunCancelled(CallError):
-    """A workflow run was cancelled. Its current step raises this, and later steps still work, for compensation."""
+    """A workflow run was cancelled. Its steps raise this from then on, except in an ``except`` or a ``finally``."""
 
 
 class StepInterrupted(CallError):

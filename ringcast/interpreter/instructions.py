@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from types import CodeType, FunctionType
-from typing import Literal
+from typing import Any, Literal, cast
 
 from .code_objects import nested_code
 from .frames import package_of
@@ -160,3 +160,27 @@ def has_implementation(function: object) -> bool:
 def _essential_instructions(function: Callable[..., object]) -> list[tuple[str, object]]:
     """Return a function's bytecode, in a form to which a docstring, ``pass`` and ``...`` make no difference."""
     return [(one.opname, one.argval) for one in dis.get_instructions(function) if one.opname != "NOP"]
+
+
+_PARTS_OF_AWAIT = frozenset({"LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME"})
+"""The instructions that follow the one with which an ``await`` begins."""
+
+
+@functools.lru_cache(1024)
+def is_in_finally(code: CodeType, offset: int) -> bool:
+    """Return whether the call or the ``await`` at an offset is in a ``finally``, or ends an ``async with``.
+
+    Python compiles such code twice: for the normal way out, and for an exception. The second copy has the same place in
+    the source, and runs with that exception on the stack. The condition of a loop may have two copies too, but those
+    have the same stack.
+    """
+    bytecode = dis.Bytecode(code)
+    instructions = list(bytecode)
+    own = next(one for one in reversed(instructions) if one.offset <= offset and one.opname not in _PARTS_OF_AWAIT)
+    entries = cast("Any", bytecode).exception_entries
+    depths = {
+        next((entry.depth for entry in entries if entry.start <= one.offset < entry.end), 0)
+        for one in instructions
+        if (one.opname, one.arg, one.positions) == (own.opname, own.arg, own.positions)
+    }
+    return len(depths) > 1

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from ringcast._timing.clock import unix_time
 
 from ..activation.context.conditions import Condition, evaluate_condition
+from ..durable.rows.printable import printable
 from ..durable.workflows.actor_host import ErrorT, TurnT
 from ..durable.workflows.history.records import StepRecord, StepStatus, StoredRun, step_id
 from ..durable.workflows.history.unsaved_steps import UnsavedSteps
@@ -281,7 +282,7 @@ class InertWorkflowApi(WorkflowApi):
         self, name: str, call: Callable[[], Any], policy: StepPolicy, kind: type[StepCall] = StepCall
     ) -> Coroutine[Any, Any, Any]:
         error = sys.exception()
-        if isinstance(error, Exception) and not self.is_recorded(name):
+        if isinstance(error, Exception) and printable(name) not in self._execution.run.records:
             self.handled_errors[name] = error
         step = super().step(name, call, policy, kind)
         execution = self._execution

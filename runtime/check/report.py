@@ -55,6 +55,7 @@ class CheckProblem(NamedTuple):
         signature: Problems with the same signature share a group. By default it is the cause without its numbers.
         strict_kind: The kind of finding that a strict check makes of a problem which is otherwise none.
         step: The name of the step by which the problem can be allowed.
+        is_harmless: Whether it is allowed without being named.
     """
 
     kind: ProblemKind
@@ -63,6 +64,7 @@ class CheckProblem(NamedTuple):
     signature: str = ""
     strict_kind: ProblemKind | None = None
     step: str | None = None
+    is_harmless: bool = False
 
 
 @dataclass(slots=True)
@@ -134,7 +136,7 @@ class CheckReport:
             problem = problem._replace(kind=problem.strict_kind)
         names = [name for name in self._allowed_names if is_named(class_name, name) or _is_step(problem.step, name)]
         self.unused_names.difference_update(names)
-        is_accepted = names and problem.kind not in _NOT_CHECKED
+        is_accepted = (names or problem.is_harmless) and problem.kind not in _NOT_CHECKED
         groups = self._accepted if is_accepted else self._reported
         groups.add(class_name, key, problem)
 

@@ -53,12 +53,12 @@ def draw(rng: Random, depth: int = 2) -> Any:
 
 
 def words_in(value: Any) -> list[str]:
-    """Walk a value as the guide advises: sets are sorted, and all else keeps its recorded order."""
+    """Walk a value in its recorded order. Sets are sorted only if another release takes part, which may not keep it."""
     kind = value.__class__
     if kind is str:
         return [value]
     if kind in (set, frozenset):
-        return sorted(value)
+        return list(value) if os.environ.get("SETS") == "unsorted" else sorted(value)
     parts = value.__dict__.values() if kind in (Order, Parcel) else value
     return [word for part in parts for word in words_in(part)]
 

@@ -33,12 +33,14 @@ def live(source: Path, folder: Path, hash_seed: int, phase: str) -> tuple[list[d
 
 
 @pytest.mark.parametrize("change", [pytest.param("restart", marks=pytest.mark.smoke), "upgrade", "rollback"])
-def test_each_step_acts_once_and_a_retry_finds_its_run(change: str, tmp_path: Path) -> None:
+def test_each_step_acts_once_and_a_retry_finds_its_run(
+    change: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SETS", "unsorted" if change == "restart" else "sorted")
     old = CHECKOUT if change == "restart" else extract(RELEASE_0_5, tmp_path / "old")
     first, _ = live(old if change == "upgrade" else CHECKOUT, tmp_path, 1, "begin")
-    second, log = live(old if change == "rollback" else CHECKOUT, tmp_path, 2, "finish")
+    second, _ = live(old if change == "rollback" else CHECKOUT, tmp_path, 2, "finish")
 
-    assert ("a workflow gets a set" in log) == (change != "rollback")
     assert [one["expected"] for one in first] != [one["expected"] for one in second], "the orders do differ"
     for before, after in zip(first, second, strict=True):
         assert sorted(before["effects"] + after["effects"]) == sorted(before["expected"])

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar, cast
 
 from ringcast import Actor, Backoff, DurableActor, RunCancelled, current_run, handler
+from ringcast.actors.resumable import running_workflow
 from ringcast.testing import Cluster
 from tests.simulation.workflows.programs import SLOTS, Node
 
@@ -65,6 +66,11 @@ log = cast("Log", None)
 """That of the running trial."""
 
 
+def is_look_ahead() -> bool:
+    """Return whether new steps return placeholders in this pass. Those are no results, and its end is not the run's."""
+    return running_workflow("is_look_ahead()").scheduler.look_ahead is not None
+
+
 @dataclass
 class State:
     marks: list[str] = field(default_factory=list[str])
@@ -91,13 +97,17 @@ class Flow(DurableActor[State], name="workflows.Flow", idle_after=2):
     async def run(self, name: str, serial: int = 0) -> str:
         log.passes[name, str(self.context.message_id)].append(trace := Trace(is_released=log.is_released))
         node = log.nodes[name]
+        for part in node.walk():
+            if part.release is not None:  # Without this line, a release that drops a run's latest step blocks it.
+                self.context.is_recorded(f"before {part.name}")
         try:
             await Player(self, trace, log.is_released).play(node.parts[0] if node.kind == "child" else node)
         except Exception as error:
-            trace.has_ended, trace.acted_on = True, len(trace.seen)
+            if not is_look_ahead():
+                trace.has_ended, trace.acted_on = True, len(trace.seen)
             if node.kind == "child":
                 raise Declined(name) from error
-        trace.has_ended = True
+        trace.has_ended = not is_look_ahead()
         return name
 
     async def signal(self, name: str) -> None:
@@ -242,7 +252,7 @@ class Player:
     async def step(self, node: Node) -> object:
         flow, context, name, once = self.flow, self.flow.context, node.name, node.kind.startswith("once")
 
-        async def begin() -> str:
+        async def begin(_name: str = name) -> str:
             self.trace.acted_on = len(self.trace.seen)
             if context.key in log.cancelled and not self.knows_of_cancellation:
                 log.violations.append(("step-after-cancel", name))
@@ -255,19 +265,22 @@ class Player:
                 if name in log.effects and self.trace.diverted_at is None:
                     self.trace.diverted_at = len(self.trace.seen)
                 raise
+        label = node.label or name
+        serial = 0 if node.has_fixed_arguments else id(self.trace)
         if node.kind.endswith("method"):
             lent = [name]
-            result: object = await context.step(name, flow._mark, begin, lent, once=once), lent
+            result: object = await context.step(label, flow._mark, begin, lent, once=once), lent
         elif node.kind == "plain ask":
-            result = await context.step(name, context.ref(Plain, name).call, name)
+            result = await context.step(label, context.ref(Plain, name).call, name)
         elif node.kind.endswith("ask"):
             register = context.ref(SharedRegister if node.seconds else Register, name.partition(".")[0])
-            result = await context.step(name, register.mark, name, id(self.trace), once=once)
+            result = await context.step(label, register.mark, name, serial, once=once)
         elif node.kind == "read":
-            result = await context.step(name, context.read, context.ref(Register, "empty"))
+            result = await context.step(label, context.read, context.ref(Register, f"empty {name}"))
         else:
-            result = await context.step(name, begin, **_policy(node))
-        log.given.add(name)
+            result = await context.step(label, begin, name, **_policy(node))
+        if not is_look_ahead():
+            log.given.add(name)
         return result
 
     async def child_(self, node: Node) -> str:
@@ -287,7 +300,7 @@ class Player:
             return self.flow.state.signal == node.name
 
         found = await self.flow.context.until(has_signal, node.seconds, name=node.name)
-        if node.name in log.signalled and not found:
+        if node.name in log.signalled and not is_look_ahead() and not found:
             log.violations.append(("signal-missed", node.name))
         return found
 

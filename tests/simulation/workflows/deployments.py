@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
-from ringcast import RunHandle, handler, start, using
+from ringcast import RunCancelled, RunHandle, handler, start, using
 from ringcast.testing import Cluster, cluster, run
 from tests.simulation.workflows import actors, rollbacks
 from tests.simulation.workflows.actors import Flow, Log, Player, Trace
@@ -56,6 +56,9 @@ class Workflow:
     executions: defaultdict[int, list[Execution]] = field(default_factory=lambda: defaultdict(list))
     has_any_change: bool = False
 
+    def parts(self) -> list[Node]:
+        return [part for program in self.rounds for part in program.walk()]
+
 
 workflows: dict[str, Workflow] = {}
 
@@ -70,8 +73,11 @@ class Deployed(Flow, name="workflows.Deployed"):
         with contextlib.suppress(Exception):
             await player.play(workflow.rounds[round])
         for number in range(100 * (round + 1 < len(workflow.rounds))):
-            with contextlib.suppress(RuntimeError):  # the losers of a race are still in their steps
-                await self.context.continue_as_new(round + 1)
+            try:
+                with contextlib.suppress(RuntimeError):  # the losers of a race are still in their steps
+                    await self.context.continue_as_new(round + 1)
+            except RunCancelled:
+                return
             with contextlib.suppress(Exception):
                 await self.context.sleep(5, name=f"stragglers {number}")
 
@@ -90,6 +96,10 @@ class DeployedPlayer(Player):
         if node.kind not in ("patched", "added", "added tasks"):
             return await super().play(node)
         context = self.flow.context
+        if sum(part.kind.startswith("added") for part in workflows[context.key].parts()) > 1:
+            # One statement plays them all, and so looks like one in a loop.
+            for name in (node.name, f"{node.name} a", f"{node.name} b"):
+                context.is_recorded(name)
         if node.kind == "added tasks":
             await asyncio.gather(*(context.step(f"{node.name} {side}", asyncio.sleep, node.seconds) for side in "ab"))
         elif node.kind == "added" or await context.patched(node.name):

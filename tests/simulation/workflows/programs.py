@@ -17,7 +17,11 @@ AROUND = ("try", "finally", "timeout", "wait_for", "wait a while", "lock", "limi
 
 @dataclass
 class Node:
-    """A part of a workflow. A release may `add` or `drop` a further step in front of a step."""
+    """A part of a workflow. A release may `add` or `drop` a further step in front of a step.
+
+    A step has the part's name, unless it has a `label`. The arguments of an ask differ in each execution, unless it
+    `has_fixed_arguments`.
+    """
 
     kind: str
     name: str
@@ -25,6 +29,8 @@ class Node:
     fails: bool = False
     release: str | None = None
     parts: list[Node] = field(default_factory=list["Node"])
+    label: str | None = None
+    has_fixed_arguments: bool = False
 
     def walk(self) -> list[Node]:
         return [self, *(node for part in self.parts for node in part.walk())]

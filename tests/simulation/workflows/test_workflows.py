@@ -19,15 +19,16 @@ from ringcast.runtime.durable.workflows.lifecycle.resumer import RunResumer
 from ringcast.runtime.durable.workflows.replay.child_cancellations import ChildCancellations
 from ringcast.runtime.durable.workflows.replay.deviations import Deviations
 from ringcast.runtime.durable.workflows.replay.idleness import Idleness, IdleTracker
-from ringcast.runtime.durable.workflows.replay.rollbacks import RollbackGuard
+from ringcast.runtime.durable.workflows.replay.replacements import ReplacementGuard
 from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
 from ringcast.runtime.durable.workflows.replay.stall import StallRules, StrictStallRules
 from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
 from ringcast.runtime.durable.workflows.replay.unwinding import Unwinding
 from ringcast.runtime.durable.workflows.steps.argument_copies import ArgumentCopies
+from ringcast.runtime.durable.workflows.steps.calls import StepCall
 from ringcast.runtime.durable.workflows.steps.reacquisition import Reacquisition
 from ringcast.runtime.durable.workflows.steps.workflow_api import WorkflowApi
-from tests.simulation.workflows import deployments, rollbacks
+from tests.simulation.workflows import deployments, edits, rollbacks
 from tests.simulation.workflows.trial import FAULTS, violations
 
 Patch = pytest.MonkeyPatch
@@ -86,27 +87,46 @@ def test_a_replay_that_inserts_no_steps_is_caught(monkeypatch: Patch) -> None:
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
-def test_no_rollback_lets_both_sides_of_a_patch_act_unnoticed(seed: int) -> None:
+def test_no_rollback_lets_both_sides_of_a_patch_act(seed: int) -> None:
     assert not rollbacks.violations(seed, count=10 if seed else 4)
 
 
-def test_a_step_that_is_added_to_the_loser_of_a_race_is_not_taken_for_a_rollback() -> None:
+def test_a_step_that_is_added_to_the_loser_of_a_race_lets_the_run_end() -> None:
     assert not rollbacks.violations(324847073)
 
 
 @pytest.mark.slow
-def test_each_doubtful_step_is_warned_of_if_a_run_has_taken_two_patches() -> None:
+def test_no_step_is_replaced_if_a_run_has_taken_two_patches() -> None:
     assert not rollbacks.violations(677300311)
 
 
 @pytest.mark.slow
-def test_a_step_that_is_replaced_during_another_tasks_stall_is_warned_of() -> None:
+def test_no_step_is_replaced_during_another_tasks_stall() -> None:
     assert not rollbacks.violations(311288256)
+
+
+def test_a_few_edits_repeat_no_call() -> None:
+    assert not edits.tally_of([1], count=8).violations
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+def test_no_edit_repeats_a_call_and_few_harmless_ones_block(seed: int) -> None:
+    tally = edits.tally_of(range(12 * seed, 12 * seed + 12))
+    assert not tally.violations
+    assert tally.runs.keys() >= {*edits.HARMLESS, *edits.HARMFUL}
+    assert tally.share_of_harmless_blocked <= 0.25
+
+
+@pytest.mark.slow
+def test_a_moved_and_renamed_step_without_a_digest_is_caught(monkeypatch: Patch) -> None:
+    monkeypatch.setattr(StepCall, "digest", Mock(return_value=0))
+    assert any("step-repeated" in dict(edits.tally_of([seed]).violations) for seed in range(5))
 
 
 @pytest.mark.slow
 def test_an_unguarded_rollback_is_caught(monkeypatch: Patch) -> None:
-    monkeypatch.setattr(RollbackGuard, "suspects", Mock(return_value=False))
+    monkeypatch.setattr(ReplacementGuard, "wanted_for", Mock(return_value=[]))
     assert any("both-sides-acted" in dict(rollbacks.violations(seed)) for seed in range(5))
 
 
@@ -219,8 +239,8 @@ def no_task_waits_for_its_siblings(patch: Patch) -> None:
 def no_step_is_spared(patch: Patch) -> None:
     real = Unwinding.step_reached
 
-    def step_reached(unwinding: Unwinding, task: Any, kind: str) -> bool:
-        real(unwinding, task, kind)
+    def step_reached(unwinding: Unwinding, task: Any, kind: str, *, must_run: bool) -> bool:
+        real(unwinding, task, kind, must_run=must_run)
         return False
 
     patch.setattr(Unwinding, "step_reached", step_reached)

@@ -39,7 +39,7 @@ class WorkflowRun:
         is_forced: Whether a cancellation with ``force=True`` is saved, so that it is about to end.
         is_held: Whether it is queued, and is to get an execution as soon as it no longer is.
         progress_before_replay: For ``cluster(replay=True)``: how far its previous execution had come.
-        look_ahead: What its executions have found out about a possible rollback, if one has looked.
+        look_ahead: What its executions have found out about new steps, if one has looked ahead.
         lock_releases: How often it has released its locks in this activation, to end a possible deadlock.
         ended_as: The status with which it is ending, once that is decided.
         unstored: If its result cannot be stored, the error that is stored in its place.

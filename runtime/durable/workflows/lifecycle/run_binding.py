@@ -82,7 +82,7 @@ class RunBinding:
 
     @property
     def look_ahead(self) -> LookAheadState:
-        """What the run's executions in this activation have found out about a possible rollback."""
+        """What the run's executions in this activation have found out about new steps."""
         if self._run.look_ahead is None:
             self._run.look_ahead = LookAheadState()
         return self._run.look_ahead
@@ -233,7 +233,7 @@ class RunBinding:
         self._runner.restart(self._run)
 
     def report_deviation(self, kind: DeviationKind, step: str) -> None:
-        """Do nothing, because the engine's warning in the log is all that a node needs."""
+        """Do nothing, because the engine's entry in the log is all that a node needs."""
 
     def is_first_warning(self, topic: str) -> bool:
         """Return True only the first time that this node is asked about a topic, for the actor's class."""

@@ -15,6 +15,9 @@ from __future__ import annotations
 _BASE = 1_000_003
 _MODULUS = 2**61
 
+_CHILDREN_MAX = 10_000
+"""More tasks than one task usually starts. Without such a bound, any deep path would seem to lie below any task."""
+
 _EXACT_DEPTH = 3
 """Up to this depth a path is below `_MODULUS`, so its digits can be read."""
 
@@ -92,13 +95,18 @@ class TaskIdentity:
         recorded = _paths_from_top(recorded_path)
         if len(recorded) > _EXACT_DEPTH:
             return
-        for identity, path in zip(self._line_from_top(), recorded, strict=False):
+        for identity, path in zip(self.line_from_top(), recorded, strict=False):
             identity.path = path
             identity.is_confirmed = True
 
-    def _line_from_top(self) -> list[TaskIdentity]:
+    def includes(self, path: int) -> bool:
+        """Return whether a path is that of this task, or of one up to three levels below it."""
+        remainders = ((path - self.path * _BASE**levels) % _MODULUS for levels in range(_EXACT_DEPTH + 1))
+        return any(remainder * _BASE < _CHILDREN_MAX * _BASE**levels for levels, remainder in enumerate(remainders))
+
+    def line_from_top(self) -> list[TaskIdentity]:
         """Return its ancestors below the handler, and then itself."""
-        return [] if self.parent is None else [*self.parent._line_from_top(), self]
+        return [] if self.parent is None else [*self.parent.line_from_top(), self]
 
 
 def _paths_from_top(path: int) -> list[int]:

@@ -93,9 +93,14 @@ async def with_mistake(actor: Any) -> None:
     raise KeyError("zip" + "!" * actor.context.key)
 
 
+async def with_late_mistake(actor: Any) -> None:
+    await steps("reserve", "charge")(actor)
+    raise KeyError("zip" + "!" * actor.context.key)
+
+
 async def with_mistake_in_saga(actor: Any) -> None:
     try:
-        await with_mistake(actor)
+        await with_late_mistake(actor)
     except KeyError:
         await actor.context.step("refund", actor._note, "refund")
 
@@ -156,16 +161,17 @@ async def with_new_sleep(actor: Any) -> None:
         (steps("reserve", "charge", "mail", "paid"), "default", "inserted", "'mail'"),
         (steps("charge", "paid"), "default", "skipped", "'reserve'"),
         (steps("reserve", "charge"), "default", "skipped", "'paid'"),
-        (with_mistake, "default", "raises", "KeyError: 'zip' (" + __file__),
+        (with_mistake, "default", "blocked", "KeyError('zip')"),
+        (with_late_mistake, "default", "raises", "KeyError: 'zip' (" + __file__),
         (with_mistake, "strict", "blocked", "KeyError"),
         (with_mistake_in_saga, "default", "raises", "'refund': KeyError"),
         (with_broken_condition, "strict", "raises", "condition: AttributeError"),
-        (with_call_between_steps, "default", "raises", "only a step may call"),
-        (with_save_between_steps, "default", "raises", "outside a step"),
+        (with_call_between_steps, "default", "blocked", "only a step may call"),
+        (with_save_between_steps, "default", "blocked", "outside a step"),
         (with_early_round, "default", "blocked", "continue_as_new"),
         (with_step_behind_endless_wait, "strict", "blocked", "'reserve'"),
         (with_endless_wait, "default", "undecided", "no step"),
-        (with_misspelt_attribute, "default", "raises", "clients"),
+        (with_misspelt_attribute, "default", "blocked", "clients"),
         (with_misspelt_attribute, "strict", "blocked", "clients"),
         (with_attribute_of_on_start, "strict", "unchecked", "on_start"),
     ],
@@ -175,7 +181,7 @@ async def test_a_change_is_predicted(code: Code, mode: str, kind: str | None, wo
     report = await checked(code, mode)
     assert [problem.kind for _, problem in report.problems] == ([kind] if kind else [])
     assert all(words in problem.cause for _, problem in report.problems)
-    assert report.exit_code == {None: 0, "unchecked": 0, "undecided": 2}.get(kind, 1)
+    assert report.exit_code == {None: 0, "inserted": 0, "skipped": 0, "unchecked": 0, "undecided": 2}.get(kind, 1)
 
 
 @simulated
@@ -186,7 +192,7 @@ async def test_a_rollback_is_told_from_a_removed_patch(new: Code, kind: str) -> 
     async def patched(actor: Any) -> None:
         await steps("debit" if await actor.context.patched("provider") else "charge", "paid")(actor)
 
-    assert [group.kind for group in (await checked(new, old=patched)).findings] == [kind]
+    assert [problem.kind for _, problem in (await checked(new, old=patched)).problems] == [kind]
 
 
 @simulated
@@ -199,7 +205,7 @@ async def test_a_run_that_reads_its_node_id_is_no_finding(mode: str) -> None:
 
 @simulated
 async def test_exceptions_from_one_line_share_a_group() -> None:
-    [group] = (await checked(with_mistake, count=8)).findings
+    [group] = (await checked(with_late_mistake, count=8)).findings
     assert (group.class_name, group.count, len(group.keys)) == ("check.Purchase", 8, 5)
 
 

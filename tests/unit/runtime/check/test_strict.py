@@ -160,11 +160,9 @@ async def test_an_allowed_step_hides_nothing_else(stored: list[Batch]) -> None:
     code, found = await check_as(stored, "v2", "--strict", "--allow=charge")
     assert (code, len(found["findings"]), len(found["allowed"])) == (1, 4, 1)
 
-    code, found = await check_as(stored, "v4", "--allow=mail 1")
-    assert (code, "'mail 2' skipped" in found["findings"][0]["cause"]) == (1, True)
+    code, found = await check_as(stored, "v4", "--allow=mail *", "--allow=wait")
+    assert (code, "is_recorded('mail 2')" in found["findings"][0]["cause"]) == (1, True)
 
-    code, _ = await check_as(stored, "v4", "--allow=mail [0-9]", "--allow=mail ?", "--allow=wait")
-    assert code == 1
-
-    code, _ = await check_as(stored, "v4", "--allow=mail *", "--allow=wait")
-    assert code == 0
+    for pattern, expected in {"char*": 4, "charg?": 5, "charg[e]": 5}.items():
+        _, found = await check_as(stored, "v2", "--strict", f"--allow={pattern}")
+        assert len(found["findings"]) == expected

@@ -246,7 +246,22 @@ def test_a_cancellation_comes_back_as_it_was_requested() -> None:
     assert [record.name for record in records] == ["\0cancel 1", "\0cancel 2"]
     assert cancellations(records) == [Cancellation(), Cancellation(True, "t")]
     of_0_4 = records[1]._replace(outcome=encode([True, "t"]))
-    assert [cancellation_rules(one) for one in (*records, of_0_4)] == [(False, False), (True, True), (False, False)]
+    of_0_11 = records[1]._replace(outcome=encode([True, "t", False, True]))
+    rules = [cancellation_rules(one) for one in (*records, of_0_4, of_0_11)]
+    assert rules == [(False, False, False), (True, True, True), (False, False, False), (True, True, False)]
+
+
+@pytest.mark.parametrize("call", [1, 2**32 - 1])
+def test_the_digest_of_a_call_is_a_past_deadline_to_release_0_11(call: int) -> None:
+    done = StepRecord("charge", "step", StepStatus.DONE, 1, None, b"result", 1, attempt=2, call=call)
+    assert decode_record(encode_record(done)) == done
+    name, kind, status, tries, due, outcome, order, ran = decode(encode_record(done))
+    assert ((name, kind, status, tries, outcome, order, ran), 0 < due < 1) == (
+        ("charge", "step 2", 2, 1, b"result", 1, 0),
+        True,
+    )
+    waiting = StepRecord("charge", "step", due=1e9, call=call)
+    assert decode_record(encode_record(waiting)) == waiting._replace(call=0)
 
 
 def test_the_key_of_a_run_follows_those_of_the_calls_that_have_joined_it() -> None:

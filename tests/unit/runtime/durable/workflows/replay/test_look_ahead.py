@@ -1,4 +1,4 @@
-"""A look-ahead tells an added step from a rollback, whatever the handler does with that step's result."""
+"""A look-ahead tells an added step from a rollback. If it cannot follow the handler, the run is blocked."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 
 from ringcast import start
 from ringcast.testing import cluster, simulated
-from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, log_entries, use
+from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, use
 
 
 def walk(node: Any) -> bool:
@@ -44,8 +44,8 @@ USES: dict[str, tuple[object, Callable[[Any], object]]] = {
 }
 """The result of a step, and the test by which the handler continues after it."""
 
-warnings: list[Any] = []
-"""The warnings of a possible rollback in the latest deployment."""
+FOLLOWED = ("none", "assign", "truth", "walk")
+"""The uses for which a placeholder or None can stand in."""
 
 
 async def is_accepted(trip: Trip, how: str) -> bool:
@@ -76,7 +76,6 @@ async def outcome_of(first: Script, second: Script, **options: Any) -> tuple[lis
         await asyncio.sleep(5)
         acts.clear()
         await deploy(c, second)
-        warnings[:] = log_entries(c, "a new step may replace")
         return [found.status async for found in c.runs(Trip)], list(acts)
 
 
@@ -88,10 +87,10 @@ async def test_a_step_may_be_added_just_before_a_patch(how: str, rest: Script) -
         if await is_accepted(trip, how):
             await rest(trip)
 
-    assert await outcome_of(patched, script) == (["waiting"], ["other"])
+    assert await outcome_of(patched, script) == ((["waiting"], ["other"]) if how in FOLLOWED else (["blocked"], []))
 
 
-@pytest.mark.parametrize("how", ["none", "identity", "assign", "truth"])
+@pytest.mark.parametrize("how", USES)
 @simulated()
 async def test_a_rollback_is_blocked(how: str) -> None:
     async def script(trip: Trip) -> None:
@@ -111,19 +110,6 @@ async def test_a_rollback_is_blocked_if_it_checks_the_result_and_passes_it_on() 
         await trip._wait("end")
 
     assert await outcome_of(patched, script) == (["blocked"], [])
-
-
-@pytest.mark.parametrize("how", ["class", "parse", "unpack", "mixed", "walk"])
-@simulated()
-async def test_a_step_that_no_look_ahead_can_reach_only_causes_a_warning(how: str) -> None:
-    async def script(trip: Trip) -> None:
-        if await is_accepted(trip, how):
-            await trip._do("CHARGE".lower())  # The handler's strings do not show this name.
-        await trip._wait("end")
-
-    assert await outcome_of(patched, script) == (["waiting"], ["other"])
-    # None is the one result with which a look-ahead gets through the walk.
-    assert [warning["patch"] for warning in warnings] == ([] if how == "walk" else ["provider"])
 
 
 @pytest.mark.parametrize("how", ["none", "parse"])
@@ -146,7 +132,8 @@ async def test_middleware_sees_no_result_or_exception_of_a_look_ahead(how: str) 
         await tidied(trip)
         return None
 
-    assert await outcome_of(patched, script, middleware=[audit]) == (["waiting"], ["other"])
+    expected = (["waiting"], ["other"]) if how in FOLLOWED else (["blocked"], list[str]())
+    assert await outcome_of(patched, script, middleware=[audit]) == expected
     assert seen
     assert not [one for one in seen if one == "refused" or isinstance(one, TypeError)]
 
@@ -179,15 +166,18 @@ async def test_a_step_may_be_added_before_steps_with_computed_names() -> None:
         await pack(trip)
 
     async def second(trip: Trip) -> None:
-        if await is_accepted(trip, "identity"):
+        if await is_accepted(trip, "truth"):
             await pack(trip)
 
     assert await outcome_of(first, second) == (["waiting"], ["other"])
 
 
-@pytest.mark.parametrize(("payment", "warned_of"), [(["old charge"], ["charge"]), (["audit", "charge"], [])])
+@pytest.mark.parametrize(
+    ("payment", "outcome"),
+    [(["old charge"], (["blocked"], list[str]())), (["audit", "charge"], (["waiting"], ["weigh", "audit", "label"]))],
+)
 @simulated()
-async def test_a_replacement_is_noticed_beside_another_tasks_new_step(payment: list[str], warned_of: list[str]) -> None:
+async def test_a_replacement_is_noticed_beside_another_tasks_new_step(payment: list[str], outcome: object) -> None:
     async def do_all(trip: Trip, *steps: str) -> None:
         for step in steps:
             await trip._do(step)
@@ -203,12 +193,11 @@ async def test_a_replacement_is_noticed_beside_another_tasks_new_step(payment: l
         await do_all(trip, "label", "ship")
         await trip._wait("end")
 
-    assert await outcome_of(first, second) == (["waiting"], ["weigh", payment[0], "label"])
-    assert [warning["recorded"] for warning in warnings] == warned_of
+    assert await outcome_of(first, second) == outcome
 
 
 @simulated()
-async def test_a_tested_step_that_is_added_beside_another_tasks_new_step_gets_only_a_warning() -> None:
+async def test_a_tested_step_may_be_added_beside_another_tasks_new_step() -> None:
     async def script(trip: Trip, *, is_new: bool) -> None:
         async def pack() -> None:
             if is_new:
@@ -228,4 +217,3 @@ async def test_a_tested_step_that_is_added_beside_another_tasks_new_step_gets_on
 
     outcome = await outcome_of(partial(script, is_new=False), partial(script, is_new=True))
     assert outcome == (["waiting"], ["weigh", "screen"])
-    assert [warning["recorded"] for warning in warnings] == ["charge"]

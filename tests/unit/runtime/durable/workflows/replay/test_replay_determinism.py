@@ -64,10 +64,8 @@ async def replay(story: Story, **change: Any) -> None:
         release.update(change)
         await c.ref(Job, 1).poke()
         await asyncio.sleep(1)
-        logged = {entry.event for entry in c.sim.log if entry.level in ("warning", "error")}
-        assert logged == (
-            {"a run skips a record that its code no longer reaches"} if story is dropped_timeout else set()
-        )
+        assert not [entry for entry in c.sim.log if entry.level in ("warning", "error")]
+        assert any(entry.event.startswith("a run skips") for entry in c.sim.log) == (story is dropped_timeout)
     assert calls.pop("activation") == 2
     assert set(calls.values()) == {1}
 

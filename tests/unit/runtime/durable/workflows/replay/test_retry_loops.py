@@ -59,11 +59,11 @@ async def test_a_second_cancellation_ends_the_loop_and_the_run_still_compensates
 
 
 @simulated()
-async def test_one_cancellation_can_still_be_swallowed() -> None:
+async def test_one_cancellation_ends_the_loop() -> None:
     use(retry)
     async with cluster(1, hosts=[MODULE]) as c:
         run = await cancel(c, 1)
-        assert (await run.status(), acts) == ("done", ["send 0", "send 1"])
+        assert (await run.status(), acts) == ("cancelled", ["send 0"])
 
 
 @simulated()
@@ -125,7 +125,7 @@ async def test_a_later_compensation_may_begin_with_a_pause(has_siblings: bool) -
 
 
 @simulated()
-async def test_steps_work_again_after_a_second_cancellation_that_no_loop_has_swallowed() -> None:
+async def test_no_step_works_behind_the_blocks_that_have_caught_two_cancellations() -> None:
     async def script(trip: Trip) -> None:
         await work_with_grace_period(trip)
         with contextlib.suppress(RunCancelled):
@@ -135,7 +135,7 @@ async def test_steps_work_again_after_a_second_cancellation_that_no_loop_has_swa
     use(script)
     async with cluster(1, hosts=[MODULE], replay=True) as c:
         run = await cancel(c, 2)
-        assert (await run.status(), acts) == ("done", ["work", "clean up"])
+        assert (await run.status(), acts) == ("cancelled", ["work"])
 
 
 @simulated()

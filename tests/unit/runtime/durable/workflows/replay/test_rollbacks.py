@@ -76,6 +76,7 @@ async def is_blocked_by(first: str, second: str) -> tuple[bool, list[str]]:
         ("a patch:p both:new wait:end", "a old wait:end"),
         ("a patch:p lock:new wait:end", "a old wait:end"),
         ("a patch:p wait:end", "a old"),
+        *[(PATCHED, f"a {how}:x new b wait:end") for how in ("parse", "poll")],
     ],
 )
 @simulated()
@@ -86,13 +87,10 @@ async def test_a_rollback_blocks_the_run_until_the_patch_is_back(first: str, sec
 @pytest.mark.parametrize(
     ("second", "expected"),
     [
-        ("a b wait:end x", ["x"]),
+        ("a patch:p b wait:end x", ["x"]),
         ("w a x new y b z wait:end", ["w", "x", "y", "z"]),
-        *[(f"a {how}:x new b wait:end", ["x"]) for how in ("read", "parse", "stop-if", "stop-unless", "lock")],
-        ("a new parse:x b parse:y wait:end", ["x", "y"]),
-        ("a new poll:x b wait:end", ["x0"]),
-        ("renamed new b wait:end", ["renamed"]),
-        ("a x patch:p renamed b wait:end", ["x", "renamed"]),
+        *[(f"a {how}:x new b wait:end", ["x"]) for how in ("read", "stop-if", "stop-unless", "lock")],
+        ("a patch:p new b parse:y wait:end", ["y"]),
     ],
 )
 @simulated()

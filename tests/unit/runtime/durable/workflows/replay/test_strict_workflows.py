@@ -168,8 +168,8 @@ async def test_by_default_each_inserted_step_and_each_skipped_record_is_logged_o
     async with cluster(1, hosts=[MODULE]) as c:
         await start(c.ref(Trip, 1).lenient)
         await asyncio.sleep(20)
-        changed = doing("audit", "book", "count", "check", "paid", "ship")
+        changed = doing("book", "count", "check", "paid", "ship")
         for _ in range(2):
             await deploy(c, changed)
-        assert [entry["step"] for entry in log_entries(c, "a new step runs")] == ["audit", "count", "check"]
+        assert [entry["step"] for entry in log_entries(c, "a new step runs")] == ["count", "check"]
         assert [entry["step"] for entry in log_entries(c, "a run skips")] == ["look"]

@@ -1,16 +1,18 @@
-"""Equal values in another order are the same request, and a workflow that gets a set is warned."""
+"""Equal values in another order are the same request, and a workflow's sets keep their stored order."""
 
 from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from typing import Any
 
 import pytest
 
 from ringcast import WrongArguments, start, using
+from ringcast.runtime.codec.ordered_sets import stored_frozenset, stored_set
 from ringcast.runtime.durable.workflows.handles import starter
 from ringcast.testing import cluster, simulated
-from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, deploy, log_entries, use
+from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, deploy, use
 
 
 @dataclass(slots=True)
@@ -18,24 +20,33 @@ class Audience:
     names: frozenset[str]
 
 
-@pytest.mark.parametrize(
-    ("value", "warnings"),
-    [({"a", "b"}, 1), ({"to": [Audience(frozenset("ab"))]}, 1), ([{1, 2}, {"a"}, {"a": 1, "b": 2}], 0)],
-)
+NAMES = [f"user {number}" for number in range(20)]
+
+
+@pytest.mark.parametrize("make", [stored_set, stored_frozenset])
 @pytest.mark.parametrize("is_argument", [False, True])
 @simulated()
-async def test_a_set_is_reported_once(value: object, warnings: int, is_argument: bool) -> None:
-    def read() -> object:
-        return None if is_argument else value
+async def test_a_set_iterates_in_its_stored_order(make: Any, is_argument: bool) -> None:
+    # These are packed in the order of their names, as a plain set is by chance in a process with another hash seed.
+    def read() -> list[Audience]:
+        return [Audience(make(NAMES))]
 
-    async def script(trip: Trip, _: object) -> object:
-        return await trip.context.step("read", read)
+    async def script(trip: Trip) -> object:
+        [audience] = await trip.context.step("read", read)
+        if is_argument:
+            await trip.context.continue_as_new([audience])
+        return await mail(trip, [audience])
 
-    use(script)
-    async with cluster(1, hosts=[MODULE]) as c:
-        for key in range(2):
-            await c.ref(Trip, key).lenient(value if is_argument else None)
-        assert len(log_entries(c, "a workflow gets a set")) == warnings
+    async def mail(trip: Trip, audiences: list[Audience]) -> object:
+        for number, name in enumerate(audiences[0].names):
+            await trip.context.step(f"mail {number}", acts.append, name)
+        return audiences[0].names
+
+    use(lambda trip, *args: mail(trip, *args) if args else script(trip))
+    async with cluster(1, hosts=[MODULE], replay=True) as c:
+        result = await c.ref(Trip, 1).lenient()
+    assert (acts, result) == (NAMES, set(NAMES))
+    assert type(result) in (set, frozenset)
 
 
 @pytest.mark.parametrize("row", ["live", "ended", "of 0.5"])

@@ -119,7 +119,7 @@ async def test_the_receipts_and_events_of_old_rounds_do_not_pile_up(monkeypatch:
 
 @pytest.mark.parametrize("is_swallowed", [False, True])
 @simulated()
-async def test_a_cancellation_carries_over_unless_the_handler_has_had_it(is_swallowed: bool) -> None:
+async def test_a_new_round_does_not_use_a_cancellation_up(is_swallowed: bool) -> None:
     async def script(trip: Trip, is_first: bool) -> None:
         if is_first:
             with contextlib.suppress(RunCancelled):
@@ -134,7 +134,7 @@ async def test_a_cancellation_carries_over_unless_the_handler_has_had_it(is_swal
         await asyncio.sleep(5)
         await run.cancel()
         await asyncio.sleep(200)
-        assert (await run.status(), acts) == (("done", ["second round"]) if is_swallowed else ("cancelled", []))
+        assert (await run.status(), acts) == ("cancelled", [])
 
 
 @simulated()

@@ -57,13 +57,13 @@ async def test_code_without_self_takes_steps() -> None:
 @story
 async def stubborn(_: Chat) -> Any:
     run: Any = current_run()
+    with pytest.raises(RuntimeError, match="between the steps"):
+        await run.step("inside", run.numbered, "nap")
     counts: list[int] = []
     for _round in range(3):
         with contextlib.suppress(RunCancelled):
             await run.sleep(10, name=run.numbered("nap"))
         counts.append(run.cancellations)
-    with pytest.raises(RuntimeError, match="between the steps"):
-        await run.step("inside", run.numbered, "nap")
     return [run.context.key, counts]
 
 
@@ -74,7 +74,7 @@ async def test_an_adapter_numbers_its_steps_and_sees_a_swallowed_cancellation() 
         await asyncio.sleep(15)
         await run.cancel()
         assert await run.result() == ["a", [0, 1, 1]]
-        assert [step.name for step in await run.steps()] == ["nap", "nap #2", "nap #3", "inside"]
+        assert [step.name for step in await run.steps()] == ["inside", "nap", "nap #2", "nap #3"]
 
 
 async def in_a_library(is_declared: bool) -> None:

@@ -1,0 +1,87 @@
+"""Equal calls have one digest, in every process and release. Other calls have another, as far as is cheap to tell."""
+
+from __future__ import annotations
+
+import datetime
+import enum
+import threading
+from collections import OrderedDict, deque
+from dataclasses import dataclass
+from decimal import Decimal
+from functools import partial
+from typing import Any
+from unittest.mock import Mock
+from uuid import UUID
+
+import pytest
+
+from ringcast import register
+from ringcast.runtime.durable.workflows.steps.call_digests import digest_of_call
+from ringcast.runtime.durable.workflows.steps.targets import StepTarget
+
+
+class Plan(enum.Enum):
+    FREE = "free"
+    PAID = "paid"
+
+
+@dataclass(slots=True)
+class Order:
+    id: int
+    lines: Any = ()
+
+
+class Money:
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+register(Money, name="call digests.Money", dump=lambda money: money.text, load=Money)
+
+
+def digest(function: Any, *args: object, **kwargs: object) -> int:
+    actor = Mock(is_turn_method=Mock(return_value=False))
+    return digest_of_call(StepTarget(partial(function, *args, **kwargs), actor, once=False))
+
+
+def cycle() -> list[Any]:
+    items: list[Any] = []
+    items.append(items)
+    return items
+
+
+@pytest.mark.parametrize(
+    ("one", "other"),
+    [
+        ({"a": 1, "b": 2}, OrderedDict(b=2, a=1)),
+        ({1: "a", (2,): "b"}, {(2,): "b", 1: "a"}),
+        ({"a", "b", "c"}, frozenset("cba")),
+        (950, 950.0),
+        (Plan.PAID, "paid"),
+        (threading.Lock(), object()),
+        (Order(1, threading.Lock()), Order(2, object())),
+        (cycle(), cycle()),
+        (10**5000, 10**5000),
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_arguments_that_count_as_equal(one: object, other: object) -> None:
+    assert digest(print, one) == digest(print, other) == digest(print, value=one)
+
+
+def test_arguments_that_differ() -> None:
+    values: list[object] = [None, True, 1, 1.5, "a", "\ud800", b"a", [], {}, [1], [2], deque([3]), {"a": 1}, {"a": 2}]
+    values += [{"b": 1}, {"x"}, {"y"}, *Plan, Order(1), Order(1, [Order(2)]), Order(1, [Order(3)]), Decimal("2.5")]
+    values += [UUID(int=1), UUID(int=2), datetime.date(2030, 1, 1), Money("1 EUR"), Money("2 EUR"), object()]
+    for size in (200, 100_000):
+        values += ["a" * size, "a" * size + "b", "a" * size + "c", bytes(size), list(range(size)), set(range(size))]
+    assert len({digest(print, threading.Lock(), value) for value in values}) == len(values)
+
+
+def test_a_function_counts_by_its_name() -> None:
+    assert digest(lambda: 1) == digest(lambda: 2) != digest(cycle)
+    assert digest(print, 1) != digest(repr, 1)
+
+
+def test_the_digest_is_stored_data() -> None:
+    assert digest(print, "a", [1, 2.5], {"b": Order(1)}, "x" * 5000) == 4054886312
