@@ -29,8 +29,8 @@ class DurableActor(Actor, Generic[S]):
 
     Subclass it with the type of the state: ``class Account(DurableActor[Balance], name="bank.Account")``. The state is
     a dataclass, a pydantic model, a msgspec Struct, or any structure of plain values. Other attributes are neither
-    saved nor restored. Set ``name=``: stored state is looked up by it, and the default changes if the module is
-    renamed.
+    saved nor restored. Stored state is looked up by ``name=``. The default changes if the class is moved or renamed,
+    and a node then refuses the class until it has one.
 
     Each message is a transaction. When the handler returns, changed state is saved before the reply is sent. When the
     handler raises, the state rolls back to the last save. Tells, spawns and timers take effect only after the save.
@@ -47,7 +47,7 @@ class DurableActor(Actor, Generic[S]):
 
     Attributes:
         state: The state, loaded before ``__init__`` runs. Mutate it or assign a new value. Its first value belongs in
-            `initial_state`: an assignment in ``__init__`` overwrites what was stored.
+            `initial_state`: an assignment in ``__init__`` raises `TypeError`.
         schema: The schema version of the state. Increase it when `migrate` must convert stored state.
     """
 

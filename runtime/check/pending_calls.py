@@ -65,7 +65,7 @@ def check_message(
         return []  # It is one of ringcast's own operations on a run, which does not take the handler's arguments.
     try:
         args, kwargs, _ = codec.unpack_stored(message.packed, spare=lambda parts: parts)
-        args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
+        args, kwargs = codec.decoded_for(handler.function, (args, kwargs))
         problems = _check_arguments("an undelivered message to", handler, args, kwargs)
         return problems + (check_on_failure(actor_class, args, kwargs) if handler.options.resumable else [])
     except Exception as error:  # whatever the constructor of an argument raises

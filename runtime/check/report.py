@@ -37,8 +37,7 @@ class ProblemKind(enum.StrEnum):
     UNHOSTED = "unhosted"
     PROVIDER = "provider"
     TYPE = "type"
-    WARNING = "warning"
-    """Something that is probably wrong, but is a finding only in a strict check."""
+    MOVED = "moved"
     UNCHECKED = "unchecked"
     """Something that this check does not cover."""
     UNDECIDED = "undecided"
@@ -53,7 +52,6 @@ class CheckProblem(NamedTuple):
         cause: What would happen, and why.
         remedy: What to do about it.
         signature: Problems with the same signature share a group. By default it is the cause without its numbers.
-        strict_kind: The kind of finding that a strict check makes of a problem which is otherwise none.
         step: The name of the step by which the problem can be allowed.
         is_harmless: Whether it is allowed without being named.
     """
@@ -62,7 +60,6 @@ class CheckProblem(NamedTuple):
     cause: str
     remedy: str = ""
     signature: str = ""
-    strict_kind: ProblemKind | None = None
     step: str | None = None
     is_harmless: bool = False
 
@@ -121,10 +118,9 @@ class CheckReport:
         unused_names: The allowed names that have matched no problem.
     """
 
-    def __init__(self, *, is_strict: bool = False, allowed_names: Collection[str] = ()) -> None:
-        """`allowed_names` are the classes and steps whose findings and warnings are accepted."""
+    def __init__(self, *, allowed_names: Collection[str] = ()) -> None:
+        """`allowed_names` are the classes and steps whose findings are accepted."""
         self.unused_names = set(allowed_names)
-        self._is_strict = is_strict
         self._allowed_names = allowed_names
         self._accepted = _ProblemGroups()
         self._reported = _ProblemGroups()
@@ -132,8 +128,6 @@ class CheckReport:
 
     def add(self, class_name: str, key: str | None, problem: CheckProblem) -> None:
         """Count a problem of the actor with this class and key. Without a key, it is one of the class itself."""
-        if self._is_strict and problem.strict_kind is not None:
-            problem = problem._replace(kind=problem.strict_kind)
         names = [name for name in self._allowed_names if is_named(class_name, name) or _is_step(problem.step, name)]
         self.unused_names.difference_update(names)
         is_accepted = (names or problem.is_harmless) and problem.kind not in _NOT_CHECKED
@@ -149,7 +143,7 @@ class CheckReport:
     @property
     def findings(self) -> list[ProblemGroup]:
         """What would go wrong, by class, with the most frequent first."""
-        return [group for group in self._reported.in_order() if group.kind not in _NO_FINDINGS]
+        return [group for group in self._reported.in_order() if group.kind not in _NOT_CHECKED]
 
     @property
     def unchecked(self) -> list[ProblemGroup]:
@@ -157,13 +151,8 @@ class CheckReport:
         return [group for group in self._reported.in_order() if group.kind in _NOT_CHECKED]
 
     @property
-    def warnings(self) -> list[ProblemGroup]:
-        """The likely problems, ordered like the findings. A strict check has none."""
-        return [group for group in self._reported.in_order() if group.kind is ProblemKind.WARNING]
-
-    @property
     def allowed(self) -> list[ProblemGroup]:
-        """The findings and warnings that were accepted, in the same order."""
+        """The findings that were accepted, in the same order."""
         return self._accepted.in_order()
 
     @property
@@ -181,4 +170,3 @@ def _is_step(step: str | None, pattern: str) -> bool:
 
 
 _NOT_CHECKED = (ProblemKind.UNCHECKED, ProblemKind.UNDECIDED)
-_NO_FINDINGS = (*_NOT_CHECKED, ProblemKind.WARNING)

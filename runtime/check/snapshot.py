@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from typing import NamedTuple
 
+from ..durable.access.moved_classes import StoredNames
 from ..durable.rows.row_items import Item
 from ..durable.workflows.history.keys import KEPT
 from ..stores.interfaces import RECEIPT
@@ -37,10 +38,12 @@ class StoreSnapshot:
 
     Attributes:
         row_count: How many rows `rows` yields.
+        names: The names of classes that the store has seen, and those that have data.
     """
 
     def __init__(self) -> None:
         self.row_count = 0
+        self.names = StoredNames()
         self._file = sqlite3.connect("")
         self._file.execute("PRAGMA journal_mode = OFF")
         self._file.execute("CREATE TABLE rows (id TEXT, schema INTEGER, payload BLOB, is_due INTEGER, op_id BLOB)")
@@ -63,6 +66,8 @@ class StoreSnapshot:
     def _add(self, batch: Batch) -> None:
         """Add the records that new code will have to read. Replies, receipts and ended runs are left out."""
         if batch.table is Table.ROWS:
+            for row in batch.records:
+                self.names.add(row[_ID], row[_PAYLOAD], row[_DUE])
             rows = [
                 (row[_ID], row[_SCHEMA], row[_PAYLOAD], row[_DUE] is not None, row[_OP_ID])
                 for row in batch.records

@@ -67,11 +67,7 @@ class CheckFailed(click.ClickException):
     show_default=True,
     help="How long the replay of a run may make no progress.",
 )
-@click.option(
-    "--strict",
-    is_flag=True,
-    help="Also fail for an unhosted class, an undeclared collection, a missing provider, or a value of another type.",
-)
+@click.option("--strict", is_flag=True, expose_value=False, help="Has no effect, because the check is always strict.")
 @click.option(
     "--allow",
     metavar="NAME",
@@ -85,7 +81,6 @@ def check(
     backup: str | None,
     sample: int | None,
     timeout: float,
-    strict: bool,
     allow: tuple[str, ...],
     as_json: bool,
 ) -> None:
@@ -105,7 +100,7 @@ def check(
         raise click.UsageError("too many arguments; name a store with --store")
     if address is not None and backup is not None:
         raise click.UsageError("give either --store or --backup")
-    report = CheckReport(is_strict=strict, allowed_names=allow)
+    report = CheckReport(allowed_names=allow)
     output = _reserve_stdout() if as_json else sys.stdout
     try:
         # What the application prints must not get into the result.
@@ -131,7 +126,7 @@ def check(
             "source": source.name,
             "checked": report.checked,
             "findings": [group.as_document() for group in report.findings],
-            "warnings": [group.as_document() for group in report.warnings],
+            "warnings": [],
             "allowed": [group.as_document() for group in report.allowed],
             "unchecked": [group.as_document() for group in report.unchecked],
         }
@@ -195,6 +190,7 @@ async def _check(
         checker = DeploymentChecker(node, snapshot, options, report)
         await checker.run(lambda count: progress.show("checking", f"{count:,} of {snapshot.row_count:,} rows"))
         checker.check_providers()
+        checker.check_classes(is_default_store=is_own and isinstance(node._options.store, DefaultStore))
         _check_store(node, source, snapshot, report, is_own=is_own)
 
 
@@ -218,11 +214,8 @@ def _check_store(
 
 def _print_report(report: CheckReport, source_name: str) -> None:
     _print_groups(report.findings, "")
-    _print_groups(report.warnings, "Warning: ")
     _print_groups(report.allowed, "Allowed: ")
     _print_groups(report.unchecked, "Not checked: ")
-    if report.warnings:
-        print_line(f"{counted(len(report.warnings), 'warning')}, for which --strict would fail.")
     *first, last = (counted(count, plural.removesuffix("s")) for plural, count in report.checked.items())
     print_line(f"Checked {', '.join(first)} and {last} in {source_name}.")
     clean = "No findings, but see above for what was not checked." if report.unchecked else "No findings."

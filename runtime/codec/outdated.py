@@ -6,13 +6,11 @@ They cannot be stored. A `migrate` that overlooks one therefore fails, instead o
 from __future__ import annotations
 
 import contextlib
-import functools
 import re
 from collections.abc import Iterable
 from typing import Any, NoReturn
 
 from ringcast.errors import CodecError
-from ringcast.logger import get_logger
 
 from ...actors.naming import find_class
 from .extensions import Code
@@ -95,10 +93,10 @@ def outdated(code: int, parts: Any, error: CodecError) -> object:
     return value
 
 
-def renamed(classes: Iterable[type], code: int, parts: Any, error: CodecError, *, is_strict: bool) -> object:
-    """Rebuild a record whose class is gone as the only one of `classes` that it fits; otherwise raise `error`.
+def renamed(classes: Iterable[type], code: int, parts: Any, error: CodecError) -> object:
+    """Rebuild a record whose class has moved as the only one of `classes` that it fits; otherwise raise `error`.
 
-    A class of another ``__name__`` may mean something else. That is refused if `is_strict`, and otherwise logged.
+    A class of another ``__name__`` may mean something else, and is refused.
     """
     name, content, *extras = parts
     fitting: list[object] = []
@@ -106,23 +104,8 @@ def renamed(classes: Iterable[type], code: int, parts: Any, error: CodecError, *
         with contextlib.suppress(Exception):
             if (kind := kind_of(cls)) and kind.code == code and not kind.unknown_in(content):
                 fitting.append(kind.restore(kind.corrected(content, extras[0] if extras else {})))
-    if len(fitting) != 1:
+    if len(fitting) != 1 or short_name(type(fitting[0]).__name__) != short_name(name):
         raise error
-    if (loaded := short_name(type(fitting[0]).__name__)) != short_name(name):
-        if is_strict:
-            raise error
-        warn_of_other_class(name, loaded)
     if extras and "attributes" in extras[0]:
         restore_attributes(fitting[0], extras[0]["attributes"])
     return fitting[0]
-
-
-@functools.lru_cache(maxsize=1024)
-def warn_of_other_class(stored: str, loaded: str) -> None:
-    """Log a warning, once for each pair of names."""
-    get_logger("ringcast").warning(
-        "a stored record loads as the only declared class that fits, although that has another name",
-        stored=stored,
-        loaded=loaded,
-        advice="if the class was renamed, give it its former name with @named; if not, bring the former class back",
-    )

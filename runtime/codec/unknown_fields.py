@@ -7,25 +7,21 @@ record. A field that has the name of a method is kept under a `HiddenName`.
 
 from __future__ import annotations
 
-import copy
 import functools
 import inspect
 import sys
 import weakref
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from types import FunctionType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ringcast.errors import CodecError
 from ringcast.interpreter.instructions import attributes_assigned_by
 from ringcast.interpreter.memory import reference_count
-from ringcast.logger import get_logger
 
 from ...actors.methods import words_in
 from .merged_keys import whole_dict
-
-T = TypeVar("T")
 
 Fields = dict[Any, Any]
 """Values by field name; for a named tuple, by position."""
@@ -42,6 +38,8 @@ class Undecoded:
     """Whether it stands where no code of this process needs it."""
     loaded: object = field(default=None, compare=False, repr=False)
     """The value, if it was only held back because a record in it looks renamed."""
+    doubts: Sequence[Doubt] = field(default=(), compare=False, repr=False)
+    """Those records."""
 
 
 class HiddenName(str):
@@ -129,6 +127,11 @@ def unknown_fields(record: object) -> Fields:
     return _table.get(record) if carried else {}
 
 
+def has_any_been_carried() -> bool:
+    """Return whether any record of this process may have unknown fields. In most processes, none ever has."""
+    return bool(carried or _received)
+
+
 def carry(record: object, fields: Fields) -> None:
     """Attach unknown fields to a record that nobody else has yet."""
     if keeps_them_in_dict(type(record)):
@@ -161,26 +164,6 @@ def _class_of(member: object) -> type[object]:
     return type(member)
 
 
-class Carried(Fields):
-    """The unknown fields of a value, which another value of its class inherits when it takes its place."""
-
-    def __init__(self, value: object) -> None:
-        """Take them from a value of any type."""
-        super().__init__(unknown_fields(value))
-        self.cls = type(value)
-
-
-def carrying(record: T, fields: Fields) -> T:
-    """Return `record` with the unknown fields of the record that it replaces; a shallow copy if it lacks any."""
-    if not fields or (isinstance(fields, Carried) and fields.cls is not type(record)):
-        return record
-    if fields.keys() <= (own := unknown_fields(record)).keys():
-        return record
-    copied = copy.copy(record)
-    carry(copied, fields | own)
-    return copied
-
-
 def keeps_them_in_dict(cls: type) -> bool:
     """Return whether the fields of a record class may be in its instances' ``__dict__``."""
     return cls.__dictoffset__ != 0 and tuple not in cls.__mro__ and not hasattr(cls, "__struct_fields__")
@@ -191,7 +174,6 @@ class Doubt(NamedTuple):
 
     Code that only adds fields causes one of the two: its records have more than older code knows, and older records
     have less than it knows. Both at once is what a renamed field looks like, whose value would become a default.
-    A stored value itself is refused for it. A nested record loads with a warning.
     """
 
     record: object
@@ -206,21 +188,6 @@ class Doubt(NamedTuple):
             f"the stored {self.name} has a field {self.unknown!r} that the class lacks, and lacks its field "
             f"{self.missing!r}, as if one were renamed. Run the code that wrote it, or {remedy}"
         )
-
-    def warn(self) -> None:
-        """Log a warning, once for each class and pair of fields."""
-        _warn_of_renaming(self.name, self.unknown, self.missing)
-
-
-@functools.lru_cache(maxsize=1024)
-def _warn_of_renaming(name: str, unknown: str, missing: str) -> None:
-    get_logger("ringcast").warning(
-        "a stored record has a field that its class lacks, and lacks another, which gets its default",
-        record=name,
-        kept=unknown,
-        missing=missing,
-        advice="if the field was renamed, raise `schema` and convert it in `migrate`; its old value is kept until then",
-    )
 
 
 _LIBRARIES = "builtins", "pydantic", "typing"

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, cast
 
 from ringcast.errors import NOT_SENT, CallError, ConfigError, RingcastError
 
-from ...actors.job_target import has_schedule
+from ...actors.job_target import SCHEDULE, has_schedule
 from ...actors.naming import travels_by_value
 from ...actors.run_handle import RunHandle, start
 from ..activation.context.activation_context import cell_of
@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from ..durable.durable_cell import DurableCell
     from ..durable.rows.reminder_table import Reminder
 
-SCHEDULE = "schedule"
-"""The key of the actor that keeps a schedule, and the name of its reminder. It is stored."""
 
 CHECK_INTERVAL = 30.0
 """Seconds between two checks of a node that keeps a schedule. They restore one whose actor was erased."""

@@ -13,7 +13,7 @@ import asyncio
 import contextvars
 import weakref
 from collections.abc import Callable, Coroutine, Generator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.interpreter.task_state import has_unretrieved_exception
 
@@ -22,6 +22,14 @@ if TYPE_CHECKING:
 
 UNAWAITED = 1.0
 """Seconds after which the exception of a task is logged, unless something has retrieved it."""
+
+
+class StepWatch(Protocol):
+    """Watches one step of a task for changes to a durable state."""
+
+    def end(self) -> Exception | None:
+        """Take note that the step has ended. Return an error for the task, if its change was refused."""
+        ...
 
 
 class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
@@ -43,10 +51,9 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
 
     def send(self, value: Any = None, /) -> Any:
         """Run one step of the coroutine."""
-        if self._durable is not None:
-            self._durable.record_task_step()
+        watch = None if self._durable is None else self._durable.record_task_step()
         try:
-            return self._coro.send(value)
+            return self._coro.send(value) if watch is None else self._watched(watch, self._coro.send, value)
         except StopIteration:
             raise
         except SystemExit as error:
@@ -59,10 +66,9 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
 
     def throw(self, *thrown: Any) -> Any:
         """Run one step of the coroutine that begins with an exception."""
-        if self._durable is not None:
-            self._durable.record_task_step()
+        watch = None if self._durable is None else self._durable.record_task_step()
         try:
-            return self._coro.throw(*thrown)
+            return self._coro.throw(*thrown) if watch is None else self._watched(watch, self._coro.throw, *thrown)
         except SystemExit as error:
             raise _as_group(error) from None
         except Exception as error:
@@ -70,6 +76,28 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
             raise
         finally:
             del thrown  # its traceback refers to this frame
+
+    def _watched(self, watch: StepWatch, step: Callable[..., Any], *arguments: Any) -> Any:
+        """Run a step. If its change to the state is refused, raise that where the coroutine has suspended or ended."""
+        while True:
+            try:
+                awaited = step(*arguments)
+            except StopIteration:
+                if (refusal := watch.end()) is not None:
+                    raise refusal from None
+                raise
+            except BaseException:
+                watch.end()  # The task has an error of its own.
+                raise
+            finally:
+                del arguments  # A thrown exception's traceback refers to this frame.
+            if (refusal := watch.end()) is None:
+                return awaited
+            step = self._coro.throw
+            arguments = (refusal,)
+            next_watch = self._cell.record_task_step()
+            assert next_watch is not None, "the same turn is still open"
+            watch = next_watch
 
     def close(self) -> None:
         self._coro.close()

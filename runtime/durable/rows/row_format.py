@@ -9,6 +9,8 @@
 The texts take the place of the format's number. A release that does not know a format rejects the row, quotes the text
 in its error, and writes nothing over it. They are stored, so they cannot be reworded.
 
+The state of an application's actor is saved with a digest of its declared types; see `row_stamp`.
+
 The functions here convert between the formats by joining and slicing bytes, so the state is not encoded again.
 """
 
@@ -16,21 +18,27 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import CodecError
 
+from ....actors.stored import declared_in
 from ...codec.cached_values import Place, cached_places, remove_cached
+from ...codec.factories import fields_with_factories
 from ...codec.records import derives
 from ...codec.reuse import KeptRecords, ReusingCodec
+from ...codec.state_format import Migrates, StateForm
+from ...codec.type_stamp import TypeStamp, had_collection
 from ...stores.patched_payloads import PatchedPayload
 from .comparison import encodes_to
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
+from .row_stamp import stamp_as_reminders, stamp_of, start_of_reminders, with_stamp_in_reminders
+from .value_bytes import with_stamp
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec
-    from ...codec.state_format import Migrates, StateForm
+    from ...codec.unknown_fields import Doubt
 
 FORMAT = 1
 """The version of the payload's layout, independent of the schema of the state in it."""
@@ -43,6 +51,7 @@ _ARRAY_OF_3 = b"\x93"
 _STR_8 = b"\xd9"  # One byte of length follows.
 _BIN_32 = b"\xc6"  # Four bytes of length follow.
 _NIL = b"\xc0"
+_NO_REMINDERS = b"\x90"
 
 
 def _start_with_text(text: bytes) -> bytes:
@@ -162,17 +171,23 @@ def pages_of(payload: bytes | None) -> PagedPayload | None:
 class RowFormat:
     """Encodes and decodes the rows of one durable class."""
 
-    __slots__ = ("_codec", "_form", "_reusing_codec", "schema", "unknown_fields", "writers")
-
-    def __init__(self, codec: Codec, form: StateForm) -> None:
-        """Combine the store's codec with the stored form of the class's state."""
+    def __init__(self, codec: Codec, form: StateForm, collections: Collection[str] = ()) -> None:
+        """Combine the store's codec with the stored form of the class's state, and the names of its collections."""
         self._codec = codec
         self._form = form
         self._reusing_codec: ReusingCodec | None = None
         self.schema = form.schema
-        self.unknown_fields = form.unknown_fields
+        self._collections = collections
+        self._stamp = TypeStamp(form.annotation, collections)
         self.writers: dict[str, bool] = {}
         """For each handler, whether its last call on a large state changed it."""
+
+    @classmethod
+    def of(cls, codec: Codec, actor_class: Any) -> RowFormat:
+        """Return the format for a subclass of `DurableActor`."""
+        return cls(codec, StateForm(actor_class.__state_type__, actor_class.schema), list(declared_in(actor_class)))
+
+    # ---- encoding ----
 
     def pack(self, state: Any, reminders: ReminderTable = NO_REMINDERS, kept: KeptRecords | None = None) -> bytes:
         """Encode a state, by default without reminders. The bytes of unchanged records are reused from `kept`.
@@ -224,16 +239,80 @@ class RowFormat:
             return False
         return await encodes_to([FORMAT, content, _EMPTY_LIST], packed, self._codec.pack)
 
-    def unpack(self, payload: bytes, schema: int, actor: Migrates) -> tuple[Any, ReminderTable]:
+    # ---- the stamp ----
+
+    @functools.cached_property
+    def _stamp_as_reminders(self) -> bytes:
+        return stamp_as_reminders(self._stamp.packed)
+
+    def stamped(self, payload: bytes, packed: bytes) -> bytes:
+        """Return the payload to store, given the result of `pack` and that with its reminders or their pages."""
+        if payload is not packed:
+            if (paged := pages_of(payload)) is not None:
+                state = with_stamp(packed, self._stamp.packed) or packed
+                return with_pages(state, paged.prefix, paged.reminder_count)
+            if len(payload) > len(packed):
+                return with_stamp_in_reminders(payload, len(packed) - 1, self._stamp.packed)
+        return packed[:-1] + self._stamp_as_reminders
+
+    def without_own_stamp(self, payload: bytes) -> bytes | None:
+        """Return a payload as `pack` has made it, if it has no reminders and was saved under this code's types."""
+        ending = self._stamp_as_reminders
+        return payload[: -len(ending)] + _NO_REMINDERS if payload.endswith(ending) else None
+
+    def has_no_other_stamp(self, payload: bytes) -> bool:
+        """Return whether a well-formed payload was saved under this code's types, or without a stamp."""
+        return stamp_of(payload) in (None, self._stamp.packed)
+
+    def require_collections(self, payload: bytes, schema: int, stored: Collection[str]) -> None:
+        """Raise `StoreError` if one of the `stored` collections of a row seems to have been renamed.
+
+        That is so if the code which saved the row had one that is no longer declared, and lacked one that is empty now.
+        """
+        undeclared = [name for name in stored if name not in self._collections]
+        stamp = stamp_of(payload) if undeclared and schema == self.schema else None
+        if stamp is None:
+            return
+        gone = [name for name in undeclared if had_collection(stamp, name)]
+        new = [name for name in self._collections if name not in stored and not had_collection(stamp, name)]
+        if gone and new:
+            raise self._form.refusal(
+                schema,
+                f"it has items in the collection {min(gone)!r}, which the class no longer declares, and the new "
+                f"collection {min(new)!r} would start empty. If it was renamed, declare it with name={min(gone)!r}. "
+                f"Otherwise give the class `schema = {schema + 1}`",
+            )
+
+    # ---- decoding ----
+
+    @functools.cached_property
+    def fields_with_factories(self) -> list[bytes]:
+        """The encoded names of the fields whose default may be another at each load."""
+        return list(map(self._codec.pack, fields_with_factories(self._stamp.record_classes)))
+
+    def has_factory_run(self, payload: bytes, packed: bytes) -> bool:
+        """Return whether loading a payload has filled such a field. `packed` is the encoding of the loaded state."""
+        names = self.fields_with_factories
+        if not names or payload.startswith(memoryview(packed)[:-1]):
+            return False
+        stored = payload[: start_of_reminders(payload)]
+        return any(packed.count(name) > stored.count(name) for name in names)
+
+    def unpack(
+        self, payload: bytes, schema: int, actor: Migrates, doubts: list[Doubt] | None = None
+    ) -> tuple[Any, ReminderTable]:
         """Decode a state and its reminders. A malformed payload raises `CodecError`, `TypeError` or `ValueError`.
+
+        If the payload has no stamp, its nested records that look renamed are loaded, and are added to `doubts`.
 
         Raises:
             StoreError: If the state does not match its class and `actor` cannot migrate it.
         """
         self._form.check_not_newer(schema)
         needs_migration = schema < self.schema
+        doubts = [] if doubts is None else doubts
         version, content, stored_reminders = self._form.unpack(
-            self._codec, payload, for_migration=needs_migration, spares_last=True
+            self._codec, payload, for_migration=needs_migration, spares_last=True, doubts=doubts
         )
         if needs_migration and stored_reminders:
             # `migrate` does not see reminders, so decode their arguments again, without stand-ins for outdated records.
@@ -248,4 +327,17 @@ class RowFormat:
         state = self._form.state(content, schema, actor)
         if needs_migration:
             self.pack(state, reminders)  # This raises if `migrate` has left an outdated record in the state.
+        elif doubts or reminders or not payload.endswith(self._stamp_as_reminders):
+            self._require_same_meaning(state, stamp_of(payload), doubts)
         return state, reminders
+
+    def _require_same_meaning(self, state: object, stamp: bytes | None, doubts: list[Doubt]) -> None:
+        if stamp is None:
+            return
+        try:
+            if doubts:
+                raise doubts[0].error()
+            if stamp != self._stamp.packed:
+                self._stamp.require_fit(state, stamp, "state")
+        except CodecError as error:
+            raise self._form.refusal(self.schema, str(error)) from error

@@ -8,11 +8,15 @@ become a union or a base class:
 * A dict's value has the name among its fields; see `value_bytes`.
 
 The name is optional, and a dict's value without any field never has it; see `StateForm`.
+
+A value that may hold records also has the `TypeStamp` under which it was written.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
+import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
@@ -24,8 +28,10 @@ from ....actors.topics import classes_of
 from ...codec.outdated import outdated
 from ...codec.records import kind_of
 from ...codec.state_format import ATTRIBUTES, StateForm
-from ...codec.unknown_fields import Carried, Fields, carrying
-from .value_bytes import class_name_in, read_schema, with_class_name
+from ...codec.successors import Carried
+from ...codec.type_stamp import TypeStamp
+from ...codec.unknown_fields import Doubt
+from .value_bytes import class_name_in, read_schema, stamp_in, with_class_name, with_mark, with_stamp
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec
@@ -33,6 +39,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
+
+_WITHOUT_RECORDS = frozenset({str, int, float, bool, bytes, type(None)})
+
+_packed_stamps: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()
+"""By declared class. The owner of a shared dict makes a `ValueFormat` for each function that it runs."""
 
 
 def checked_count(option: str, value: int, most: int = 1 << 63) -> int:
@@ -83,6 +94,16 @@ class ValueFormat:
         self._holder = holder
         self._form = StateForm(of, schema)
         self._has_records = any(cls is object or kind_of(cls) is not None for cls in self.classes)
+        self._stamp = TypeStamp(of, covers_whole=False)
+
+    @functools.cached_property
+    def _packed_stamp(self) -> bytes:
+        if not isinstance(self.of, type):
+            return self._stamp.packed
+        packed = _packed_stamps.get(self.of)
+        if packed is None:
+            packed = _packed_stamps[self.of] = self._stamp.packed
+        return packed
 
     def pack(self, value: object, key: object = None) -> bytes:
         """Encode a dict's value with its key, or an item, which has none.
@@ -99,10 +120,12 @@ class ValueFormat:
         try:
             if type(value) is not self.of or not self._form.is_by_fields:
                 packed = store.codec.pack([self.schema, value, key])
+                if type(value) not in _WITHOUT_RECORDS:
+                    packed = self._stamped(packed)
             elif key is None:
-                packed = self._form.pack(store.codec, self.schema, value, self.of.__name__)
+                packed = self._stamped(self._form.pack(store.codec, self.schema, value, self.of.__name__))
             else:
-                packed = self._form.pack(store.codec, self.schema, value, key)
+                packed = self._stamped(self._form.pack(store.codec, self.schema, value, key))
                 packed = with_class_name(packed, self.of.__name__)
         except CodecError:
             raise CodecError(f"{self.what} cannot store this: {store.codec.explain(value, 'value')}") from None
@@ -114,23 +137,46 @@ class ValueFormat:
             )
         return packed
 
+    def _stamped(self, packed: bytes) -> bytes:
+        stamp = self._packed_stamp
+        return (stamp and with_stamp(packed, stamp)) or with_mark(packed)
+
     def unpack(self, packed: bytes) -> tuple[Any, Any]:
         """Return a dict's key and value. Raise `StoreError` if the value does not load as this type and schema."""
-        return self._unpack(packed, has_key=True)
+        return self.load(packed, [], has_key=True)
 
     def unpack_item(self, packed: bytes) -> Any:
         """Return an item of a list, queue or topic. Raise as `unpack` does."""
-        _, item = self._unpack(packed, has_key=False)
+        _, item = self.load(packed, [], has_key=False)
         return item
 
-    def _unpack(self, packed: bytes, *, has_key: bool) -> tuple[Any, Any]:
+    def load(self, packed: bytes, doubts: list[Doubt], *, has_key: bool) -> tuple[Any, Any]:
+        """Return a key and a value like `unpack`. If it has no stamp, `doubts` gets the records that look renamed."""
+        key, value = self._decoded(packed, doubts, has_key=has_key)
+        if not doubts and self._packed_stamp in packed:  # Nothing has changed. This spares parsing the value's bytes.
+            return key, value
+        stamp = stamp_in(packed)
+        try:
+            if doubts and stamp is not None:
+                raise doubts[0].error()
+            if stamp and not self._needs_migration(packed):
+                self._stamp.require_fit(value, stamp, "value")
+        except CodecError as error:
+            raise StoreError(f"{self.what}: {error}", certainty=NOT_SENT) from error
+        return key, value
+
+    def _needs_migration(self, packed: bytes) -> bool:
+        schema, _ = read_schema(packed)
+        return self.migration is not None and schema < self.schema
+
+    def _decoded(self, packed: bytes, doubts: list[Doubt], *, has_key: bool) -> tuple[Any, Any]:
         try:
             codec = self._holder.store.codec
             form = self._form
             schema, _ = read_schema(packed)
             form.check_not_newer(schema)
             needs_migration = self.migration is not None and schema < self.schema
-            _, content, key = form.unpack(codec, packed, for_migration=needs_migration)
+            _, content, key = form.unpack(codec, packed, for_migration=needs_migration, doubts=doubts)
 
             # The content is either the fields of a record, or a finished value.
             class_name = None
@@ -185,19 +231,19 @@ class ValueFormat:
         return schema > self.schema
 
     def successor(self, old: object, new: T) -> T:
-        """Return `new` with those fields of `old` that only newer code knows; see `codec.unknown_fields`."""
-        return carrying(new, Carried(old))
+        """Return `new` with those fields of `old` that only newer code knows; see `codec.successors`."""
+        return Carried(old).onto(new)
 
-    def carried_by(self, packed: bytes) -> Fields:
+    def carried_by(self, packed: bytes) -> Carried | None:
         """Return the fields of a dict's value that only newer code knows, if it has this schema and loads."""
         if not self._has_records:
-            return {}
+            return None
         schema, _ = read_schema(packed)
         if schema == self.schema:
             with contextlib.suppress(StoreError):
                 _, value = self.unpack(packed)
                 return Carried(value)
-        return {}
+        return None
 
     def salvage(self, packed: bytes) -> Any:
         """Return an item, or its stored fields if it does not load, or else its bytes."""

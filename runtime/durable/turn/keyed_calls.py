@@ -15,13 +15,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import CodecError, WrongArguments
+from ringcast.errors import CodecError, MailboxFull, WrongArguments
 
 from ...activation.messages.envelope import Envelope
 from ...activation.messages.idempotency import OTHER_ARGUMENTS, REPLY_TTL, IdempotentCall, is_step_ask
 from ...activation.messages.retried_arguments import is_retry
 from ...stores import Reply
 from ..rows.row_names import reply_key
+from . import recent_replies
 from .step_receipts import STEP_RECEIPT, StepAsk, lift_deadline, reply_in_receipt, stage_receipt
 from .stored_errors import mark_final, rebuild_error
 from .transaction import transact
@@ -67,6 +68,13 @@ async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope:
         found = await stored_reply(cell, reply_to, envelope)
         if found is not None:
             return found[0]
+    if not cell.row.has_room_for_reply(key):
+        what = (
+            f"{cell.name}.{method} was not called: the actor stores {recent_replies.CLIENT_KEYS_MAX:,} replies for "
+            "this client's idempotency keys, which is the limit. Each expires after a day: retry later, or spread the "
+            "calls over more actors"
+        )
+        raise cell.error(MailboxFull, envelope.message, what)
     if step is not None:
         # A step only asks again after a timeout, so the handler's own calls must not inherit the default deadline.
         lift_deadline(envelope, step)

@@ -113,13 +113,12 @@ class MaintenanceTurns:
         """Take one turn to delete garbage and save the state, and schedule the next if garbage is left."""
         error = await self.run(self._clean_up)
         self._is_running = False
-        if not (self._has_item_garbage or self._has_participant_garbage):
-            return
         if error is not None:
+            self.cancel()  # The rollback may have asked for another attempt at once.
             self.check_soon(LONG_DELAY)
         elif self._has_item_garbage:
             self.check_soon(0.0)  # the next page
-        else:
+        elif self._has_participant_garbage:
             self.check_soon()
 
     async def finish(self) -> None:
@@ -142,8 +141,6 @@ class MaintenanceTurns:
         """Delete a page of garbage and save the state. This is the body of a transaction."""
         cell = self._cell
         transaction = cell.require_transaction("maintenance")
-        # A rollback usually preserves a stray change. But this turn is its last chance: one that cannot be saved goes.
-        transaction.stray_state = None
         has_stray_change = cell.state.snapshot() != cell.state.last_saved
         try:
             if cell.items is not None:
@@ -151,8 +148,13 @@ class MaintenanceTurns:
             transaction.has_changed |= self._has_participant_garbage
             await transaction.save_early()
         except (StoreError, CodecError, TypeError) as error:
-            if has_stray_change:
-                self.report_loss(str(error))
+            may_pass = isinstance(error, StoreError) and error.is_transient
+            if may_pass and not cell.row.is_stale and not cell.life.is_ending:
+                transaction.stray_state = cell.state.snapshot()  # The rollback keeps it, and a later turn tries again.
+            else:
+                transaction.stray_state = None
+                if has_stray_change:
+                    self.report_loss(str(error))
             raise
 
     def report_loss(self, reason: str) -> None:

@@ -187,4 +187,4 @@ class _WatchedTurn:
         # turn fails instead. If it is being saved already, the change is undone before the next transaction.
         cell.state.has_unchecked_reads = True
         if not cell.is_saving:
-            cell.transaction.spoiled_by = self._method
+            cell.transaction.spoiled_by = f"the read_only handler {self._method}"

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextvars import Context, copy_context
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -90,6 +90,18 @@ class SharedTurn(Transaction):
         if self._shared is None or not self._shared.roll_back_to_savepoint(self):
             super().roll_back()
 
+    def keep_task_change(self, apply: Callable[[bytes], bytes]) -> None:
+        """Have the change survive a rollback of this turn, and also one of the unsaved turns before it."""
+        super().keep_task_change(apply)
+        if self._shared is not None and self._shared.combined is not None:
+            self._shared.combined.keep_task_change(apply)
+
+    @property
+    def _state_at_start(self) -> bytes:
+        if self._shared is None or self._shared.combined is None:
+            return super()._state_at_start
+        return self._shared.savepoint_state
+
 
 class SharedCommit:
     """The turns of one activation that are written together.
@@ -97,6 +109,8 @@ class SharedCommit:
     Attributes:
         writing: The task that writes the ended turns while a later turn is still running, if there is one.
         is_closed: Whether no further turn joins.
+        combined: The transaction of the first turn that has returned. It has the effects, items and replies of all.
+        savepoint_state: The encoded state after the last turn that has returned.
         stored_replies: What the store has under the idempotency keys of the waiting calls, which was read ahead.
     """
 
@@ -106,11 +120,10 @@ class SharedCommit:
         self.is_closed = False
         self.stored_replies: dict[str, bytes | None] = {}
         self._held: list[_HeldOutcome] = []
-        self._combined: Transaction | None = None
-        """The transaction of the first turn that has returned. It has the effects, items and replies of all."""
+        self.combined: Transaction | None = None
+        self.savepoint_state = b""
         self._savepoint = NO_CHANGES
-        self._savepoint_state = b""
-        """The changes and the encoded state after the last turn that has returned."""
+        """The changes beside the state, after the last turn that has returned."""
         self._original_parts: StateParts | None = None
         """The objects that the state consisted of before the first turn, for a rollback of all turns."""
         self._write_error: StoreError | None = None
@@ -251,7 +264,7 @@ class SharedCommit:
         packed = state.pack()
         if len(packed) > cell.store.max_state_bytes // 2:  # If the row turns out too large, this turn must fail alone.
             return False
-        has_changed = packed != (self._savepoint_state or state.last_saved)
+        has_changed = packed != (self.savepoint_state or state.last_saved)
         # A later turn may go back to the initial state, which is not stored.
         if has_changed and not cell.row.is_stored:
             return False
@@ -262,20 +275,19 @@ class SharedCommit:
         # Merge it into the combined transaction.
         for participant in cell.participants:
             participant.prepare()
-        combined = self._combined
+        combined = self.combined
         if combined is None:
-            combined = self._combined = turn
+            combined = self.combined = turn
             self._original_parts = state.parts
             turn.become_combined()
         else:
             combined.items += turn.items
             combined.replies += turn.replies
-            combined.has_concurrent_task |= turn.has_concurrent_task
             for effect, undo in turn.effects or ():
                 combined.defer(effect, undo)
         combined.has_changed |= has_changed
 
-        self._savepoint_state = packed
+        self.savepoint_state = packed
         self._savepoint = Savepoint.capture(cell)
         state.parts = None  # The next turn records them anew.
         return True
@@ -283,19 +295,19 @@ class SharedCommit:
     @property
     def has_unsaved_turns(self) -> bool:
         """Whether turns have returned that a failed write would undo."""
-        return self._combined is not None or self.writing is not None
+        return self.combined is not None or self.writing is not None
 
     def roll_back_to_savepoint(self, turn: SharedTurn) -> bool:
         """Undo a turn that has raised. Return False if there is no valid savepoint, so that the last write counts."""
         cell = self._cell
-        if self._combined is None or self._write_error is not None:
+        if self.combined is None or self._write_error is not None:
             return False
         turn.drop_effects()
         self._savepoint.restore(cell)
         if cell.items is not None:
             cell.items.note_rollback()  # tells the loops over collections that are open
         # `stray_state` is the state at the turn's start, if code outside any turn may have changed it.
-        cell.state.restore(turn.stray_state or self._savepoint_state)
+        cell.state.restore(turn.stray_state or self.savepoint_state)
         return True
 
     # ---- the write after the last turn -----------------------------------------------------------
@@ -305,7 +317,7 @@ class SharedCommit:
         cell = self._cell
         if self.writing is not None:
             await asyncio.wait([self.writing])
-        combined = self._combined
+        combined = self.combined
         if combined is not None and self._write_error is not None:
             cell.state.parts = self._original_parts
             combined.roll_back()
@@ -354,7 +366,7 @@ class SharedCommit:
 
         Its ask could otherwise reveal the changes of earlier turns, which may yet be lost.
         """
-        return self._combined is not None and self._cell.is_in_transaction()
+        return self.combined is not None and self._cell.is_in_transaction()
 
     async def earlier_saved(self) -> None:
         """Wait until the turns before the running one are written and answered, or raise why they were not."""
@@ -367,17 +379,17 @@ class SharedCommit:
     def save_earlier(self) -> None:
         """Let no further turn join, and begin to write the turns before the running one, unless that has begun."""
         self.is_closed = True
-        if self._combined is None or self.writing is not None or self._write_error is not None:
+        if self.combined is None or self.writing is not None or self._write_error is not None:
             return
         if self._cell.transaction is not None:  # Otherwise no handler is running, and the usual write follows.
-            self.writing = self._cell.host.background(self._write_earlier(self._combined))
+            self.writing = self._cell.host.background(self._write_earlier(self.combined))
 
     async def _write_earlier(self, combined: Transaction) -> None:
         """Write the turns up to the last savepoint and answer them, while the handler of a later turn is suspended."""
         cell = self._cell
         try:
             with self._changes_of_savepoint(combined), self._state_of_savepoint():
-                write, packed = combined.plan(self._savepoint_state)
+                write, packed = combined.plan(self.savepoint_state)
             if write is not None:
                 await combined.write(write)
                 with self._changes_of_savepoint(combined, is_written=True):
@@ -388,7 +400,7 @@ class SharedCommit:
             self._write_error = error
             self._fail_held(error)
         else:
-            self._combined = None
+            self.combined = None
             await combined.release()
         self.writing = None
         self._answer_held()
@@ -422,7 +434,7 @@ class SharedCommit:
         """Within the block, give the actor the savepoint's state, for participants that derive something from it."""
         actor: Any = self._cell.actor
         live_state = actor.state
-        actor.state = self._cell.state.decoded(self._savepoint_state)
+        actor.state = self._cell.state.decoded(self.savepoint_state)
         try:
             yield
         finally:

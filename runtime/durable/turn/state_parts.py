@@ -144,6 +144,11 @@ class StateParts:
                 self._replaced[id(current)] = current
             found += filter(is_composite, values_in(parts_of(current) or ()))
 
+    @property
+    def has_replaced_any(self) -> bool:
+        """Whether `restore` has put a copy in the place of any part."""
+        return bool(self._replaced)
+
     def find_disconnected_attribute(self, actor: object) -> tuple[str | None, bool]:
         """After `restore`, search the actor's attributes for a reference to a part that was replaced.
 

@@ -45,7 +45,7 @@ class NewJob(NamedTuple):
         codec = cell.store.codec
         try:  # These are the steps of the outbox's `BatchReceiver`, so both paths accept the same arguments.
             args, kwargs, _ = codec.unpack_stored(packed, spare=lambda parts: parts)
-            args, kwargs = codec.decoded_for(handler.function, (args, kwargs), is_strict=True)
+            args, kwargs = codec.decoded_for(handler.function, (args, kwargs))
         except Exception:
             return None
         keywords: dict[str, Any] = kwargs or {}

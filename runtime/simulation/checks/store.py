@@ -130,6 +130,11 @@ class SimulatedStore(MemoryStore):
         await self._reach()
         return await super().reply(id, key, now)
 
+    async def reply_keys(self, id: str, now: float, after: str | None) -> tuple[list[str], str | None]:
+        """See `Store`."""
+        await self._reach()
+        return await super().reply_keys(id, now, after)
+
     async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
         """See `ItemStore`."""
         await self._reach()

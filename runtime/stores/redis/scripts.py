@@ -54,6 +54,7 @@ __all__ = [
     "STATE",
     "SWAP",
     "UNDONE",
+    "UNEXPIRED",
     "VERSIONS",
     "WITH_STATE",
     "WRITE",
@@ -363,6 +364,22 @@ for at = 2, #KEYS do
 end
 """
 """Delete replies. `KEYS`: reply index, and one key per reply. `ARGV`: the replies' names."""
+
+UNEXPIRED = f"""{_SAME}
+local names = {{}}
+for at = 3, #KEYS do
+  if redis.call('PTTL', KEYS[at]) == -2 then
+    redis.call('ZREM', KEYS[2], ARGV[at - 1])
+  else
+    names[#names + 1] = ARGV[at - 1]
+  end
+end
+return names
+"""
+"""Return those of some replies that still exist, and drop the others from the index.
+
+`KEYS`: id, reply index, and one key per reply. `ARGV`: store id, and the replies' names.
+"""
 
 EXPIRE = """
 for at = 1, #KEYS do

@@ -211,6 +211,12 @@ def reply(id: str, key: str, now: float, connection: sqlite3.Connection) -> byte
     return None if found is None else cast("bytes", found[0])
 
 
+def reply_keys(id: str, now: float, after: str, limit: int, connection: sqlite3.Connection) -> list[str]:
+    """Return a sorted page of the keys of a row's unexpired replies."""
+    statement = "SELECT key FROM ringcast_reply WHERE id = ? AND key > ? AND +expires > ? ORDER BY key LIMIT ?"
+    return [key for (key,) in connection.execute(statement, (id, after, now, limit))]
+
+
 def due(
     before: float, after: tuple[float, str] | None, limit: int, connection: sqlite3.Connection
 ) -> list[tuple[float, str]]:

@@ -133,7 +133,7 @@ class RunValues:
         if self._function is None:
             return _UNFIT
         args, kwargs, *_ = self._codec.unpack_stored(call, spare=lambda parts: parts)
-        args, kwargs = self._codec.decoded_for(self._function, (args, kwargs), is_strict=True)
+        args, kwargs = self._codec.decoded_for(self._function, (args, kwargs))
         bound = signature(self._function).bind_partial(None, *args, **kwargs)
         parts: list[str] = []
         for name, value in list(bound.arguments.items())[1:]:  # without `self`

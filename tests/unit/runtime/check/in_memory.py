@@ -64,5 +64,7 @@ async def check(store: MemoryStore, options: CheckOptions | None = None, **node_
     node = Node(store=store, discovery=[], **node_options)
     with contextlib.closing(StoreSnapshot()) as snapshot:
         await snapshot.fill(MemorySource(store), lambda count: None)
-        await DeploymentChecker(node, snapshot, options or CheckOptions(), report).run()
+        checker = DeploymentChecker(node, snapshot, options or CheckOptions(), report)
+        await checker.run()
+        checker.check_classes(is_default_store=False)
     return report

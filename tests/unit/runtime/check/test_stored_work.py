@@ -163,9 +163,9 @@ async def test_migrations_and_constructors_run_with_the_providers() -> None:
 @pytest.mark.parametrize(("version", "reason"), [("wallet.v4", "does not provide"), ("wallet.v9", "not imported")])
 async def test_a_class_that_the_node_does_not_host_is_named(version: str, reason: str) -> None:
     report = await checked_as(version)
-    assert report.exit_code == 0
-    assert [(group.class_name, group.count) for group in report.unchecked] == [(version, 4), (version, 1)]
-    assert all(reason in group.cause for group in report.unchecked)
+    assert report.exit_code == 1
+    assert [(group.class_name, group.count) for group in report.findings] == [(version, 4), (version, 1)]
+    assert all(reason in group.cause for group in report.findings)
 
 
 @simulated

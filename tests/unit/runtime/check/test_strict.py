@@ -1,4 +1,4 @@
-"""``--strict`` fails for the harmful changes that are otherwise only printed, and ``--allow`` accepts intended ones."""
+"""The check fails for every harmful change, with or without ``--strict``, and ``--allow`` accepts intended ones."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Purchase(DurableActor[Listed], name="strict.v1"):
         await self.context.sleep(3600, name="wait")
 
 
-class WithOtherTypes(DurableActor[Unique], name="strict.v2"):
+class WithOtherTypes(DurableActor[Listed], name="strict.v2"):
     lines = stored_list(list[str])
 
     async def nudge(self, level: str) -> None: ...
@@ -70,6 +70,12 @@ class WithOtherTypes(DurableActor[Unique], name="strict.v2"):
         for name in ("mail 1", "mail 2"):
             await self.context.step(name, charge)
         await self.context.sleep(3600, name="wait")
+
+
+class WithOtherState(DurableActor[Unique], name="strict.v6"):
+    lines = Purchase.lines
+    nudge = Purchase.nudge
+    place = Purchase.place
 
 
 class WithRenamedList(DurableActor[Listed], name="strict.v3"):
@@ -136,19 +142,19 @@ async def check_as(stored: list[Batch], version: str, *words: str, node: str = "
     ("version", "node", "kinds"),
     [
         ("v1", "complete", []),
-        ("v2", "complete", ["type"] * 5),
+        ("v2", "complete", ["type"] * 4),
+        ("v6", "complete", ["state"]),
         ("v3", "complete", ["collection"]),
         ("v5", "without_provider", ["provider"] * 2),
         ("v9", "complete", ["unhosted"]),
     ],
 )
-async def test_only_a_strict_check_fails(stored: list[Batch], version: str, node: str, kinds: list[str]) -> None:
+async def test_the_check_is_always_strict(stored: list[Batch], version: str, node: str, kinds: list[str]) -> None:
     code, strict = await check_as(stored, version, "--strict", node=node)
     assert (code, [one["kind"] for one in strict["findings"]]) == (1 if kinds else 0, kinds)
 
     code, usual = await check_as(stored, version, node=node)
-    printed = [one["cause"] for one in usual["warnings"] + usual["unchecked"]]
-    assert (code, printed) == (0, [one["cause"] for one in strict["findings"]])
+    assert (code, usual) == (1 if kinds else 0, strict)
 
     code, allowed = await check_as(
         stored, version, "--strict", f"--allow=strict.{version}", "--allow=Franker", node=node
@@ -158,7 +164,7 @@ async def test_only_a_strict_check_fails(stored: list[Batch], version: str, node
 
 async def test_an_allowed_step_hides_nothing_else(stored: list[Batch]) -> None:
     code, found = await check_as(stored, "v2", "--strict", "--allow=charge")
-    assert (code, len(found["findings"]), len(found["allowed"])) == (1, 4, 1)
+    assert (code, len(found["findings"]), len(found["allowed"])) == (1, 3, 1)
 
     code, found = await check_as(stored, "v4", "--allow=mail *", "--allow=wait")
     assert (code, "is_recorded('mail 2')" in found["findings"][0]["cause"]) == (1, True)

@@ -39,9 +39,22 @@ KINDS = tuple(HEADS)
 SHAPES = ("exact", "subclass", "union", "nested")
 PLACES = ("state", "stored_list", "stored_dict", "sent", "reminder", "reply", "queue", "dict", "topic")
 ADDING = ("add a value", "add a factory", "add a computed default")
-CHANGES = (*ADDING, "remove", "rename", "widen", "widen and use", "move", "move with its name", "schema", "migrate")
+CHANGES = (
+    *ADDING,
+    "remove",
+    "rename",
+    "widen",
+    "widen and use",
+    "move",
+    "move with its name",
+    "schema",
+    "migrate",
+    "retype",
+    "reorder",
+)
 """``widen`` adds a class with the old fields to the type, and a field to the old class. ``schema`` turns cents into
-hundredths of them, and ``migrate`` also renames the field."""
+hundredths of them, and ``migrate`` also renames the field. ``retype`` makes the cents a text, and ``reorder`` puts them
+first."""
 
 HOME, NEW_HOME = "stored_values_shop", "stored_values_bank"
 
@@ -152,6 +165,8 @@ def fields_after(change: str | None) -> tuple[str, ...]:
     """Return the fields of a deposit in the release with this change, or in the one before it."""
     if change in (*ADDING, "widen", "widen and use"):
         return "who", "cents", "note"
+    if change == "reorder":
+        return "cents", "who"
     return ("who",) if change == "remove" else ("who", "amount" if change in ("rename", "migrate") else "cents")
 
 
@@ -174,7 +189,10 @@ def _classes(kind: str, change: str | None) -> str:
         if kind == "enum":
             lines = [f"{member} = {member!r}" for member in (*fields, "migrated")] if fields else []
         else:
-            lines = [{"who": "who: str = ''", "note": _note(kind, change)}.get(it, f"{it}: int = 0") for it in fields]
+            special = {"who": "who: str = ''", "note": _note(kind, change)}
+            if change == "retype":
+                special["cents"] = "cents: str = ''"
+            lines = [special.get(it, f"{it}: int = 0") for it in fields]
         source = head + "".join(f"\n    {line}" for line in lines or ["pass"]) + "\n"
         if kind == "registered":
             source += f"{name}.__annotations__ = dict.fromkeys({tuple(fields or fields_after(change))})\n"
@@ -238,7 +256,7 @@ class Release:
         cls, fields = "Refund" if cell.shape == "subclass" else "Deposit", fields_after(self.change)
         if self.change == "widen and use":
             cls, fields = "Withdrawal", fields_after(None)
-        values = {"who": "ann", "cents": 250, "amount": 250, "note": "gift"}
+        values = {"who": "ann", "cents": "2.50" if self.change == "retype" else 250, "amount": 250, "note": "gift"}
         return Seen(cls, {"member": fields[-1]} if cell.kind == "enum" else {name: values[name] for name in fields})
 
     def _value(self, cell: Cell) -> object:
@@ -339,7 +357,7 @@ def _fields(record: Any) -> dict[str, Any]:
     if isinstance(record, enum.Enum):
         return {"member": record.name}
     if isinstance(record, pydantic.BaseModel):
-        return record.model_dump()
+        return record.model_dump(warnings=False)
     if isinstance(record, msgspec.Struct):
         return msgspec.structs.asdict(record)
     if dataclasses.is_dataclass(record):

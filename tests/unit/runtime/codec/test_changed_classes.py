@@ -6,7 +6,6 @@ from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import pytest
-from structlog.testing import capture_logs
 
 from ringcast import Actor, CodecError, named
 from ringcast.actors.naming import named_classes, wire_name
@@ -117,11 +116,8 @@ def test_a_stored_argument_never_becomes_another_class_in_silence(deploy: Deploy
     new = deploy("new_shop", f"@dataclass\nclass {name}: a: int\ndef take(it: {name}): ...")
     codec, expected = make_codec(), (getattr(new, name)(1),)
     args = tuple(codec.unpack_stored(stored, spare=lambda value: value))
-    with capture_logs() as logs:
-        assert codec.decoded_for(new.take, args) == expected  # as for a reminder
-    assert [one["loaded"] for one in logs] == ([] if name == "Item" else [name])
     if name == "Item":
-        assert codec.decoded_for(new.take, args, is_strict=True) == expected
+        assert codec.decoded_for(new.take, args) == expected
     else:
         with pytest.raises(CodecError, match=r"@named\('old_shop:Item'\)"):
-            codec.decoded_for(new.take, args, is_strict=True)
+            codec.decoded_for(new.take, args)

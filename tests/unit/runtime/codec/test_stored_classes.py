@@ -11,7 +11,6 @@ from typing import Any, cast
 
 import msgpack
 import pytest
-from structlog.testing import capture_logs
 
 from ringcast import CodecError, StoreError, named
 from ringcast.runtime.codec.state_format import StateForm
@@ -84,9 +83,8 @@ def test_the_stored_name_finds_a_subclass_a_renamed_class_and_a_record_beside_di
     either = values(Deposit | dict[str, int])
     assert either.unpack_item(values(Deposit).pack(Deposit(5))) == Deposit(5)
     assert either.unpack(either.pack({"cents": 5}, "k"))[1] == {"cents": 5}
-    with capture_logs() as logs:
-        assert values(Withdrawal | Letter).unpack_item(as_released({"cents": 5}, "Payout")) == Withdrawal(5)
-    assert [(one["stored"], one["loaded"]) for one in logs] == [("Payout", "Withdrawal")]
+    with pytest.raises(StoreError, match="stored as a Payout, and only fits Withdrawal"):
+        values(Withdrawal | Letter).unpack_item(as_released({"cents": 5}, "Payout"))
 
 
 @pytest.mark.parametrize("schema", [1, 200, 70_000])

@@ -71,6 +71,16 @@ def expected(cell: Cell, change: str, stored: Seen) -> Seen | str:
         return Seen(cls, {"who": "ann", "cents" if change == "schema" else "amount": 25_000})
     if change == "move" and cell.kind != "registered" and not (is_by_fields(cell) and cell.shape == "exact"):
         return rf"@named\('stored_values_\w+:{cls}_{cell.kind}'\)"
+    # An argument or a reply has no stamp of its types, and that of a box does not know what is in it.
+    is_stamped = cell.place not in CALLS and cell.shape != "nested"
+    if change == "reorder" and cell.kind == "tuple":
+        return (
+            "stored at another position"
+            if is_stamped
+            else Seen(cls, dict(zip(reversed(fields), fields.values(), strict=True)))
+        )
+    if change == "retype" and cell.kind not in ("enum", "registered") and is_stamped:
+        return "cents is stored as (int|str), but declared as (str|int), and its type has changed"
     if cls == "Withdrawal":
         return f"Withdrawal_{cell.kind}.* is not known here"
     if cell.place == "state" and change in ("widen", "widen and use") and has_fields(cell):
@@ -98,7 +108,7 @@ def _with_other_fields(cell: Cell, change: str, stored: Seen, fields: dict[str, 
         return f"registered as 'shop.{cls}_registered' raised .*{lost}"
     if lost and gained and cell.kind == "tuple":
         return Seen(cls, {"who": "ann", min(gained): 250})
-    if lost and gained and (cell.shape != "nested" or cell.place == "sent"):
+    if lost and gained:
         return RENAMED
     return Seen(cls, {name: value for name, value in fields.items() if name != lost} | gained)
 
@@ -196,6 +206,8 @@ def test_every_value_in_every_place(change: str) -> None:
 QUICK: dict[str, list[Subject]] = {
     "add a computed default": [("model", "exact"), ("checked", "subclass"), ("struct", "union"), ("tuple", "exact")],
     "rename": [("frozen", "union"), ("slotted", "nested"), ("enum", "exact")],
+    "retype": [("struct", "subclass"), ("model", "union")],
+    "reorder": [("tuple", "union"), ("dataclass", "exact")],
     "widen": [("dataclass", "exact"), ("model", "nested")],
     "migrate": [("model", "subclass"), ("struct", "union"), ("registered", "exact")],
 }

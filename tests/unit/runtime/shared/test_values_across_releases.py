@@ -54,7 +54,8 @@ async def test_a_new_field_of_a_dicts_value_survives_older_code(node: Node) -> N
         assert await new.get("moved") == New("eve", ["bob"])
     with pytest.raises(StoreError, match="renamed"):
         await node.dict("mails", Renamed).get("moved")
-    assert await node.dict("mails", New | Old).get("moved") == New("eve", ["bob"])
+    with pytest.raises(StoreError, match="stored as a OldSlotted, and only fits New"):
+        await node.dict("mails", New | Old).get("moved")
 
 
 @on_one_node

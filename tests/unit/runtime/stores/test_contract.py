@@ -157,6 +157,19 @@ async def test_replies_expire(store: Store) -> None:
     assert await store.reply("a", "young", now) == b"2"
 
 
+async def test_the_keys_of_unexpired_replies_are_listed(store: Any) -> None:
+    now = time.time()
+    keys = [f"add {number}" for number in range(2100)]
+    replies = (Reply("old", b"1", now - 1), *(Reply(key, b"2", now + 60) for key in keys))
+    await store.write(write((await claimed(store)).ver, replies=replies))
+    await store.write(write((await claimed(store, "b")).ver, id="b", replies=(Reply("other", b"3", now + 60),)))
+    listed, after = await store.reply_keys("a", now, None)
+    while after is not None:
+        page, after = await store.reply_keys("a", now, after)
+        listed += page
+    assert set(listed) == set(keys)
+
+
 async def test_replies_of_one_write_do_not_take_the_newest_with_them(store: Store) -> None:
     now, ver = time.time(), (await claimed(store)).ver
     for number in range(4):

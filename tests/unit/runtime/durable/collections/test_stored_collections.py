@@ -12,7 +12,6 @@ from typing import Any, cast
 from uuid import UUID
 
 import pytest
-from structlog.testing import capture_logs
 
 from ringcast import (
     Actor,
@@ -405,13 +404,3 @@ def test_wrong_declarations_are_refused() -> None:
     for options in wrong:
         with pytest.raises(TypeError, match="takes"):
             stored_list(options.pop("of", int), **options)
-
-
-async def test_a_collection_that_was_renamed_without_its_name_is_reported() -> None:
-    store = MemoryStore()
-    async with edition(store, numbers=stored_list(int)) as book:
-        await book.do(("numbers", "append", 1))
-    async with edition(store, renamed=stored_list(int)) as book:
-        with capture_logs() as logs:
-            assert await book.every("renamed") == []
-    assert "declare it with name='numbers'" in str(logs)

@@ -57,15 +57,15 @@ async def test_former_names_keep_state_and_schedule() -> None:
 
 
 @testing.simulated
-async def test_rows_of_a_moved_class_are_reported_once_with_the_remedy() -> None:
-    store = await left_behind(("old_shop:Basket", "ann"), ("other_service:Order", "bob"))
+async def test_due_rows_of_a_class_that_is_gone_are_reported_once_with_the_remedy() -> None:
+    store = await left_behind(("old_shop:Hamper", "ann"), ("other_service:Order", "bob"))
     async with testing.cluster(1, hosts=[__name__], store=store) as nodes:
         assert await nodes.ref(Basket, "ann").items() == await nodes.ref(Basket, "bob").items() == []
         await asyncio.sleep(25)
-        [error] = advice(nodes, "error")
-        assert error.startswith("old_shop:Basket['ann']")
-        assert error.endswith("name='old_shop:Basket'")
-        assert len(advice(nodes, "warning")) == 2, "the overdue reminders of both classes"
+        assert advice(nodes, "error") == []
+        [hamper, order] = sorted(advice(nodes, "warning"))
+        assert hamper.startswith("old_shop:Hamper['ann']")
+        assert order.endswith("name='other_service:Order'")
 
 
 @testing.simulated

@@ -29,9 +29,9 @@ class Visitor(Actor):
 
 async def test_the_stored_keys_of_one_class_are_listed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_store, "PAGE", 2)
-    keys, store = ("1", 1, b"\xff", UUID(int=5), ("ä", 2)), f"sqlite:///{tmp_path}/lots.db"
+    keys, store = ("1", 1, b"\xff", UUID(int=5), ("ä", 2), "k" * 1000, bytes(700)), f"sqlite:///{tmp_path}/lots.db"
     async with Node(discovery=[], store=store) as node:
-        for key in (*keys, "closed", bytes(1000)):
+        for key in (*keys, "closed", bytes(750), "\\" * 750):
             await node.ref(Lot, key).bid(1)
         await node.ref(Lot, "closed").close()
         await node.ref(Lot, "unchanged").bid(0)

@@ -215,16 +215,13 @@ async def test_an_actor_with_a_task_goes_idle_and_saves_its_last_change(how: str
 
 @pytest.mark.parametrize(
     ("how", "report"),
-    [("callback", "its activation has ended"), ("unstorable", "cannot be stored"), ("during", "is rolled back")],
+    [("callback", "its activation has ended"), ("unstorable", "cannot be stored")],
 )
 @testing.simulated
 async def test_a_change_that_is_not_saved_is_reported(how: str, report: str) -> None:
     async with testing.cluster(1) as cluster:
         writer = cluster.ref(Writer, 0)
         await writer.begin("callback" if how == "callback" else "task", how)
-        if how == "during":
-            with pytest.raises(LookupError):
-                await writer.fail(1.0)
         await asyncio.sleep(30)
         [line] = reports(cluster)
         assert report in line

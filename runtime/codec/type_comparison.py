@@ -1,0 +1,188 @@
+"""Compares values with the types that the code declares for them.
+
+Only a clear difference is reported. An annotation is judged if it names a common standard class, an enum, a record or a
+registered class. Any other may not mean `isinstance`: an actor's class stands for its ref, and pydantic's ``EmailStr``
+for a string. Descriptions name types and fields, and never a stored value.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+from collections import abc, deque
+from collections.abc import Iterator
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from pathlib import Path, PurePath
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, NamedTuple, Union, get_args, get_origin
+from uuid import UUID
+
+from ...actors.actor import Actor
+from .hints import hints_of
+from .records import kind_of
+from .registered import registered
+
+_SCALARS = frozenset({NoneType, bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta})
+_COLLECTIONS: tuple[type, ...] = (list, tuple, set, frozenset, deque, abc.Sequence, abc.MutableSequence, abc.Set)
+_MAPPINGS: tuple[type, ...] = (dict, abc.Mapping, abc.MutableMapping)
+
+_ACCEPTED: dict[type, tuple[type, ...]] = {
+    **{cls: (cls,) for cls in (*_SCALARS, *_COLLECTIONS, *_MAPPINGS)},
+    float: (float, int),
+    bytes: (bytes, bytearray, memoryview),
+    Path: (PurePath,),
+}
+"""The standard classes that are judged, each with the classes of the values that fit it."""
+
+FieldOfClass = tuple[type, str]
+"""A record class or a `TypedDict`, and the name of one of its fields."""
+
+Declarations = tuple[FieldOfClass | None, ...]
+"""The fields whose annotations apply to a part of a value. None stands for the annotation of the whole value."""
+
+
+class TypeDifference(NamedTuple):
+    """A part of a value that does not fit its annotation."""
+
+    description: str
+    declared_by: Declarations
+
+
+class TypeComparison:
+    """Compares values with annotations. It caches those of the record classes that it meets, and keeps these alive."""
+
+    def __init__(self) -> None:
+        self._annotations: dict[type, dict[str, Any]] = {}
+
+    def differences(self, value: object, annotation: object, name: str) -> list[TypeDifference]:
+        """Return the distinct differences in a value, which the descriptions call `name`."""
+        distinct: dict[TypeDifference, None] = {}
+        # Annotations and attributes can run any code. What cannot be compared is no clear difference.
+        with contextlib.suppress(Exception):
+            for difference in self._differences(value, annotation, name, (None,)):
+                distinct[difference] = None
+        return list(distinct)
+
+    def _differences(self, value: Any, annotation: Any, path: str, by: Declarations) -> Iterator[TypeDifference]:
+        cls: type = value.__class__
+        if cls is annotation and cls in _SCALARS:
+            return
+        alternatives = list(alternatives_of(annotation))
+        fitting = [one for one in alternatives if _may_be(value, one)]
+        if not fitting:
+            declared = " | ".join(map(_name_of, alternatives))
+            is_literal = any(get_origin(one) is Literal and cls in map(type, get_args(one)) for one in alternatives)
+            stored = f"another {_name_of(cls)}" if is_literal else _name_of(cls)
+            yield TypeDifference(f"{path} is stored as {stored}, but declared as {declared}", by)
+        elif cls not in _SCALARS:
+            # In a union such as `list[int] | list[str]`, the closest alternative counts.
+            yield from min((list(self._inner_differences(value, one, path, by)) for one in fitting), key=len)
+
+    def _inner_differences(self, value: Any, annotation: Any, path: str, by: Declarations) -> Iterator[TypeDifference]:
+        cls: type = value.__class__
+        origin = get_origin(annotation)
+        arguments = get_args(annotation)
+        if kind_of(cls) is not None:
+            for name, declared in self._annotations_of(cls).items():
+                if hasattr(value, name):
+                    yield from self._differences(getattr(value, name), declared, f"{path}.{name}", ((cls, name),))
+        elif is_typed_dict(annotation):
+            # A dict has no class of its own, so the annotation that has made it a `TypedDict` applies as well.
+            for name, declared in self._annotations_of(annotation).items():
+                if name in value:
+                    yield from self._differences(value[name], declared, f"{path}[{name!r}]", (*by, (annotation, name)))
+        elif issubclass(cls, dict):
+            key_type, item_type = arguments if origin in _MAPPINGS and arguments else (Any, Any)
+            for key, item in value.items():
+                yield from self._differences(key, key_type, f"{path}.keys()[*]", by)
+                yield from self._differences(item, item_type, f"{path}[*]", by)
+        elif origin is tuple and arguments and arguments[-1] is not Ellipsis:
+            # `tuple[int]` is often written for a tuple of any length, so the length is not compared.
+            for index, (item, declared) in enumerate(zip(value, arguments, strict=False)):
+                yield from self._differences(item, declared, f"{path}[{index}]", by)
+        elif cls in _COLLECTIONS:
+            item_type = arguments[0] if origin in _COLLECTIONS and arguments else Any
+            for item in value:
+                yield from self._differences(item, item_type, f"{path}[*]", by)
+
+    def _annotations_of(self, cls: type) -> dict[str, Any]:
+        if cls not in self._annotations:
+            self._annotations[cls] = field_annotations(cls)
+        return self._annotations[cls]
+
+
+def alternatives_of(annotation: Any) -> Iterator[Any]:
+    """Yield the members of a union, or else the annotation itself, without aliases and metadata."""
+    origin = get_origin(annotation)
+    if origin in (Union, UnionType):
+        for member in get_args(annotation):
+            yield from alternatives_of(member)
+    elif origin is Annotated:
+        yield from alternatives_of(get_args(annotation)[0])
+    elif hasattr(annotation, "__supertype__"):  # a `NewType`
+        yield from alternatives_of(annotation.__supertype__)
+    elif hasattr(annotation, "__value__"):  # a `type` statement
+        yield from alternatives_of(annotation.__value__)
+    else:
+        yield NoneType if annotation is None else annotation
+
+
+def _may_be(value: object, annotation: Any) -> bool:
+    """Return whether a value may fit an annotation that is no union, regardless of its items and fields."""
+    if get_origin(annotation) is Literal:
+        return value in get_args(annotation)
+    cls: object = get_origin(annotation) or annotation
+    if not isinstance(cls, type):
+        return True
+    if cls in _ACCEPTED:
+        return isinstance(value, _ACCEPTED[cls])
+    if is_typed_dict(cls):
+        return isinstance(value, dict)
+    if (kind_of(cls) is None and registered(cls) is None) or Actor in cls.__mro__:
+        return True
+    # Names are compared, because pydantic's `Page[int]` loads as `Page`, and a script's class may exist twice.
+    name = cls.__name__.partition("[")[0]
+    return any(base.__name__ == name for base in type(value).__mro__) or isinstance(value, cls)
+
+
+def field_annotations(record: Any) -> dict[str, Any]:
+    """Return the annotations of a record class or a `TypedDict`. A default of None makes a field optional."""
+    if enum.Enum in record.__mro__:
+        return {}
+    annotations: dict[str, Any] = {}
+    defaults: dict[str, object] = {}
+    if is_typed_dict(record):
+        return hints_of(record)
+    if hasattr(record, "model_fields"):
+        keeps_enum_values = record.model_config.get("use_enum_values")
+        for name, field in record.model_fields.items():
+            if not (keeps_enum_values and _mentions_enum(field.annotation)):
+                annotations[name] = field.annotation
+                defaults[name] = field.default
+    else:
+        for base in reversed(record.__mro__):
+            annotations.update(hints_of(base))
+        defaults = {name: getattr(record, name) for name in annotations if hasattr(record, name)}
+    for name, default in defaults.items():
+        if default is None:
+            annotations[name] = annotations[name] | None
+    return annotations
+
+
+def _mentions_enum(annotation: Any) -> bool:
+    return any(
+        isinstance(one, enum.EnumType | enum.Enum) or any(map(_mentions_enum, get_args(one)))
+        for one in alternatives_of(annotation)
+    )
+
+
+def is_typed_dict(annotation: object) -> bool:
+    """Return whether an annotation is a `TypedDict`."""
+    return hasattr(annotation, "__required_keys__")  # `typing.is_typeddict` does not know that of typing_extensions
+
+
+def _name_of(annotation: Any) -> str:
+    if get_origin(annotation) is Literal:
+        return f"Literal{list(get_args(annotation))}"
+    return "None" if annotation is NoneType else str(annotation.__name__)

@@ -1,0 +1,196 @@
+"""`TypeStamp`: a digest of declared types, which is stored with a value to notice when a release has changed them.
+
+A stamp is a set of entries, one for each declaration: a field's type, a named tuple's order, a stored collection. An
+entry is a hash of *what* is declared, followed by a hash of *how*. A declaration has changed if a stored stamp has its
+first hash, but with another second one.
+
+A value is refused only if it does not fit a declaration that has changed. So a program whose annotations have never
+been exact keeps working, whatever else it changes. A value without a stamp is not compared at all.
+
+The hashed texts are stored, in effect. Rewording one would make every declaration look new or changed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+from collections import deque
+from collections.abc import Iterable, Iterator
+from typing import Any, Literal, get_args, get_origin
+
+from ringcast.errors import CodecError
+
+from ...actors.naming import given_names
+from .extensions import Code
+from .hints import classes_in
+from .outdated import short_name
+from .records import kind_of
+from .type_comparison import FieldOfClass, TypeComparison, alternatives_of, field_annotations, is_typed_dict
+
+_WHAT_BYTES = 3
+_HOW_BYTES = 2
+_ENTRY_BYTES = _WHAT_BYTES + _HOW_BYTES
+
+_LEVELS_MAX = 8
+"""The depth to which an annotation is described. An alias may refer to itself."""
+
+_WHOLE = "the value"
+
+
+class TypeStamp:
+    """The declarations of one state, or of the values of one collection."""
+
+    def __init__(self, annotation: Any, collections: Iterable[str] = (), *, covers_whole: bool = True) -> None:
+        """Describe a type.
+
+        Args:
+            annotation: The declared type.
+            collections: The names of the stored collections that are declared beside it.
+            covers_whole: Whether the annotation itself counts, and not only those of the records in it. It does not
+                for a shared object, which different code may open with different annotations.
+        """
+        self._annotation = annotation
+        self._collections = collections
+        self._covers_whole = covers_whole
+        self._comparison = TypeComparison()
+
+    @functools.cached_property
+    def packed(self) -> bytes:
+        """The stored form."""
+        return b"".join(sorted(self._entries))
+
+    @functools.cached_property
+    def record_classes(self) -> frozenset[type]:
+        """The record classes and typed dicts that a value may hold, with the subclasses that are imported."""
+        found: set[type] = set()
+        waiting: list[Any] = [self._annotation]
+        while waiting:
+            new = [cls for cls in classes_in(waiting) - found if _has_fields(cls)]
+            found.update(new)
+            waiting = []
+            for cls in new:
+                waiting += type.__subclasses__(cls)
+        return frozenset(found)
+
+    @functools.cached_property
+    def _entries(self) -> frozenset[bytes]:
+        declarations = [(_collection(name), "") for name in self._collections]
+        if self._covers_whole:
+            declarations.append((_WHOLE, _described(self._annotation)))
+        for cls in self.record_classes:
+            with contextlib.suppress(Exception):  # An annotation can run any code. Such a class is not compared.
+                for name, annotation in field_annotations(cls).items():
+                    declarations.append((self._type_of((cls, name)), _described(annotation)))
+            for position, name in enumerate(_tuple_fields(cls)):
+                declarations.append((self._position_of(cls, name), str(position)))
+        return frozenset(_hash(what, _WHAT_BYTES) + _hash(how, _HOW_BYTES) for what, how in declarations)
+
+    def require_fit(self, value: object, stored: bytes, name: str) -> None:
+        """Raise `CodecError` if a value, stored with the stamp `stored`, means something else by today's declarations.
+
+        The message calls the value `name`.
+        """
+        stored_entries = _split(stored)
+        known = {entry[:_WHAT_BYTES] for entry in stored_entries}
+        changed = {entry[:_WHAT_BYTES] for entry in self._entries - stored_entries} & known
+        if not changed:
+            return
+        for cls in _classes_held_by(value):
+            for field in _tuple_fields(cls):
+                if _hash(self._position_of(cls, field), _WHAT_BYTES) in changed:
+                    raise CodecError(
+                        f"the field {field!r} of the named tuple {cls.__qualname__} was stored at another position, "
+                        "and would get another field's value. Restore the order, or raise `schema` and rearrange the "
+                        "values in `migrate`"
+                    )
+        for description, declared_by in self._comparison.differences(value, self._annotation, name):
+            if any(_hash(self._type_of(field), _WHAT_BYTES) in changed for field in declared_by):
+                raise CodecError(
+                    f"{description}, and its type has changed since it was saved. Restore the annotation, or raise "
+                    "`schema` and convert the value in `migrate`"
+                )
+
+    def _type_of(self, field: FieldOfClass | None) -> str:
+        """Return the text that stands for the annotation of a field, or for that of the whole value."""
+        if field is None:
+            return _WHOLE
+        cls, name = field
+        names = _tuple_fields(cls)
+        return f"{self._label(cls)}.{names.index(name) if name in names else name}"  # A tuple's field may be renamed.
+
+    def _position_of(self, cls: type, name: str) -> str:
+        return f"position of {self._label(cls)}.{name}"
+
+    def _label(self, cls: type) -> str:
+        """Return the name of a class. The declared class itself has none, because it may be renamed freely."""
+        name = _name_of(cls)
+        is_declared = isinstance(self._annotation, type) and name == _name_of(self._annotation)
+        return "" if is_declared and not _tuple_fields(cls) else name
+
+
+def had_collection(stored: bytes, name: str) -> bool:
+    """Return whether the code that has stored a stamp declared a collection."""
+    return _hash(_collection(name), _WHAT_BYTES) + _hash("", _HOW_BYTES) in _split(stored)
+
+
+def _collection(name: str) -> str:
+    return f"collection {name}"
+
+
+def _hash(text: str, size: int) -> bytes:
+    return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=size).digest()
+
+
+def _split(stamp: bytes) -> set[bytes]:
+    return {stamp[start : start + _ENTRY_BYTES] for start in range(0, len(stamp), _ENTRY_BYTES)}
+
+
+def _has_fields(cls: type) -> bool:
+    """Return whether a class declares fields. An enum has none, nor has a library's base class, such as pydantic's."""
+    kind = kind_of(cls)
+    return is_typed_dict(cls) if kind is None else bool(kind.names)
+
+
+def _tuple_fields(cls: type) -> list[str]:
+    kind = kind_of(cls)
+    return list(kind.names) if kind is not None and kind.code is Code.NAMEDTUPLE else []
+
+
+def _name_of(cls: type) -> str:
+    return short_name(given_names.get(cls, cls.__name__))
+
+
+def _described(annotation: Any, level: int = 0) -> str:
+    """Return a text for an annotation that is the same for all its spellings, and in every version of Python."""
+    if level == _LEVELS_MAX:
+        return ""
+    texts: set[str] = set()
+    with contextlib.suppress(NameError):  # An alias names something that exists only for type checkers.
+        for alternative in alternatives_of(annotation):
+            origin = get_origin(alternative) or alternative
+            if origin is Literal:
+                texts.update(map(repr, get_args(alternative)))
+            else:
+                arguments = ",".join(_described(argument, level + 1) for argument in get_args(alternative))
+                texts.add(f"{_name_of(origin) if isinstance(origin, type) else ''}[{arguments}]")
+    return "|".join(sorted(texts))
+
+
+def _classes_held_by(value: object) -> Iterator[type]:
+    """Yield the class of each record in a decoded value, once."""
+    seen: set[type] = set()
+    waiting: list[Any] = [value]
+    while waiting:
+        part = waiting.pop()
+        cls: type = part.__class__
+        kind = kind_of(cls)
+        if kind is not None:
+            waiting += [getattr(part, name, None) for name in kind.names]
+            if cls not in seen:
+                seen.add(cls)
+                yield cls
+        elif issubclass(cls, dict):
+            waiting += [*part, *part.values()]
+        elif cls in (list, tuple, set, frozenset, deque):
+            waiting += part

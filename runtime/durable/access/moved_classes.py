@@ -1,0 +1,164 @@
+"""Refuses a class or job without ``name=`` that seems to have left its data behind under another name.
+
+Such a class is stored as ``module:qualname``. After a move or a rename it would start empty, and its first save would
+split its data for good. So a name that is new to the store is compared with those that have data. A *former name* is
+one with the same qualname in another module, or one that its module no longer defines.
+
+A name that has passed gets a row of its own, its *mark*. So the store is searched once for each new name, and a name is
+never refused later because a neighbour was removed.
+"""
+
+from __future__ import annotations
+
+import sys
+import uuid
+from collections.abc import Iterable
+from typing import Any
+
+from ringcast.errors import ConfigError
+
+from ....actors.actor import ActorType, imported_type
+from ....actors.job_target import SCHEDULE, has_default_name, is_job_class
+from ....actors.naming import MAIN_MODULES, main_module_name
+from ...activation.placement.class_names import by_value_class, stored_name
+from ...activation.placement.traits import traits_of
+from ...stores import Claim, IndexStore
+from ...stores.interfaces import RECEIPT
+from ..rows.row_format import is_only_head
+from ..rows.row_items import ONLY_FAILED
+from ..rows.row_names import actor_of_row, class_of_row, row_id
+from . import scan
+
+MARK = "ringcast:name"
+"""The class name of the marks, whose key is the name that has passed."""
+
+_RECORDS_OF_NAMES = MARK, "ringcast:use"
+"""The rows that show by their key that a node has hosted a class. For the second, see `server_use`."""
+
+_ROWS_AT_ONCE = 16
+
+
+def is_unnamed(actor: ActorType) -> bool:
+    """Return whether the name of a durable class's rows changes when its code moves."""
+    has_no_name = actor.options.name is None or has_default_name(actor.cls)
+    return has_no_name and traits_of(actor.name).has_own_rows
+
+
+class StoredNames:
+    """What the rows of a store show about the names of classes.
+
+    Attributes:
+        seen: The names under which the store has any row, or a mark.
+        with_data: The names that have data to lose, each with whether that may be a job's.
+    """
+
+    def __init__(self) -> None:
+        self.seen: set[str] = set()
+        self.with_data: dict[str, bool] = {}
+
+    def add(self, row: str, payload: bytes | None, due: float | None) -> None:
+        """Take note of a row."""
+        name, key = actor_of_row(row) or (class_of_row(row), None)
+        self.seen.add(key if name in _RECORDS_OF_NAMES and isinstance(key, str) else name)
+        if payload is None or name in self.with_data:
+            return
+        if is_only_head(payload):
+            if due != ONLY_FAILED:  # A failed job has ended.
+                self.with_data[name] = True
+        elif key != SCHEDULE:  # A job has no state, apart from its schedule, which the new name starts again.
+            self.with_data[name] = False
+
+    def refusal(self, actor: ActorType) -> tuple[str, str] | None:
+        """Return why an unnamed class must not use the store, and what to do. Return None if it may."""
+        name = stored_name(actor)
+        if name in self.seen:
+            return None
+        is_job = is_job_class(actor.cls)
+        fitting = (other for other, may_be_job in self.with_data.items() if may_be_job or not is_job)
+        former = sorted(other for other in fitting if may_be_former(other, name))
+        if not former:
+            return None
+        what, keyword = ("job", "@job(name={!r})") if is_job else ("class", "the class keyword name={!r}")
+        return (
+            f"the {what} {name} has no name and no stored data, but the store has data of {' and '.join(former)}, "
+            "which the code no longer defines",
+            f"If it was moved or renamed, keep its data with {' or '.join(map(keyword.format, former))}. "
+            f"If it is a new {what}, start it empty with {keyword.format(name)}.",
+        )
+
+
+class NameCheck:
+    """Checks the unnamed classes of one node against its store, each once."""
+
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self._refusals: dict[str, tuple[str, str] | None] = {}
+
+    async def require_data_at_hand(self, store: IndexStore, actors: Iterable[ActorType]) -> None:
+        """Raise `ConfigError` if one of these classes may have left data behind, or `StoreError` if the store fails."""
+        unnamed = {stored_name(actor): actor for actor in actors if is_unnamed(actor)}
+        if unchecked := {name: actor for name, actor in unnamed.items() if name not in self._refusals}:
+            await self._check(store, unchecked)
+        refusals = [refusal for name in unnamed if (refusal := self._refusals[name]) is not None]
+        if refusals:
+            raise ConfigError(" Also, ".join(f"{cause}. {remedy}" for cause, remedy in refusals).removesuffix("."))
+
+    async def _check(self, store: IndexStore, actors: dict[str, ActorType]) -> None:
+        names = StoredNames()
+        for row in await store.read_rows(
+            [row_id(kind, name) for kind in _RECORDS_OF_NAMES for name in actors], RECEIPT
+        ):
+            names.add(row.id, None, None)
+        unmarked = sorted(actors.keys() - names.seen)
+        if unmarked:
+            await _search(store, unmarked, names)
+        refusals = {name: names.refusal(actor) for name, actor in actors.items()}
+        for name in unmarked:
+            if refusals[name] is None:  # A claim is enough to make a row.
+                await store.claim(Claim(row_id(MARK, name), uuid.uuid4().hex, 0, self._node))
+        self._refusals |= refusals
+
+
+async def _search(store: IndexStore, wanted: list[str], names: StoredNames) -> None:
+    """Go through the rows until each wanted name was seen. Only those under a possible former name are read."""
+    is_candidate: dict[str, bool] = {}
+    async for page in scan.heads(store, "["):  # The name of every actor's row is a JSON array.
+        candidates: list[str] = []
+        for row, _, _, _, size in page:
+            name = class_of_row(row)
+            names.seen.add(name)
+            if name not in is_candidate:
+                is_candidate[name] = any(may_be_former(name, one) for one in wanted)
+            if size and is_candidate[name]:
+                candidates.append(row)
+        if names.seen.issuperset(wanted):
+            return
+        while candidates := [row for row in candidates if class_of_row(row) not in names.with_data]:
+            for found in await store.read_rows(candidates[:_ROWS_AT_ONCE], RECEIPT):
+                names.add(found.id, found.payload, found.due)
+            del candidates[:_ROWS_AT_ONCE]
+
+
+def may_be_former(stored: str, name: str) -> bool:
+    """Return whether the class with the default name `name` may once have had the name `stored`."""
+    stored_module, _, stored_qualname = stored.partition(":")
+    module, _, qualname = name.partition(":")
+    may_be_moved = stored_qualname == qualname
+    may_be_renamed = stored_module == module and module not in MAIN_MODULES  # All notebooks have that module name.
+    if not (may_be_moved or may_be_renamed) or not traits_of(stored).has_own_rows:
+        return False
+    is_taken = imported_type(stored) is not None or by_value_class(stored) is not None
+    return not is_taken and not _is_defined(stored_module, stored_qualname)
+
+
+def _is_defined(module_name: str, qualname: str) -> bool:
+    """Return whether an imported module defines a name. One that it only imports or assigns does not count."""
+    module_names = {module_name, *MAIN_MODULES} if module_name == main_module_name() else {module_name}
+    outermost, _, _ = qualname.partition(".<locals>")
+    for module in module_names:
+        found: Any = sys.modules.get(module)
+        for attribute in outermost.split("."):
+            found = getattr(found, "__dict__", {}).get(attribute)
+        if getattr(found, "__module__", None) == module and getattr(found, "__qualname__", None) == outermost:
+            return True
+    return False
