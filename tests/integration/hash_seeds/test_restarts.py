@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.released.check import CHECKOUT, extract
+from tests.released.check import CHECKOUT, RELEASES, extract
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +37,8 @@ def test_each_step_acts_once_and_a_retry_finds_its_run(
     change: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SETS", "unsorted" if change == "restart" else "sorted")
-    old = CHECKOUT if change == "restart" else extract(RELEASE_0_5, tmp_path / "old")
+    commit = RELEASE_0_5 if change == "upgrade" else RELEASES[-1]
+    old = CHECKOUT if change == "restart" else extract(commit, tmp_path / "old")
     first, _ = live(old if change == "upgrade" else CHECKOUT, tmp_path, 1, "begin")
     second, _ = live(old if change == "rollback" else CHECKOUT, tmp_path, 2, "finish")
 
