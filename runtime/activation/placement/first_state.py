@@ -40,7 +40,7 @@ class FirstStateCheck:
 
         A constructor that has read the state may replace it, for example by a repaired one.
         """
-        if vars(actor).get("state") is not loaded_state:
+        if actor.__dict__.get("state") is not loaded_state:
             is_discarded = self._constructor_assigns or not self._constructor_reads
         else:  # Only the code shows `self.state = 0` in a new actor, whose state is that very object already.
             is_discarded = self._constructor_assigns and isinstance(loaded_state, _WITHOUT_IDENTITY)

@@ -47,7 +47,7 @@ class ThreeWayMerge:
     def _merged_inside(self, base: Any, before: Any, after: Any, path: str) -> Any:
         """Merge the parts of three versions that all differ."""
         cls: type = base.__class__
-        if cls is not before.__class__ or cls is not after.__class__:
+        if {before.__class__, after.__class__} != {cls}:
             raise MergeConflict(path)
         if cls in (set, frozenset):
             return (base - (before - after)) | (after - before)

@@ -369,16 +369,16 @@ UNEXPIRED = f"""{_SAME}
 local names = {{}}
 for at = 3, #KEYS do
   if redis.call('PTTL', KEYS[at]) == -2 then
-    redis.call('ZREM', KEYS[2], ARGV[at - 1])
+    redis.call('ZREM', KEYS[2], ARGV[at])
   else
-    names[#names + 1] = ARGV[at - 1]
+    names[#names + 1] = ARGV[at]
   end
 end
 return names
 """
 """Return those of some replies that still exist, and drop the others from the index.
 
-`KEYS`: id, reply index, and one key per reply. `ARGV`: store id, and the replies' names.
+`KEYS`: id, reply index, and one key per reply. `ARGV`: store id, highest count seen, and the replies' names.
 """
 
 EXPIRE = """

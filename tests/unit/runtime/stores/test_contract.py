@@ -168,6 +168,7 @@ async def test_the_keys_of_unexpired_replies_are_listed(store: Any) -> None:
         page, after = await store.reply_keys("a", now, after)
         listed += page
     assert set(listed) == set(keys)
+    assert await store.reply("a", keys[0], now) == b"2"
 
 
 async def test_replies_of_one_write_do_not_take_the_newest_with_them(store: Store) -> None:
