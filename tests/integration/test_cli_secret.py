@@ -205,7 +205,8 @@ async def test_nodes_with_an_authority_of_their_own_are_asked_with_its_certifica
 async def test_a_node_with_a_credential_holds_up_the_rotation_until_it_has_a_new_one(shop: Shop) -> None:
     path = shop.folder / "secret"
     made(path)
-    name = ("--role", "node", "--name", "limited", "--cluster", shop.cluster, "--secret", "secret", "--out", "paper")
+    role = ("--role", "node", "--full-member")
+    name = (*role, "--name", "limited", "--cluster", shop.cluster, "--secret", "secret", "--out", "paper")
     assert (await shop.say("secret", "issue", *name))[0] == 0
     async with shop.up("--secret", "secret") as full, shop.up("--secret", "paper") as limited:
         one, two = await full.ready(), await limited.ready()

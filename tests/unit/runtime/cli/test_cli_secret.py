@@ -127,9 +127,25 @@ def test_a_clients_credential_says_what_it_may_and_until_when(here: Path) -> Non
     assert "PRIVATE" not in told("show", "web.pem")
 
 
+def test_a_node_gets_all_rights_only_on_request(here: Path) -> None:
+    told("new", "secret")
+    path = here / "web.pem"
+    for words in (["--role=node"], ["--role=node", "--allow=A.*", "--full-member"], ["--role=client", "--full-member"]):
+        result = said(*issue(*words))
+        assert (result.exit_code, path.exists()) == (2, False)
+        assert "--allow" in result.stderr
+        assert "--full-member" in result.stderr
+
+    told(*issue("--role=node", "--allow=Cart.*"))
+    assert said(*issue("--role=node")).exit_code == 2  # a renewal that forgets the patterns
+    assert Credential.read(path).identity.allow == ("Cart.*",)
+    assert "it may call everything" in told(*issue("--role=node", "--full-member"))
+    assert Credential.read(path).identity.allow is None
+
+
 def test_a_credential_of_the_same_name_is_renewed_with_its_key(here: Path) -> None:
     told("new", "secret")
-    told(*issue("--role", "node", "--ttl", "1h"))
+    told(*issue("--role", "node", "--full-member", "--ttl", "1h"))
     first = Credential.read(here / "web.pem")
     assert "renewed until" in told(*issue("--role", "node", "--ttl", "7d", "--allow", "Cart.*"))
     second = Credential.read(here / "web.pem")
@@ -141,16 +157,20 @@ def test_a_credential_of_the_same_name_is_renewed_with_its_key(here: Path) -> No
 
 @pytest.mark.parametrize(
     "other",
-    [["--role", "client"], ["--role", "node", "--cluster", "elsewhere"], ["--role", "node", "--name", "till"]],
+    [
+        ["--role", "client"],
+        ["--role", "node", "--allow=A.*", "--cluster", "elsewhere"],
+        ["--role", "node", "--allow=A.*", "--name", "till"],
+    ],
 )
 def test_another_ones_credential_and_other_files_are_not_overwritten(here: Path, other: list[str]) -> None:
     told("new", "secret")
-    told(*issue("--role", "node"))
+    told(*issue("--role", "node", "--full-member"))
     before = (here / "web.pem").read_bytes()
     assert "already exists and is the credential of node web of cluster 'default'" in refused(*issue(*other))
     assert (here / "web.pem").read_bytes() == before
     secret = (here / "secret").read_bytes()
-    assert "is not a credential" in refused(*issue("--role", "node", out="secret"))
+    assert "is not a credential" in refused(*issue("--role", "node", "--full-member", out="secret"))
     assert (here / "secret").read_bytes() == secret
 
 
@@ -179,8 +199,8 @@ def test_an_invalid_name_is_refused(here: Path) -> None:
 
 def test_a_credential_can_neither_issue_nor_rotate(here: Path) -> None:
     told("new", "secret")
-    told(*issue("--role", "node"))
-    made = ["issue", "--role", "node", "--name", "x", "--out", "x.pem", "--secret", "web.pem"]
+    told(*issue("--role", "node", "--full-member"))
+    made = ["issue", "--role", "node", "--full-member", "--name", "x", "--out", "x.pem", "--secret", "web.pem"]
     assert "is a credential itself: issuing requires the cluster secret" in refused(*made)
     assert "is a credential: `ringcast secret issue` renews it" in refused("rotate", "web.pem")
 
