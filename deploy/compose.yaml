@@ -31,14 +31,15 @@ services:
     init: true
     restart: unless-stopped
 
-  # Started only with `--profile gateway`: it needs exposed handlers, and a function that identifies users.
+  # Started only with `--profile gateway`: it needs exposed handlers, and the two functions below.
   gateway:
     profiles: [gateway]
     build:
       context: ..
       dockerfile: deploy/Containerfile
-    # Each authenticated user can call every key, until you add your own rule: --authorize, "shop:owns"
-    command: [gateway, shop, --dns, "shop:7400", --http, "0.0.0.0:8000", --authenticate, "shop:user_of"]
+    # Write both functions: user_of identifies the user, and owns decides which actors that user may call.
+    command: [gateway, shop, --dns, "shop:7400", --http, "0.0.0.0:8000",
+      --authenticate, "shop:user_of", --authorize, "shop:owns"]
     ports: ["127.0.0.1:8000:8000"]
     environment:
       RINGCAST_CLUSTER: shop

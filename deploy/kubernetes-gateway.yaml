@@ -40,8 +40,9 @@ spec:
       containers:
         - name: gateway
           image: shop:1
-          # Each authenticated user can call every key, until you add your own rule: --authorize, "shop:owns"
-          args: [gateway, shop, --dns, "shop-nodes:7400", --http, "0.0.0.0:8000", --authenticate, "shop:user_of"]
+          # Write both functions: user_of identifies the user, and owns decides which actors that user may call.
+          args: [gateway, shop, --dns, "shop-nodes:7400", --http, "0.0.0.0:8000",
+            --authenticate, "shop:user_of", --authorize, "shop:owns"]
           env:
             - {name: RINGCAST_CLUSTER, value: shop}
             # Wait for the nodes, and never form a cluster.

@@ -40,12 +40,12 @@ def operations(node: Node, *, token_file: str | os.PathLike[str] | None = None) 
     Example::
 
         app = FastAPI(lifespan=node.lifespan)
-        app.mount("/ringcast", ringcast.http.operations(node))
+        app.mount("/ringcast", ringcast.http.operations(node, token_file="token"))
 
     Args:
         node: The node to show. It need not have started.
         token_file: A private file with the dashboard's token; by default ``RINGCAST_HTTP_TOKEN_FILE``. Without one, the
-            dashboard answers only direct requests on the loopback. Always give one behind a reverse proxy.
+            dashboard answers 403, and only the probes and the metrics are served.
 
     Raises:
         ConfigError: If ``ringcast[http]`` is not installed, or the token cannot be read.
@@ -54,5 +54,6 @@ def operations(node: Node, *, token_file: str | os.PathLike[str] | None = None) 
     from .runtime.http.access import DashboardAccess
     from .runtime.http.operations import MOUNTED_STREAM, operations_app
 
-    access = DashboardAccess(read_token(token_file), is_public=False, node=lambda: node.id)
+    # A service often stands behind a proxy, whose requests cannot be told from those of a local user.
+    access = DashboardAccess(read_token(token_file), is_public=True, node=lambda: node.id)
     return operations_app(lambda: vitals_of(node._instance), access, stream_seconds=MOUNTED_STREAM)

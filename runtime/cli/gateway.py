@@ -56,7 +56,11 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
     metavar="MODULE:FUNCTION",
     help="Function that returns a request's user, or `none` to serve everyone. Required except on loopback.",
 )
-@click.option("--authorize", metavar="MODULE:FUNCTION", help="Function that allows or refuses a user's call.")
+@click.option(
+    "--authorize",
+    metavar="MODULE:FUNCTION",
+    help="Function that allows or refuses a user's call, or `none` to allow all. Required if users are authenticated.",
+)
 @click.option("--key", "keys", metavar="CLASS=TYPE", multiple=True, help="Read this class's keys as int or uuid.")
 @click.option(
     "--error", "errors", metavar="MODULE:CLASS=STATUS", multiple=True, help="Map an exception class to an HTTP status."
@@ -117,11 +121,17 @@ def gateway(
                 f"to serve everyone"
             )
         classes = [cls for module in modules for cls in _classes(module)]
+        user_of = LOOPBACK_ONLY if authenticate is None else _hook(authenticate)
+        if callable(user_of) and authorize is None:
+            raise ConfigError(
+                "with --authenticate alone, each user could call the actors of all others: "
+                "add --authorize MODULE:FUNCTION, or --authorize none to allow all calls"
+            )
         caller = _caller(connection)
         app = http_gateway.gateway(
             caller,
             classes,
-            authenticate=LOOPBACK_ONLY if authenticate is None else _hook(authenticate),
+            authenticate=user_of,
             authorize=None if authorize is None else _hook(authorize),
             keys=dict(_key_type(given, classes) for given in keys),
             errors=dict(map(_error_status, errors)),

@@ -16,8 +16,9 @@ from ...discovery.transport.address import host_and_port, is_loopback
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip")
 
 NO_TOKEN = (
-    "Without a token, the dashboard is served only on the loopback, to requests for localhost or 127.0.0.1. "
-    "Run `ringcast dashboard` on your own machine, or give this server a token with --http-token FILE."
+    "Without a token, the dashboard is served only on a port of its own, to requests for localhost or 127.0.0.1. "
+    "Run `ringcast dashboard` on your own machine, or give this server a token: --http-token FILE, "
+    "RINGCAST_HTTP_TOKEN_FILE, or operations(node, token_file=FILE)."
 )
 
 
@@ -48,7 +49,7 @@ class DashboardAccess:
     """Checks requests for the page and its data."""
 
     def __init__(self, token: str | None, *, is_public: bool, node: Callable[[], str | None] = lambda: None) -> None:
-        """`is_public` means that the port is open beyond the loopback. `node` names the node in the audit log."""
+        """`is_public` means that other machines may reach the routes. `node` names the node in the audit log."""
         self._token = token
         self._is_public = is_public
         self._node = node

@@ -124,9 +124,14 @@ def test_the_service_image_can_open_that_port_with_the_requirements_of_an_earlie
     "name", ["kubernetes.yaml", "kubernetes-replicas.yaml", "kubernetes-gateway.yaml", "compose.yaml"]
 )
 def test_nothing_is_set_that_an_existing_image_or_cluster_may_refuse(name: str) -> None:
-    """An image may lack prometheus_client, an option or the user's function, and a cluster the action `sleep`."""
-    for setting in ("RINGCAST_HTTP", "RINGCAST_CONFIG", "--authorize", "sleep:"):
+    """An image may lack prometheus_client or an option, and a cluster the action `sleep`."""
+    for setting in ("RINGCAST_HTTP", "RINGCAST_CONFIG", "sleep:"):
         assert setting not in without_comments(name)
+
+
+@pytest.mark.parametrize("name", ["kubernetes-gateway.yaml", "compose.yaml"])
+def test_a_gateway_has_both_hooks(name: str) -> None:
+    assert '--authenticate, "shop:user_of", --authorize, "shop:owns"' in without_comments(name)
 
 
 @pytest.mark.parametrize("manifest", ["kubernetes.yaml", "kubernetes-replicas.yaml", "kubernetes-gateway.yaml"])

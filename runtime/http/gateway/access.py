@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import re
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 from uuid import UUID
@@ -16,7 +15,7 @@ from ringcast.security.audit import audit, audit_refusal
 
 from ...links.authorization import ActorName
 from ..access import is_local
-from .hooks import LOOPBACK_ONLY, Authenticate, AuthorizeUser, Default
+from .hooks import LOOPBACK_ONLY, OMITTED, Authenticate, AuthorizeUser, Default
 from .problems import Problem
 
 ANONYMOUS = "anonymous"
@@ -32,7 +31,7 @@ class GatewayAccess:
     def __init__(
         self,
         authenticate: Authenticate | Default | None,
-        authorize: AuthorizeUser | None,
+        authorize: AuthorizeUser | Default | None,
         node: Callable[[], str],
         *,
         authorize_once: bool = False,
@@ -40,12 +39,22 @@ class GatewayAccess:
         """Take the hooks, and a getter for the id of the serving node."""
         self._is_local = authenticate is LOOPBACK_ONLY
         self._authenticate = None if isinstance(authenticate, Default) else authenticate
-        for name, hook in (("authenticate", self._authenticate), ("authorize", authorize)):
+        self._authorize = None if isinstance(authorize, Default) else authorize
+        for name, hook in (("authenticate", self._authenticate), ("authorize", self._authorize)):
             if hook is not None and not callable(hook):
                 raise ConfigError(f"{name}= takes a function or None, not a {type(hook).__name__}")
         if not isinstance(authorize_once, bool):
             raise ConfigError(f"authorize_once={authorize_once!r:.100}: it takes True or False")
-        self._authorize = authorize
+        if authenticate is OMITTED:
+            raise ConfigError(
+                "the gateway needs authenticate=, because behind a proxy it cannot tell local requests from others: "
+                "pass a function that returns the request's user, or authenticate=None to serve everyone"
+            )
+        if self._authenticate is not None and isinstance(authorize, Default):
+            raise ConfigError(
+                "the gateway needs authorize=, or each user could call the actors of all others: pass a rule such as "
+                "authorize=lambda user, actor, method: actor.key == user, or authorize=None to allow all calls"
+            )
         self._node = node
         self._authorize_once = authorize_once
         self._audited: set[tuple[str, str | None]] = set()
@@ -53,11 +62,11 @@ class GatewayAccess:
 
     async def identify(self, request: Request, headers: Mapping[str, str]) -> tuple[Any, str]:
         """Return the result of `authenticate` and the user's name, or raise a 401 or 403 `Problem`."""
-        if self._is_local and not (is_local(request) or _is_test_request(request)):
+        if self._is_local and not is_local(request):
             raise Problem(
                 403,
-                "Without `authenticate`, this gateway serves only direct requests on the loopback. "
-                "Pass `authenticate=` to the gateway to serve other hosts.",
+                "This gateway serves only direct requests on the loopback. "
+                "To serve others, start it with --authenticate MODULE:FUNCTION, or --authenticate none.",
             )
         if "origin" in headers and request.method == "POST" and _may_be_forged(headers):
             raise Problem(403, "A POST from another origin needs Content-Type: application/json.")
@@ -113,14 +122,6 @@ def _name_of(who: Any) -> str:
 
 def _address(request: Request, end: str) -> str | None:
     return (request.scope.get(end) or (None,))[0]
-
-
-def _is_test_request(request: Request) -> bool:
-    """Return whether a test client called the app directly. It names a host where a server gives an address or path."""
-    server = _address(request, "server") or ""
-    if not re.fullmatch(r"[a-z][a-z0-9-]*", server) or request.url.hostname != server:
-        return False
-    return _address(request, "client") in ("testclient", "127.0.0.1") and "x-forwarded-for" not in request.headers
 
 
 def _may_be_forged(headers: Mapping[str, str]) -> bool:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import functools
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, TypeVar, cast
@@ -266,18 +264,7 @@ def _encode(endpoint: Endpoint, value: Any) -> bytes:
         return endpoint.result.write(value)
     except Exception as error:  # pydantic's `ValueError` must not match the application's `errors`
         error.add_note(_DECLARE)
-        with contextlib.suppress(Exception):
-            if (body := endpoint.result.write_failure(value)) is not None:
-                _warn_of_unfit(f"{endpoint.class_name}.{endpoint.message.name}")
-                return body
         raise Problem(500, INTERNAL, EXECUTED) from error
-
-
-@functools.cache
-def _warn_of_unfit(handler: str) -> None:
-    get_logger("ringcast").warning(
-        "a result does not fit the handler's hint, and is sent as it is", handler=handler, advice=_DECLARE
-    )
 
 
 def _headers_of(scope: Scope) -> Mapping[str, str]:

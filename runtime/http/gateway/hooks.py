@@ -16,10 +16,13 @@ AuthorizeUser = Callable[[Any, ActorName, str], bool | str | Awaitable[bool | st
 
 
 class Default(enum.Enum):
-    """Tells an omitted `authenticate` from an explicit None."""
+    """Tells an omitted hook from an explicit None."""
 
+    OMITTED = enum.auto()
     LOOPBACK_ONLY = enum.auto()
+    """`ringcast gateway` without ``--authenticate``. Unsafe in a mount, where a proxy can pass for a local user."""
 
 
+OMITTED = Default.OMITTED
 LOOPBACK_ONLY = Default.LOOPBACK_ONLY
 MAX_BODY = 1 << 20

@@ -47,7 +47,6 @@ _COLLECTIONS = frozenset({"dict", "frozenset", "list", "set", "tuple"})
 _RECORDS = frozenset({"dataclass", "model", "typed-dict"})
 _RUN_CODE = ("function-", "is-instance")
 _SCALARS = frozenset({str, int, float, bool, type(None)})
-_FAILURE_KEYS = frozenset({"detail", "error", "errors"})
 
 
 class JsonType:
@@ -61,7 +60,6 @@ class JsonType:
     def __init__(self, hint: Any) -> None:
         """Raise whatever pydantic raises for a hint that it cannot read."""
         self._has_records = self.may_vary = False
-        self._fields: set[str] = set()
         self.core: Any = _rewritten(_adapter(hint).core_schema, self._adapt)
         self.validator = _compiled(SchemaValidator, self.core)
 
@@ -93,17 +91,6 @@ class JsonType:
             fitted = self.validator.validate_python(value, from_attributes=True)
         return self._serializer.to_json(fitted, by_alias=True, warnings=False)
 
-    def write_failure(self, value: Any) -> bytes | None:
-        """Return the JSON of a value that stands in place of a record, such as ``{"error": …}``.
-
-        Return None for anything else. That may be a faulty record, whose undeclared fields must not get out.
-        """
-        is_scalar = value.__class__ in _SCALARS
-        keys: set[object] = set(cast("dict[object, object]", value)) if isinstance(value, dict) else set()
-        if is_scalar or (keys & _FAILURE_KEYS and not keys & (self._fields - _FAILURE_KEYS)):
-            return _any_type().write(value)
-        return None
-
     @cached_property
     def _serializer(self) -> SchemaSerializer:
         return _compiled(SchemaSerializer, self.core)
@@ -121,13 +108,8 @@ class JsonType:
         self.may_vary |= bool(is_generated or schema.get("custom_init") or kind.startswith(_RUN_CODE))
         if kind == "is-instance" and (foreign := foreign_type(schema["cls"])) is not None:
             self._has_records |= hasattr(schema["cls"], "__struct_fields__")
-            self._fields.update(getattr(schema["cls"], "__struct_fields__", ()))
             return {**schema, **_foreign_schema(schema["cls"], foreign)}
         self._has_records |= kind in _RECORDS
-        if kind in ("model-fields", "typed-dict", "dataclass-field"):
-            self._fields.update(schema["fields"] if "fields" in schema else [schema["name"]])
-        if kind.endswith("-field") and isinstance(alias := schema.get("validation_alias"), str):
-            self._fields.add(alias)
         if is_in_model:
             return schema
         if "serialization" in schema:

@@ -29,7 +29,7 @@ class Chat(DurableActor[int], name="mounted.Chat", expose=True):
 
 config = NodeConfig(task_slots=0, drain_timeout=1)
 node = Node(cluster=os.environ["CLUSTER"], discovery=[], store="memory:", config=config)
-chats: Any = gateway(node, [Chat], authenticate=lambda request: "ann")
+chats: Any = gateway(node, [Chat], authenticate=lambda request: "ann", authorize=None)
 
 
 @asgi("/v1/actors", is_mount=True, copy_scope=True)

@@ -45,6 +45,10 @@ def user_of(request: object) -> str:
     return "ann"
 
 
+def owns(user: str, actor: object, method: str) -> bool:
+    return True
+
+
 def web() -> object:
     # Imported here, so that job processes and the other pods do not pay for them.
     from starlette.applications import Starlette

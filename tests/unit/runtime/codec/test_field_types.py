@@ -322,7 +322,7 @@ async def test_every_type_takes_every_path(seed: int, tmp_path: pathlib.Path) ->
         outside(tmp_path, remote=True) as out,
         out.client() as client,
         httpx.AsyncClient(
-            transport=httpx.ASGITransport(gateway(out.gateway, [Desk])), base_url="http://localhost"
+            transport=httpx.ASGITransport(gateway(out.gateway, [Desk], authenticate=None)), base_url="http://localhost"
         ) as web,
     ):
         forms, jobs = out.gateway.dict("forms", Form), out.gateway.queue("jobs", Form)

@@ -172,14 +172,23 @@ async def test_a_joining_node_is_alive_but_not_ready() -> None:
     assert node.http_address is None
 
 
-async def test_a_mounted_app_follows_its_node_through_restarts() -> None:
+async def test_a_mounted_app_follows_its_node_through_restarts(token_file: Path) -> None:
     node = serving(http=None)
-    async with mounted(operations(node)) as address:
+    token = {"Authorization": f"Bearer {TOKEN}"}
+    async with mounted(operations(node, token_file=token_file)) as address:
         for _ in range(2):
-            assert await statuses(address, ("/ops/readyz", "/ops/api/overview")) == {503}
+            assert await statuses(address, ("/ops/readyz", "/ops/api/overview"), **token) == {503}
             async with node.lifespan(None):
-                assert await statuses(address, tuple(f"/ops{path}" for path in OPEN + GUARDED)) == {200}
+                assert await statuses(address, tuple(f"/ops{path}" for path in OPEN + GUARDED), **token) == {200}
                 assert (await get(address, "/ops/metrics")).by_node("ready") == {node.id: 1}
+
+
+async def test_a_mounted_app_without_a_token_serves_only_probes_and_metrics() -> None:
+    """A proxy on the same machine sends the same requests as this test."""
+    async with serving(http=None) as node, mounted(operations(node)) as address:
+        assert await statuses(address, tuple(f"/ops{path}" for path in OPEN)) == {200}
+        assert await statuses(address, tuple(f"/ops{path}" for path in GUARDED)) == {403}
+        assert "token_file=" in (await get(address, "/ops/")).text
 
 
 async def test_workers_answer_for_each_other_and_for_no_one_else(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -418,6 +418,7 @@ class Site:
         return self.folder / name
 
     async def browser(self, caller: Node | Client, name: str, **options: Any) -> httpx.AsyncClient:
+        options.setdefault("authorize", None)
         app = httpx.ASGITransport(gateway(caller, [Vault], authenticate=lambda request: name, **options))
         return await self.stack.enter_async_context(httpx.AsyncClient(transport=app, base_url="http://shop"))
 

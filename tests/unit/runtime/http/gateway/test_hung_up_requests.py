@@ -85,7 +85,9 @@ async def test_so_does_one_at_the_gateway_of_a_client() -> None:
         assert c.running[0].stats()["messages_put_aside"] == 1
 
         # A run that has begun is not started again.
-        await client.run(lambda own: post(gateway(own, [Order]), "/Order/b/fail_late", hangs_up=True))
+        await client.run(
+            lambda own: post(gateway(own, [Order], authenticate=None), "/Order/b/fail_late", hangs_up=True)
+        )
         await asyncio.sleep(5)
         assert await c.read(c.ref(Order, "b")) == ["begun"]
         assert c.running[0].stats()["messages_put_aside"] == 2
@@ -102,7 +104,9 @@ async def test_the_gateway_of_a_client_knows_that_a_run_has_begun(monkeypatch: p
     monkeypatch.setattr(waiting_callers, "timed_out", report)
     async with cluster(1) as c:
         client = await c.client()
-        await client.run(lambda own: post(gateway(own, [Order]), "/Order/a/fail_late", hangs_up=True))
+        await client.run(
+            lambda own: post(gateway(own, [Order], authenticate=None), "/Order/a/fail_late", hangs_up=True)
+        )
         await asyncio.sleep(5)
         assert await c.read(c.ref(Order, "a")) == ["begun"]
         assert not list(client.dead_letters)
@@ -119,7 +123,9 @@ async def test_the_gateway_of_a_client_withdraws_a_refused_request() -> None:
         began = asyncio.get_running_loop().time()
         await tell(c.ref(Order, "a").be_busy, 5)
         refused = await client.run(
-            lambda own: post(gateway(own, [Order], authorize=authorize), "/Order/a/paid", hangs_up=False)
+            lambda own: post(
+                gateway(own, [Order], authenticate=None, authorize=authorize), "/Order/a/paid", hangs_up=False
+            )
         )
         assert refused.status_code == 403
         await asyncio.sleep(6)
@@ -168,8 +174,8 @@ async def test_a_hook_that_uses_up_a_ticket_can_be_asked_only_once(authorize_onc
 
     async def browse(node: Node) -> httpx.Response:
         with pytest.raises(ConfigError, match="authorize_once"):
-            gateway(node, [Order], authorize_once="no")  # type: ignore[arg-type]
-        app = gateway(node, [Order], authorize=use_ticket, authorize_once=authorize_once)
+            gateway(node, [Order], authenticate=None, authorize_once="no")  # type: ignore[arg-type]
+        app = gateway(node, [Order], authenticate=None, authorize=use_ticket, authorize_once=authorize_once)
         return await post(app, "/Order/a/wait", hangs_up=False)
 
     async with cluster(1) as c:

@@ -48,7 +48,9 @@ async def busy_desk(
         caller: Node | Client = await stack.enter_async_context(node)
         if through == "client":
             caller = await stack.enter_async_context(Client(node.address, cluster=node.cluster))
-        web = await stack.enter_async_context(browser(app=gateway(caller, [Desk], authenticate=user_of)))
+        web = await stack.enter_async_context(
+            browser(app=gateway(caller, [Desk], authenticate=user_of, authorize=None))
+        )
         await tell(node.ref(Desk, "a").hold)
         await gates.entered("hold")
         yield node, caller, web

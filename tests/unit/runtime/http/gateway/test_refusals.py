@@ -10,10 +10,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from starlette.exceptions import HTTPException
-from structlog.testing import capture_logs
 
 from ringcast import Actor, CallTimeout, ConfigError, Node, RemoteError
-from ringcast.http import gateway
+from ringcast.http import Default, gateway
 from ringcast.runtime.cli.gateway import gateway as command
 from ringcast.runtime.http.gateway.problems import problem_of
 from tests.unit.runtime.http.gateway import shop
@@ -59,9 +58,10 @@ async def test_malformed_requests(node: Node) -> None:
         problem(await web.post("/Cart/1/note", headers={"Origin": "http://test"}), 503)
 
 
-@pytest.mark.parametrize("url", ["http://127.0.0.1:8000", "http://test"])
-async def test_without_authenticate_only_the_loopback_is_served(node: Node, url: str) -> None:
-    local, public, outside = gateway(node, [Depot]), gateway(node, [Depot], authenticate=None), ("192.0.2.1", 1)
+async def test_the_command_without_authenticate_serves_only_the_loopback(node: Node) -> None:
+    url, outside = "http://127.0.0.1:8000", ("192.0.2.1", 1)
+    local = gateway(node, [Depot], authenticate=Default.LOOPBACK_ONLY)
+    public = gateway(node, [Depot], authenticate=None)
     problem(await browser(url, local).post("/Depot/1/ping"), 503)
     for headers in ({"Host": "other.example"}, {"X-Forwarded-For": outside[0]}):
         problem(await browser(url, local).post("/Depot/1/ping", headers=headers), 403)
@@ -132,7 +132,7 @@ def test_errors_match_subclasses_and_names_but_not_ringcasts_own() -> None:
 )
 def test_wrong_settings_fail_at_the_start(node: Node, classes: Any, options: dict[str, Any], says: str) -> None:
     with pytest.raises(ConfigError, match=says):
-        gateway(node, classes, **options)
+        gateway(node, classes, **{"authenticate": None, **options})
 
 
 @pytest.mark.parametrize(
@@ -142,6 +142,7 @@ def test_wrong_settings_fail_at_the_start(node: Node, classes: Any, options: dic
         ("--credential=file", "--seed"),
         ("--key=Cart=float", "Cart=int"),
         ("--error=builtins:KeyError", "=409"),
+        (f"--authenticate={shop.__name__}:user_of", "--authorize none"),
         ("--authorize=may", "module:name"),
         ("--authenticate=json:user", "has no"),
     ],
@@ -165,19 +166,32 @@ async def test_a_coroutine_that_a_hook_has_not_awaited_allows_nothing(node: Node
 
 
 @pytest.mark.parametrize(
-    ("hooks", "warnings"),
+    ("hooks", "says"),
     [
-        ({"authenticate": lambda request: "ann"}, 1),
-        ({"authenticate": lambda request: "ann", "authorize": lambda who, actor, method: True}, 0),
-        ({"authenticate": None}, 0),
-        ({}, 0),
+        ({}, "authenticate=None"),
+        ({"authorize": shop.may}, "authenticate=None"),
+        ({"authorize": None}, "authenticate=None"),
+        ({"authenticate": shop.user_of}, "authorize=None"),
     ],
 )
-async def test_authenticate_alone_allows_every_key_and_warns_once(
-    node: Node, hooks: dict[str, Any], warnings: int
+def test_an_omitted_hook_is_refused(node: Node, hooks: dict[str, Any], says: str) -> None:
+    with pytest.raises(ConfigError, match=says):
+        gateway(node, [Cart], **hooks)
+
+
+@pytest.mark.parametrize("hooks", [{"authenticate": shop.user_of, "authorize": None}, {"authenticate": None}])
+async def test_an_explicit_none_allows_every_key(node: Node, hooks: dict[str, Any]) -> None:
+    async with browser(app=gateway(node, [Cart], **hooks)) as web:
+        for key in ("ann", "bob"):
+            problem(await web.post(f"/Cart/{key}/add", json={"item": "tea"}), 503)
+
+
+@pytest.mark.parametrize(
+    "options", [[], ["--authenticate=none"], [f"--authenticate={shop.__name__}:user_of", "--authorize=none"]]
+)
+def test_the_command_starts_without_a_rule_if_none_is_meant(
+    options: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with capture_logs() as lines:
-        async with browser(app=gateway(node, [Cart], **hooks)) as web:
-            for key in ("ann", "bob"):
-                problem(await web.post(f"/Cart/{key}/add", json={"item": "tea"}), 503)
-    assert sum("no authorize hook" in line["event"] for line in lines) == warnings
+    monkeypatch.setattr("ringcast.runtime.cli.gateway.run", lambda serving: serving.close())
+    result = CliRunner().invoke(command, [shop.__name__, "--http=127.0.0.1:0", "--seed=127.0.0.1:1", *options])
+    assert result.exit_code == 0, result.output

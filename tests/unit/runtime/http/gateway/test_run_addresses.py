@@ -76,7 +76,7 @@ async def caller(request: pytest.FixtureRequest) -> AsyncIterator[Node | Client]
 
 @pytest_asyncio.fixture
 async def web(caller: Node | Client) -> AsyncIterator[httpx.AsyncClient]:
-    app = gateway(caller, [Chat], authenticate=user_of, errors={OutOfStock: 409})
+    app = gateway(caller, [Chat], authenticate=user_of, authorize=None, errors={OutOfStock: 409})
     async with browser(app=app, root_path="/api") as web:
         yield web
 

@@ -63,7 +63,7 @@ def functions(record: logging.LogRecord) -> list[str]:
 
 
 async def test_a_bug_is_logged_with_the_handlers_frames(place: Place, caplog: pytest.LogCaptureFixture) -> None:
-    async with browser(app=gateway(place.node, [Clerk])) as web:
+    async with browser(app=gateway(place.node, [Clerk], authenticate=None)) as web:
         assert "look_up" not in problem(await web.post("/Clerk/a/find", json={"text": "x"}), 500, "EXECUTED")
         assert "look_up" not in (await web.post("/Clerk/a/broken")).text
         await web.post("/Clerk/a/find", json={"text": "x"}, headers=TELL)
@@ -97,7 +97,7 @@ async def test_the_log_names_a_decorated_handler_and_not_its_wrapper(here: Place
 
 
 async def test_a_handlers_http_exception_sets_the_status(place: Place) -> None:
-    async with browser(app=gateway(place.node, [Clerk])) as web:
+    async with browser(app=gateway(place.node, [Clerk], authenticate=None)) as web:
         reply = await web.post("/Clerk/a/refuse")
     assert (problem(reply, 404, "EXECUTED"), reply.headers["x-why"]) == ("no such order", "gone")
 
@@ -109,7 +109,7 @@ def test_a_store_outage_is_503_if_a_retry_is_safe() -> None:
 
 
 async def test_state_that_does_not_load_is_no_outage(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with browser(app=gateway(here.node, [Ledger])) as web:
+    async with browser(app=gateway(here.node, [Ledger], authenticate=None)) as web:
         assert (await web.post("/Ledger/a/add")).status_code == 204
         await here.node.stop(here.node.ref(Ledger, "a"))
         monkeypatch.setattr(StateForm, "_loaded", None)
@@ -121,7 +121,7 @@ async def test_a_quiet_stream_outlives_the_time_limit_of_asks(is_client: bool) -
     async with (
         a_place(LOCAL, ask_timeout=0.5) as here,
         Client([here.node.address], cluster=here.node.cluster, ask_timeout=0.5) as client,
-        browser(app=gateway(client if is_client else here.node, [Clerk])) as web,
+        browser(app=gateway(client if is_client else here.node, [Clerk], authenticate=None)) as web,
     ):
         patient = asyncio.create_task(web.get("/Clerk/a/news"))
         await gates.entered("news", 30)
@@ -153,9 +153,9 @@ async def test_a_stopping_gateway_counts_no_delivered_tell_as_lost(there: Place)
 
 
 async def test_a_gateway_is_ready_while_a_member_hosts_its_classes() -> None:
-    assert not gateway(Node(discovery=[]), [Cart]).is_ready
+    assert not gateway(Node(discovery=[]), [Cart], authenticate=None).is_ready
     async with a_place(REMOTE) as there:
-        carts, depots = gateway(there.node, [Cart]), gateway(there.node, [Depot])
+        carts, depots = gateway(there.node, [Cart], authenticate=None), gateway(there.node, [Depot], authenticate=None)
         assert (carts.is_ready, depots.is_ready) == (True, False)
         await there.owner.leave()
         await eventually(lambda: not carts.is_ready, 30)

@@ -150,7 +150,7 @@ class Draft(Actor, expose=True):
 
 @pytest.fixture
 async def web(here: Place) -> AsyncIterator[httpx.AsyncClient]:
-    async with browser(app=gateway(here.node, [Desk])) as client:
+    async with browser(app=gateway(here.node, [Desk], authenticate=None)) as client:
         yield client
 
 
@@ -168,7 +168,7 @@ async def test_bytes_are_encoded_once_in_the_alphabet_that_the_schema_names(web:
 async def test_what_validation_makes_reaches_the_handler_validated_once(place: Place) -> None:
     offer = {"site": "https://a.example/", "password": "b", "tags": "x,y", "cents": 2, "price": "1.50"}
     body = {"offer": offer, "host": "127.0.0.1", "page": "https://b.example", "at": "2030-01-02T03:04:05+02:00"}
-    async with browser(app=gateway(place.node, [Shop])) as web:
+    async with browser(app=gateway(place.node, [Shop], authenticate=None)) as web:
         assert (await web.post("/Shop/a/offer", json=body)).json() == [
             offer | {"password": "**********", "tags": ["x", "y"], "cents": 200},
             ["b", True, "b.example", body["at"]],
@@ -176,7 +176,7 @@ async def test_what_validation_makes_reaches_the_handler_validated_once(place: P
 
 
 async def test_a_registered_type_is_what_its_dump_returns(place: Place) -> None:
-    async with browser(app=gateway(place.node, [Shop])) as web:
+    async with browser(app=gateway(place.node, [Shop], authenticate=None)) as web:
         assert (await web.get("/Shop/a/double?price=1.50")).json() == ["3.00", None]
         for wrong in ("much", 1.5, ["1"]):
             assert "not a valid Money" in problem(await web.post("/Shop/a/double", json={"price": wrong}), 422)
@@ -239,7 +239,7 @@ async def test_punctuation_in_strings_counts_as_no_value(web: httpx.AsyncClient)
 @pytest.mark.parametrize("cls", [Order, Draft])
 async def test_a_retry_is_recognised_although_its_model_generates_ids(place: Place, cls: type[Actor]) -> None:
     path, once = f"/{cls.__name__}/{new_cluster()}/add", {"Idempotency-Key": "k"}
-    async with browser(app=gateway(place.node, [cls])) as web:
+    async with browser(app=gateway(place.node, [cls], authenticate=None)) as web:
         first = await web.post(path, json={"line": {"item": "tea"}}, headers=once)
         if cls is Order:
             assert first.json().endswith("b''")
@@ -251,7 +251,7 @@ async def test_a_retry_is_recognised_although_its_model_generates_ids(place: Pla
 
 def test_the_document_names_a_security_scheme_if_users_authenticate() -> None:
     node, key = Node(discovery=[]), {"type": "apiKey", "in": "header", "name": "X-Key"}
-    assert "security" not in gateway(node, [Draft]).document
-    assert gateway(node, [Draft], authenticate=str).document["security"] == [{"user": []}]
-    document = gateway(node, [Draft], authenticate=str, security_scheme=key).document
+    assert "security" not in gateway(node, [Draft], authenticate=None).document
+    assert gateway(node, [Draft], authenticate=str, authorize=None).document["security"] == [{"user": []}]
+    document = gateway(node, [Draft], authenticate=str, authorize=None, security_scheme=key).document
     assert document["components"]["securitySchemes"] == {"user": key}
