@@ -14,7 +14,7 @@ from types import ModuleType
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
+from click.testing import CliRunner, Result
 
 from ringcast import Actor, ConfigError, Dns, Node, NodeConfig, OneForOne, Seeds
 from ringcast.runtime.cli import up
@@ -126,6 +126,56 @@ def test_a_wrong_or_overruled_option_is_refused(ran: list[Node], words: str, say
     result = CliRunner().invoke(cli, ["up", *words.split()])
     assert (result.exit_code, ran) == (2, [])
     assert says in result.output
+
+
+HOOKED = """
+from contextvars import ContextVar
+from ringcast import Node
+
+async def around(call, proceed):
+    return await proceed()
+
+def make():
+    return Node({})
+"""
+
+
+def up_with(folder: Path, options: str, held: str, *words: str) -> Result:
+    """Run the command on a module that imports another, which makes a node with these options."""
+    (folder / "hooked_web.py").write_text(HOOKED.format(options) + held)
+    (folder / "hooked.py").write_text("import hooked_web")
+    sys.path.insert(0, str(folder))
+    try:
+        return CliRunner().invoke(cli, ["up", "hooked", *words])
+    finally:
+        del sys.modules["hooked"], sys.modules["hooked_web"]
+
+
+@pytest.mark.parametrize(
+    "hook", ["middleware=[around]", "authorize=print", "carry=[ContextVar('tenant')]", "job_initializer=print"]
+)
+def test_the_hooks_of_an_imported_node_are_not_skipped(ran: list[Node], tmp_path: Path, hook: str) -> None:
+    result = up_with(tmp_path, hook, "node = make()")
+    assert (result.exit_code, ran) == (2, [])
+    assert "--node hooked_web:node" in result.output
+    assert hook.partition("=")[0] in result.output
+    assert up_with(tmp_path, hook, "node = make()", "--node=hooked_web:node").exit_code == 0
+
+
+def test_a_node_with_hooks_is_found_without_a_name_of_its_own(ran: list[Node], tmp_path: Path) -> None:
+    result = up_with(tmp_path, "middleware=[around]", "state = {'node': make()}")
+    assert (result.exit_code, ran) == (2, [])
+    assert "--node MODULE:NAME" in result.output
+
+
+def test_a_node_with_hooks_is_found_if_it_was_imported_before(ran: list[Node]) -> None:
+    vars(sys.modules["own"])["early"] = Node(job_initializer=print)
+    assert "--node own:early" in CliRunner().invoke(cli, ["up"]).output
+
+
+@pytest.mark.parametrize("options", ["", "provide={int: int}", "hosts=[], carry=[ContextVar('tenant')]"])
+def test_a_node_that_sets_no_rules_for_actors_may_be_ignored(ran: list[Node], tmp_path: Path, options: str) -> None:
+    assert up_with(tmp_path, options, "node = make()").exit_code == 0
 
 
 def refused_with(code: dict[str, Any], *words: str) -> str:
