@@ -7,6 +7,7 @@ import functools
 import os
 import sys
 from collections.abc import Iterable, Iterator
+from importlib.machinery import SourceFileLoader
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, cast
 
@@ -16,6 +17,7 @@ from ringcast.interpreter.code_objects import checksum_of, names_in
 
 from ...actors.naming import MAIN_MODULES
 from .application.sources import is_sourceless
+from .importer import LOCAL, SentLoader, source_of
 from .options import unwrapped
 from .scheduling.jobs import NUMBERS
 
@@ -74,16 +76,34 @@ def _is_importable(value: object) -> bool:
 def digest_of(fn: object) -> str:
     """Return ``python:checksum`` for the code of a function that travels by name, and otherwise an empty string."""
     inner = unwrapped(fn)[0]
-    if type(inner) is not FunctionType or not _is_importable(inner):
+    if type(inner) is not FunctionType or not _is_importable(inner) or not _is_comparable(inner):
         return ""
-    return f"{sys.hexversion}-{sys.flags.optimize}:{checksum_of(inner.__code__)}"
+    return _digest_of_code(inner.__code__)
+
+
+def _digest_of_code(code: CodeType) -> str:
+    return f"{sys.hexversion}-{sys.flags.optimize}:{checksum_of(code)}"
+
+
+def _is_comparable(fn: FunctionType) -> bool:
+    """Return whether a function should have the same code on all nodes.
+
+    That is not so for the wrapper of another module's decorator, for code that an import hook has rewritten, as pytest
+    does, or in a module of which each machine keeps its own.
+    """
+    spec = fn.__globals__.get("__spec__")
+    if spec is None or spec.name != fn.__module__ or type(spec.loader) not in (SourceFileLoader, SentLoader):
+        return False
+    return LOCAL.search(source_of(spec) or b"") is None
 
 
 def differs(fn: object, digest: str) -> bool:
     """Return whether the code of `fn` is known to differ from the code with this digest."""
-    own = digest_of(fn)
+    inner = unwrapped(fn)[0] if digest else None
+    if type(inner) is not FunctionType or _digest_of_code(inner.__code__) == digest:
+        return False  # the usual case, which reads no file
     # Bytecode can be compared only between equal versions of Python.
-    return own != digest and own.partition(":")[0] == digest.partition(":")[0]
+    return digest_of(inner).partition(":")[0] == digest.partition(":")[0]
 
 
 def own_modules(missing: str) -> list[str]:

@@ -59,7 +59,7 @@ def survey() -> Survey:
     """Sort the imported modules into the application's own and installed ones."""
     found = Survey({}, {})
     for name, module in sys.modules.copy().items():
-        names = _globals_of(module)
+        names = globals_of(module)
         file = names.get("__file__")
         if type(file) is not str or names.get("__name__") != name or name.partition(".")[0] in _NEVER_OWN:
             continue
@@ -77,13 +77,13 @@ def is_sourceless(name: object) -> bool:
     """Return whether a module was made in memory, so that no other process can import it."""
     if type(name) is not str:
         return False
-    module = _globals_of(sys.modules.get(name))
+    module = globals_of(sys.modules.get(name))
     if not module or module.get("__file__"):
         return False
     top = name.partition(".")[0]
     if top in sys.stdlib_module_names or top in sys.builtin_module_names or top in _NEVER_OWN:
         return False
-    return "__path__" not in module and not _globals_of(sys.modules.get(top)).get("__file__")
+    return "__path__" not in module and not globals_of(sys.modules.get(top)).get("__file__")
 
 
 def note_imports(code: CodeType) -> None:
@@ -172,7 +172,7 @@ class Sources:
         parent, _, leaf = name.rpartition(".")
         found = folders[name] = []
         if name in sys.modules:
-            names = _globals_of(sys.modules[name])
+            names = globals_of(sys.modules[name])
             if name in files or not names.get("__file__"):
                 with contextlib.suppress(Exception):  # libraries put all kinds of objects there
                     found += names.get("__path__", ())
@@ -234,7 +234,7 @@ def _imports_in(source: bytes, package: str) -> Iterator[str]:
 
 
 def _script_imports() -> list[str]:
-    names = _globals_of(sys.modules.get("__main__"))
+    names = globals_of(sys.modules.get("__main__"))
     file = names.get("__file__")
     if type(file) is str and os.path.isfile(file):
         with contextlib.suppress(OSError):
@@ -256,7 +256,7 @@ def _state_of(path: str) -> tuple[object, ...]:
     return path, status.st_mtime_ns, status.st_size
 
 
-def _globals_of(module: object) -> dict[str, Any]:
+def globals_of(module: object) -> dict[str, Any]:
     """Return a module's globals without waking one that loads lazily."""
     return object.__getattribute__(module, "__dict__") if issubclass(type(module), ModuleType) else {}
 

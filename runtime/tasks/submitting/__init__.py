@@ -2,5 +2,5 @@
 
 * `submitter` follows each task from the queue to its outcome.
 * `orders` packs functions and arguments.
-* `notices` warns about nodes whose code differs from the submitter's.
+* `notices` logs the nodes whose code differs from the submitter's.
 """

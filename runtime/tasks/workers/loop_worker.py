@@ -9,10 +9,9 @@ from typing import Any
 
 from ringcast._timing.clock import monotonic
 
-from ..functions import differs
 from ..packing import Packer
 from ..scheduling.jobs import ERROR_BYTES
-from .execution import BEGUN, DIFFERS, Death, Event, Order, Refused, Report, dump_result, load_call, load_function
+from .execution import BEGUN, Death, Event, Order, Refused, Report, check_code, dump_result, load_call, load_function
 
 
 class LoopWorker:
@@ -58,8 +57,7 @@ class LoopWorker:
         try:
             function = load_function(packer, order)
             function, args, kwargs = load_call(packer, order, function, order.payloads[0])
-            if differs(function, order.digest):
-                self._events.put_nowait(DIFFERS)
+            check_code(order, function)
             if order.timeout is not None:
                 self._events.put_nowait(BEGUN)
             with self._output:

@@ -179,7 +179,7 @@ def test_installed_packages_stay_and_the_submitter_hears_of_them(
     for folder, version in ((project.folder, "2.0"), (far.folder, "1.0")):
         (metadata := folder / f"library-{version}.dist-info").mkdir()
         (metadata / "RECORD").write_text("library.py,,\nonly_here.py,,\n")
-        (folder / "library.py").write_text(f"def version(): return {version!r}")
+        (folder / "library.py").write_text(f"VERSION = {version!r}\ndef version(): return VERSION")
     sources._metadata_in.cache_clear()
     library, only_here = importlib.import_module("library"), project.load(only_here="def run(): pass")
     with capture_logs() as logs, pool.node.executor(max_tasks_per_child=1) as fresh:
@@ -187,9 +187,9 @@ def test_installed_packages_stay_and_the_submitter_hears_of_them(
         with pytest.raises(CodecError, match="No module named 'only_here'"):
             fresh.submit(only_here.run).result()
     del sys.modules["library"], sys.modules["only_here"]
-    other_code, differing, missing = [entry for entry in logs if entry["log_level"] == "warning"]
+    differing, missing = [entry for entry in logs if entry["log_level"] == "warning"]
     assert [differing[name] for name in ("peer", "package", "ours", "theirs")] == [far.node, "library", "2.0", "1.0"]
-    assert (other_code["function"], "only_here" in missing["reason"]) == ("library:version", True)
+    assert "only_here" in missing["reason"]
 
 
 @pytest.mark.slow
@@ -198,11 +198,37 @@ def test_an_async_task_gets_the_modules_that_its_node_lacks(pool: Executor, far:
     for number in (1, 2):
         waiting = project.load(waiting=f"async def number(): return {number}")
         assert pool.submit(waiting.number).result() == number
-    (far.folder / "of_the_node.py").write_text("WORD = 'theirs'\nasync def word(): return WORD")
-    both = project.load(of_the_node="WORD = 'ours'\nasync def word(): return WORD")
-    with capture_logs() as logs:
-        assert pool.submit(both.word).result() == "theirs"
-    assert [entry["module"] for entry in logs if "module" in entry] == ["of_the_node"]
+
+
+def test_an_async_task_is_refused_by_a_node_that_would_import_another_copy(
+    pool: Executor, far: Machine, project: Project
+) -> None:
+    Project(far.folder).write(words__init="", words__word="WORD = 'theirs'")
+    project.write(words__init="", words__word="WORD = 'ours'")
+    asking = project.load(asking="from words.word import WORD\nasync def word(): return WORD")
+    with pytest.raises(CodecError, match=r"own copy of words\.word.*Restart the node"):
+        pool.submit(asking.word).result()
+
+
+def test_an_async_task_runs_beside_equal_and_local_modules(pool: Executor, far: Machine, project: Project) -> None:
+    place = "# ringcast: local\nasync def place(): return {!r}"
+    (far.folder / "equal.py").write_bytes(b"async def word():\r\n    return 'same'\r\n")
+    (far.folder / "of_a_machine.py").write_text(place.format("far"))
+    equal = project.load(equal="async def word():\n    return 'same'\n")
+    of_a_machine = project.load(of_a_machine=place.format("here"))
+    assert [pool.submit(equal.word).result(), pool.submit(of_a_machine.place).result()] == ["same", "far"]
+
+
+@pytest.mark.slow
+def test_an_edit_in_the_folder_of_a_running_node_gives_no_old_results(project: Project, tmp_path: Path) -> None:
+    source = "RATE = {}\nasync def rate(_): return RATE"
+    project.write(rates=source.format(19))
+    with machine(tmp_path / "far", prelude=f"import sys; sys.path.append({str(tmp_path)!r}); import rates") as stale:
+        rates = project.load(rates=source.format(7))
+        with stale.executor(task_slots=1) as both:
+            assert set(both.map(rates.rate, range(300))) == {7}
+        with stale.executor() as alone, pytest.raises(CodecError, match="own copy of rates"):
+            alone.submit(rates.rate, 0).result()
 
 
 @pytest.mark.slow

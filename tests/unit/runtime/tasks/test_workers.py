@@ -25,7 +25,6 @@ import psutil
 import pytest
 import pytest_asyncio
 from click.testing import CliRunner
-from structlog.testing import capture_logs
 
 from ringcast import (
     MAYBE_EXECUTED,
@@ -142,14 +141,20 @@ async def test_a_module_that_workers_lack_travels_by_value(tasks: Tasks, monkeyp
         await tasks.submit(module.twin, None)
 
 
-async def test_a_node_runs_its_own_code_and_warns_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_refuses_a_function_whose_code_differs(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert await node.tasks(on=FAR).map(work.fail_on_three, [1])  # a worker now has the function
     monkeypatch.setattr(work.fail_on_three, "__code__", work.echo.__code__)
-    with capture_logs() as logs:
-        for _ in range(2):
-            await node.tasks(on=FAR).submit(os.getpid)
-            with pytest.raises(KeyError):
-                await node.tasks(on=FAR).map(work.fail_on_three, [3])
-    assert sum("code differs" in entry["event"] for entry in logs) == 1
+    with pytest.raises(CodecError, match="code differs"):
+        await node.tasks(on=FAR).map(work.fail_on_three, [3])
+
+
+def positive(number: int) -> int:
+    assert number > 0
+    return number
+
+
+async def test_a_function_that_pytest_has_rewritten_is_no_other_code(node: Node) -> None:
+    assert await node.tasks(on=FAR).submit(positive, 1) == 1
 
 
 async def test_failures_reach_the_caller_and_spare_other_items(tasks: Tasks) -> None:
