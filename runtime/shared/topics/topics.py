@@ -10,7 +10,7 @@ from itertools import accumulate, pairwise
 from typing import Any, TypeVar, cast
 
 from ringcast._timing.clock import boot_time, monotonic
-from ringcast.errors import NOT_SENT, CallTimeout, CodecError, MailboxFull
+from ringcast.errors import NOT_SENT, CallTimeout, CodecError, ConfigError, MailboxFull
 
 from ....actors.actor import Actor
 from ....actors.topics import Inbox, Topic, WhenFull
@@ -56,7 +56,9 @@ class TopicRelay(Actor, name="ringcast:Relay"):
 
     async def publish(self, packed: bytes) -> None:
         """Publish an encoded message."""
-        await shared_of(self).service(Topics).publish(self.context.key, packed)
+        topics = shared_of(self).service(Topics)
+        await topics.refuse_if_only_kept(self.context.key)
+        await topics.publish(self.context.key, packed)
 
 
 class Topics(OwnedService[TopicState]):
@@ -71,7 +73,6 @@ class Topics(OwnedService[TopicState]):
         self.hubs: dict[str, Hub] = {}
         self._streams = 0
         self.kept = shared.service(KeptNames)
-        self.kept.is_plain = lambda name: name in self.publishers or name in self.hubs
         self.serve(rpc.DELIVER_BATCH, self.deliver)
         self.serve(rpc.EXPOSES, self._exposes)
         self.serve(rpc.TAKES, self._takes)
@@ -94,6 +95,7 @@ class Topics(OwnedService[TopicState]):
             or publisher.burst_bytes + len(packed) > BATCH_BYTES
             or boot_time() >= self.host.gate.until
             or (hub is not None and room_in(hub.inboxes) <= 0)
+            or self._may_be_only_kept(name)
         ):
             return False
         publisher.send(packed)
@@ -111,6 +113,25 @@ class Topics(OwnedService[TopicState]):
             publisher.burst_bytes = 0
             await asyncio.sleep(0)
 
+    async def refuse_if_only_kept(self, name: str, deadline: float = math.inf) -> None:
+        """Raise `ConfigError` if a name is in use as a kept topic, and nobody subscribes to it without ``keep=``."""
+        if not self._may_be_only_kept(name):
+            return
+        # This also waits for the list of the subscribers.
+        await self._wait_for_room(name, min(deadline, monotonic() + self.shared.router.ask_timeout))
+        if self._may_be_only_kept(name):
+            raise ConfigError(
+                f"topic {name!r} is used with keep= on node {next(iter(self.kept.known[name]))}, and has no subscriber "
+                f"without it, so this message would reach nobody. Open it with topic({name!r}, …, keep=seconds) here "
+                "too, or give the two topics different names"
+            )
+
+    def _may_be_only_kept(self, name: str) -> bool:
+        if name not in self.kept.known or name in self.hubs:
+            return False
+        publisher = self.publishers.get(name)
+        return publisher is None or not publisher.outlets
+
     async def _wait_for_room(self, name: str, end: float) -> tuple[Publisher, Hub | None]:
         """Wait until a message may be sent. Tasks wait in line, or room for one message would wake them all."""
         me = Signal()
@@ -120,7 +141,6 @@ class Topics(OwnedService[TopicState]):
             while True:
                 await self.host.lease_watch.permit()
                 self.shared.require_member(f"topic {name!r}")
-                self.kept.check_plain(name)
                 publisher = self.publishers.get(name) or self._begin_stream(name)
                 hub = self.hubs.get(name)
                 now = monotonic()
@@ -317,7 +337,6 @@ class LiveTopic(Topic[T]):
         """Return the service of the node's current instance."""
         self._shared.require_member(f"topic {self.name!r}")
         self._topics = self._shared.service(Topics)
-        self._topics.kept.check_plain(self.name)
         return self._topics
 
     async def publish(self, message: T, *, key: Any = None) -> None:
@@ -336,11 +355,12 @@ class LiveTopic(Topic[T]):
         deadline = math.inf
         if turn is not None:
             check_not_fenced(turn.cell)
-            if (transaction := open_transaction()) is not None:
-                transaction.defer(partial(topics.publish, self.name, packed))
-                return
             if turn.cell.holds(turn.envelope):  # a task that has outlived its turn has no deadline
                 deadline = turn.envelope.deadline
+        await topics.refuse_if_only_kept(self.name, deadline)  # while a durable turn can still fail
+        if turn is not None and (transaction := open_transaction()) is not None:
+            transaction.defer(partial(topics.publish, self.name, packed))
+            return
         if not topics.try_publish(self.name, packed):
             await topics.publish(self.name, packed, deadline)
 

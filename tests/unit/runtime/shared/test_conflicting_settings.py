@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import ConfigError, Node
+from ringcast import ConfigError, DurableActor, Node
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 
 
@@ -33,32 +33,50 @@ def warned_of(c: Cluster, field: str) -> list[str]:
     return [entry.values[field] for entry in c.sim.log if entry.level == "warning" and field in entry.values]
 
 
-@pytest.mark.slow
 @simulated
-async def test_the_later_of_a_kept_and_a_plain_use_of_a_topic_is_warned_once() -> None:
+async def test_a_publish_without_keep_is_refused_if_only_the_kept_topic_is_in_use() -> None:
     async with cluster(2, hosts=[]) as c:
-        for name, first, keep, later in (
-            ("a", subscribe, 60, publish),
-            ("b", subscribe, None, publish),
-            ("c", publish, 60, subscribe),
-            ("d", publish, None, subscribe),
-        ):
-            await on(c.node(0), first, name, keep)
-            await on(c.node(1), publish, name, keep and 2 * keep)
-            assert name not in warned_of(c, "topic")
-            for count, one in enumerate(c.running, 1):
-                for _ in range(2):
-                    await on(one, later, name, None if keep else 60)
-                assert warned_of(c, "topic").count(name) == count
-        await on(c.node(0), subscribe, "e", 60)
-        await on(c.node(0), publish, "f", 60)
+        await on(c.node(1), publish, "paid", None)  # nobody listens, which is no mistake
+        await on(c.node(0), subscribe, "paid", 60)
+        for one in (*c.running, *c.running):
+            with pytest.raises(ConfigError, match=r"topic\('paid', …, keep=seconds\)"):
+                await on(one, publish, "paid", None)
+
+        await on(c.node(0), subscribe, "paid", None)
+        for one in c.running:
+            await on(one, publish, "paid", None)
+
+
+@simulated
+async def test_a_name_is_kept_for_new_members_too_and_until_its_use_ends() -> None:
+    async with cluster(2, hosts=[]) as c:
+        await on(c.node(0), subscribe, "read", 60)
+        await on(c.node(0), publish, "ended", 60)
         await c.leave(1)
         await c.start(1)
-        await c.settled()
-        await asyncio.sleep(130)
-        for name in "ef":  # the other use of the second has ended
-            await on(c.node(1), publish, name, None)
-        assert {"e", "f"} & {*warned_of(c, "topic")} == {"e"}
+        for pause in (0, 90):
+            await asyncio.sleep(pause)
+            with pytest.raises(ConfigError, match="keep="):
+                await on(c.node(1), publish, "read", None)
+        await on(c.node(1), publish, "ended", None)
+
+
+class Till(DurableActor[int]):
+    async def pay(self) -> None:
+        self.state += 1
+        await self.context.topic("paid", int).publish(1)
+
+    async def payments(self) -> int:
+        return self.state
+
+
+@simulated
+async def test_a_durable_turn_that_publishes_without_keep_is_not_saved() -> None:
+    async with cluster(1) as c:
+        await on(c.node(0), subscribe, "paid", 60)
+        with pytest.raises(ConfigError, match="keep="):
+            await c.ref(Till, 1).pay()
+        assert await c.ref(Till, 1).payments() == 0
 
 
 @simulated
