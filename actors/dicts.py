@@ -81,12 +81,12 @@ class Dict(ABC, Generic[K, V]):
         """Run ``fn(value, *args, **kwargs)`` atomically on the node that holds the value, and return its result.
 
         `fn` either modifies the value in place or returns a new value of the dict's type; use `mutate` or `transform`
-        to be explicit. A result that was merely extracted from a dict or list, as with ``value.pop(…)``, is not treated
-        as a new value. If `fn` raises an exception, nothing changes. A missing value is created by calling the dict's
-        type without arguments.
+        to be explicit. If `fn` raises an exception, nothing changes. A missing value is created by calling the dict's
+        type without arguments. In place of an empty `dict`, `fn` gets an instance of a subclass.
 
         Raises:
             KeyError: If the value is missing and cannot be created that way.
+            TypeError: If the result could be meant either way, as that of ``value.get("guests", {})``.
         """
 
     async def mutate(self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:

@@ -88,7 +88,7 @@ class Part(Actor, ABC, name="ringcast:Part"):
         """Run `Dict.update`, `Dict.mutate` or `Dict.transform`."""
         form, [fn] = load_functions(shared_of(self), code)
         stored = await self.get(text)
-        changed, result = updated(shared_of(self), form, key, stored, FunctionCall(method, fn, args, kwargs))
+        changed, result = updated(form, key, stored, FunctionCall(method, fn, args, kwargs))
         if changed != stored:
             await self._write({text: changed}, limits)
         return result

@@ -1,4 +1,4 @@
-"""What a function's instructions say about the attributes, modules and dicts that it uses."""
+"""What a function's instructions say about the attributes and modules that it uses."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from ringcast.interpreter.dict_lookups import Findings, findings_in, globals_if_plain
 from ringcast.interpreter.instructions import (
     attributes_assigned_by,
     attributes_read_by,
@@ -62,28 +61,6 @@ def test_a_test_of_an_attribute_is_told_from_one_of_a_variable() -> None:
     assert (1 if owner.items else 0) == 1
     assert (1 if other.items else 0) == 0
     assert (1 if alias else 0) == 0
-
-
-@pytest.mark.parametrize(
-    ("source", "findings"),
-    [
-        ("lambda room: room['ann']", Findings()),
-        ("lambda room: room.get('ann', 0)", Findings(has_lookup=True)),
-        ("lambda room: room.pop('ann', {})", Findings(has_lookup=True, has_open_lookup=True)),
-        ("lambda room: type(room) is dict", Findings(tests_exact_type=True)),
-        ("lambda room: type(room) is Event", Findings()),
-    ],
-)
-def test_lookups_and_tests_of_the_type_are_found(source: str, findings: Findings) -> None:
-    assert findings_in(eval(source).__code__) == findings
-
-
-@pytest.mark.parametrize(
-    ("source", "names"),
-    [("lambda d: len(d) + d.get(1, 0)", {"len"}), ("lambda d: d.get(1, {})", None), ("lambda d: d.other()", None)],
-)
-def test_code_is_plain_if_it_reads_only_harmless_attributes(source: str, names: set[str] | None) -> None:
-    assert globals_if_plain(eval(source).__code__, frozenset({"get"})) == names
 
 
 @pytest.mark.parametrize(

@@ -23,19 +23,14 @@ class Report:
 
 
 @on_one_node
-async def test_update_stores_a_new_value_but_not_one_that_was_only_looked_up(node: Node) -> None:
+async def test_update_stores_a_new_value_but_not_an_item_that_was_added_or_removed(node: Node) -> None:
     start = {"a": {"b": 1}}
     cases: list[tuple[Callable[[Any], Any], Any, Any]] = [
-        (lambda d: d.pop("absent", {}), {}, start),
-        (lambda d: d.get("absent", {}), {}, start),
-        (lambda d: d.get("a", {}), {"b": 1}, start),
-        (lambda d: d["a"], {"b": 1}, start),
         (lambda d: d.pop("a"), {"b": 1}, {}),
         (lambda d: d.setdefault("c", {}), {}, start | {"c": {}}),
         (lambda d: d.update(c=2) or d, start | {"c": 2}, start | {"c": 2}),
         (lambda d: (Report(d), d.copy()), (Report(start), start), start),
-        (lambda d: {}, {}, {}),
-        (lambda d: {"old": d}, {"old": start}, {"old": start}),
+        (lambda d: {**d, "old": d}, start | {"old": start}, start | {"old": start}),
         (lambda d: d | {"c": d.get("c", 0) + 1}, start | {"c": 1}, start | {"c": 1}),
     ]
     for dicts in (node.dict("typed", dict[str, Any]), node.dict("untyped")):
@@ -44,7 +39,7 @@ async def test_update_stores_a_new_value_but_not_one_that_was_only_looked_up(nod
             assert (await dicts.update("k", fn), await dicts.get("k")) == (result, stored)
     lists = node.dict("lists", list[list[int]])
     await lists.set("k", [[1], [2], [3]])
-    assert [await lists.update("k", lambda rows: rows[0]), await lists.update("k", list[list[int]].pop)] == [[1], [3]]
+    assert await lists.update("k", list[list[int]].pop) == [3]
     assert await lists.update("k", lambda rows: rows[::-1]) == await lists.get("k") == [[2], [1]]
 
 
