@@ -22,10 +22,27 @@ asyncio.run(main())
 """
 
 
+def run_script(script: Path, flag: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, flag, script]
+    return subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, check=False)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("is_on_path", [False, True])
-def test_a_node_warns_that_its_actors_are_its_own(tmp_path: Path, *, is_on_path: bool) -> None:
+@pytest.mark.parametrize(("flag", "advice"), [("-P", "with PYTHONPATH={}"), ("-I", "without -I")])
+def test_its_actor_classes_are_refused(tmp_path: Path, flag: str, advice: str) -> None:
     (script := tmp_path / "counting.py").write_text(SCRIPT)
-    environment = os.environ | {"RINGCAST_LOG": "warning"} | ({"PYTHONPATH": str(tmp_path)} if is_on_path else {})
-    done = subprocess.run([sys.executable, "-P", script], env=environment, capture_output=True, text=True, check=True)
-    assert ("has its own actors" in done.stderr) is not is_on_path
+    done = run_script(script, flag)
+    assert "ConfigError: Counter is defined in" in done.stderr
+    assert advice.format(tmp_path) in done.stderr
+
+
+@pytest.mark.slow
+def test_it_runs_with_its_folder_on_the_path_or_its_classes_in_a_module(tmp_path: Path) -> None:
+    classes, separator, program = SCRIPT.partition("async def main")
+    (tmp_path / "counting.py").write_text(SCRIPT)
+    (tmp_path / "counters.py").write_text(classes)
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/count.py").write_text(f"from counters import *\n{separator}{program}")
+    for script in ("counting.py", "bin/count.py"):
+        done = run_script(tmp_path / script, "-P", PYTHONPATH=str(tmp_path))
+        assert done.returncode == 0, done.stderr
