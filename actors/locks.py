@@ -31,7 +31,8 @@ class LockAccess(SharedAccess):
             name: The cluster-wide name.
             timeout: The maximum time to wait for the lock, in seconds. 0 makes one attempt, and None waits
                 indefinitely.
-            durable: Whether tokens must keep increasing after all nodes have stopped. This requires a store.
+            durable: Whether to refuse a cluster without a store, whose tokens rely on the clock after all nodes have
+                stopped.
 
         Raises:
             TimeoutError: If the lock was not free within `timeout`.

@@ -6,6 +6,9 @@ freed only by its member or by a view without that member.
 
 A fence is ``claim << 32 | count``. An owner's claim is at least the number of its view, and above every claim that a
 member remembers. A durable ticket also waits until the claim is above all that the store has handed out.
+
+Fences begin at the time when the cluster was founded, so that they grow across a restart of all nodes without a store.
+One claim stands for about a second. That holds if the last cluster has lasted a second for each of its views.
 """
 
 from __future__ import annotations
@@ -17,6 +20,13 @@ from typing import Any
 from ..roll_call import Entry, MemberState, Rules
 
 COUNT_BITS = 32
+
+_TIME_ORIGIN = 1_577_836_800
+"""The Unix time of 2020. From then on, the time fits into a fence for 68 years."""
+
+_MILLISECOND_BITS = 22
+_TIME_LIMIT = 63 << 57
+"""The greatest time in a fence that leaves room for the claims of a cluster's life."""
 
 TicketId = tuple[str, int]
 
@@ -44,8 +54,16 @@ class LockRules(Rules):
         """Whether a ticket waits for `claimed` or `claim_failed`."""
         self._is_claim_stored = False
         self._count = 0
+        self._least_fence = 0
         self._rank = 0
         self._reported: list[tuple[str, list[Any]]] = []
+
+    def begin_at(self, founded_at: float) -> None:
+        """Count on from the Unix time at which the cluster was founded. Call this before the members are set."""
+        time = round((founded_at - _TIME_ORIGIN) * 1000) << _MILLISECOND_BITS
+        if 0 < time < _TIME_LIMIT:  # otherwise the founder's clock was wrong
+            self._least_fence = time + (self.epoch >> 32 << COUNT_BITS)
+            self.claim = max(self.claim, self._least_fence >> COUNT_BITS)
 
     def claimed(self, claim: int) -> None:
         """Use a claim that the store has recorded, which was requested to be above `claim` as it was then."""
@@ -65,7 +83,7 @@ class LockRules(Rules):
 
     def _use_claim(self, claim: int, *, is_stored: bool) -> None:
         self.claim = claim
-        self._count = 0
+        self._count = max(0, self._least_fence - (claim << COUNT_BITS))
         self._is_claim_stored = is_stored
         for node in self.channels:
             self._notify(node, ["claim", claim])

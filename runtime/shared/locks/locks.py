@@ -18,6 +18,7 @@ from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, Sto
 from ....actors.durable import DurableActor
 from ....actors.turn import BetweenSteps, running_turn
 from ....discovery.features import SHARED, WITH_STORE
+from ....discovery.member import founded_at
 from ...flow.wakeup import Signal
 from ..owner import RETRY, OwnedService, Owner, OwnerLink, shard_of
 from ..shared import Shared
@@ -52,6 +53,12 @@ class LockOwner(Owner[LockRules], name="ringcast:Locks"):
     def __init__(self) -> None:
         """Start the roll call."""
         super().__init__(Locks, LockRules)
+
+    def _follow_view(self) -> None:
+        view = self._cell.host.view
+        if view is not None and view.number and not self._rules.members:  # the view of a node that stands by has 0
+            self._rules.begin_at(founded_at(view.lineage))
+        super()._follow_view()
 
     def _act(self) -> None:
         super()._act()
