@@ -5,7 +5,8 @@ hears that it was removed, and then nothing more. It may found a generation only
 voters have shown that they are out of it, by refusing a connection or by looking for a generation themselves. Exactly
 half is not enough, because the other half can continue with a proof of death.
 
-This is kept in memory only. On disk, it could make all nodes wait for each other after a restart.
+This is kept in memory only. On disk, it could make all nodes wait for each other after a restart. A data_dir
+remembers only the cluster's size; see `Founding`.
 
 References:
     docs/internals/agreement.md, "Joining and merging".

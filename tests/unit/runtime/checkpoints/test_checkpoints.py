@@ -229,7 +229,7 @@ async def test_a_damaged_file_raises_until_another_node_repairs_it(kept_bytes: i
 @pytest.mark.parametrize("mode", ["majority", "continue"])
 @simulated
 async def test_an_old_disk_does_not_win_by_reading_and_its_actors_restart(mode: str) -> None:
-    async with cluster(2, data_dir="/data", split_brain=mode) as c:
+    async with cluster(2, data_dir="/data", split_brain=mode, expect=1) as c:
 
         async def actors_through(number: int) -> list[Amplifier]:
             node = c.node(number)

@@ -52,7 +52,7 @@ async def test_a_missed_value_is_protected_for_a_limited_time(
 ) -> None:
     if limit is not None:
         monkeypatch.setattr(lone_start, "LONE_START_LIMIT", limit)
-    async with cluster(2, data_dir="/data", split_brain=mode) as c:
+    async with cluster(2, data_dir="/data", split_brain=mode, expect=1) as c:
         await miss_a_value(c)
         await start_and_save(c, 1)
         await asyncio.sleep(seconds)
@@ -65,7 +65,7 @@ async def test_a_missed_value_is_protected_for_a_limited_time(
 @pytest.mark.parametrize(("is_other_off", "kept"), [(False, "missed"), (True, "alone")])
 @simulated
 async def test_a_reboot_changes_no_outcome(mode: str, is_other_off: bool, kept: str) -> None:
-    async with cluster(2, data_dir="/data", split_brain=mode) as c:
+    async with cluster(2, data_dir="/data", split_brain=mode, expect=1) as c:
         await miss_a_value(c)
         if is_other_off:
             await c.leave(0)
@@ -82,7 +82,7 @@ async def test_a_reboot_changes_no_outcome(mode: str, is_other_off: bool, kept: 
 @pytest.mark.parametrize("is_first", [False, True])
 @simulated
 async def test_of_two_lone_machines_the_one_that_started_first_prevails(mode: str, is_first: bool) -> None:
-    async with cluster(2, data_dir="/data", split_brain=mode) as c:
+    async with cluster(2, data_dir="/data", split_brain=mode, expect=1) as c:
         await miss_a_value(c)
         await c.leave(0)
         for number in (1, 0) if is_first else (0, 1):
