@@ -10,7 +10,7 @@ from ringcast._error_phrases import WRONG_CLOCK
 from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import ConfigError, HandshakeRefused
 from ringcast.security.audit import audit_refusal
-from ringcast.security.private import usual_data
+from ringcast.security.generated_secrets import project_advice
 from ringcast.security.trust import Trust
 
 from ..messages.agreement import OWN_CLUSTER
@@ -70,9 +70,12 @@ class StrangerLog:
             self._log_once(link.host, "a connection was refused", host=link.host, reason=str(link.objection))
             return
         advice = "Give both the same secret, or do not name that address"
-        if self._trust.is_for_tests:
-            usual = str(usual_data() / "secret")
-            advice = f"Under pytest the secret is a temporary one: to join a running service, give secret={usual!r}"
+        if (usual := self._trust.usual_secret) is not None:
+            advice = (
+                f"Under pytest the secret is a temporary one: to join a running service, give secret={str(usual)!r}"
+            )
+        elif not self._trust.is_named:
+            advice += project_advice(self._trust.cluster)
         if WRONG_CLOCK in str(link.objection):
             advice = "Set the clocks of both machines to within an hour of each other, with NTP or `date --set`"
         self._refuse(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from dataclasses import replace
 
 import click
 
@@ -49,7 +50,7 @@ def doctor(options: QueryOptions, nodes: tuple[str, ...], seconds: float, only: 
     specified node over TCP and UDP. Reports the split-brain policy in effect and the failures that the cluster would
     survive, and suggests a fix for each problem. Exits with code 1 if there is a problem.
     """
-    trust = options.trust()
+    trust = replace(options, node=nodes[0] if nodes else None).trust_in_use()
     in_use = only or addresses_in_use(variable("RINGCAST_LISTEN"), nodes, has_secret=trust.is_named)
     on = _select_interfaces(in_use)
     environment = original_environment()

@@ -17,6 +17,7 @@ from dataclasses import asdict, dataclass
 import ringcast
 from ringcast._typed_text import unquoted
 from ringcast.errors import ConfigError
+from ringcast.security.generated_secrets import project_advice, project_folder
 from ringcast.security.redaction import shown, shown_address
 from ringcast.security.trust import Trust
 from ringcast.security.variables import KNOWN
@@ -109,7 +110,8 @@ async def findings(
                 Level.PROBLEM,
                 "nodes",
                 "there is none to examine: no node announces itself with this secret and cluster",
-                "start one with `ringcast up`, or name one: ringcast doctor --node HOST:PORT",
+                "start one with `ringcast up`, or name one: ringcast doctor --node HOST:PORT"
+                + ("" if trust.is_named else project_advice(trust.cluster)),
             )
         )
     return found
@@ -185,10 +187,11 @@ def about_secret(trust: Trust) -> Finding:
     this = f"ringcast {ringcast.__version__}, protocol {_numbers(PROTOCOL)}, Python {platform.python_version()}"
     if trust.is_named:
         return Finding(Level.OK, about, f"{keys}; {this}")
+    owner = f"the project {project_folder()}" if trust.is_of_project else "this user"
     return Finding(
         Level.OK,
         about,
-        f"{keys}, from the secret that was made for this user; {this}",
+        f"{keys}, from the secret that was made for {owner}; {this}",
         "to run nodes on several machines, create a secret with `ringcast secret new FILE` and copy it to each",
     )
 

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import click
 
 from ringcast.errors import ConfigError, RingcastError
+from ringcast.security.generated_secrets import DEFAULT_CLUSTER, existing_secrets
 
 from ...actors.actor import Actor, actor_type
-from ...discovery.transport.address import is_loopback, join_address
+from ...discovery.transport.address import ListenOn, is_loopback, join_address
 from ..clients.client import Client
 from ..http.gateway.hooks import LOOPBACK_ONLY, MAX_BODY
 from ..http.ports import listen, reachable_host
@@ -24,7 +27,9 @@ from ..node import http_gateway
 from ..node.config_variable import config_from_environment
 from ..node.http_port import vitals_of
 from ..node.node import Node
+from ..node.option_values import checked_listen
 from ..run import run
+from .inquiry import NoAnswerError
 from .options import (
     CONFIG,
     SECRET,
@@ -36,6 +41,7 @@ from .options import (
     checked_addresses,
     cluster_option,
     http_token_option,
+    local_nodes,
     named_sources,
     print_json,
     raised_as,
@@ -159,8 +165,23 @@ def _caller(options: dict[str, Any]) -> Node | Client:
         config=config_from_environment(*options["config"], "task_slots=0"),
         discovery=sources or None,
         tls=certificates(options["tls_ca"], options["tls_cert"], options["tls_key"]),
-        **{name: options[name] for name in ("cluster", "listen", "advertise", "secret")},
+        secret=options["secret"] or _secret_of_running_nodes(options),
+        **{name: options[name] for name in ("cluster", "listen", "advertise")},
     )
+
+
+def _secret_of_running_nodes(options: dict[str, Any]) -> Path | None:
+    """Return the generated secret of the nodes here. They may have named a store, which a gateway has no need for."""
+    if options["cluster"] not in (None, DEFAULT_CLUSTER) or not existing_secrets(DEFAULT_CLUSTER):
+        return None
+    inquiry = local_nodes(DEFAULT_CLUSTER, next(iter(options["seeds"]), None)).inquiry()
+    listen = options["listen"]
+    if inquiry.trust.is_named or (listen and not is_loopback(ListenOn.parse(checked_listen(listen)).host)):
+        return None
+    with contextlib.suppress(NoAnswerError):
+        asyncio.run(inquiry.first())
+        return inquiry.trust.secret_file
+    return None
 
 
 def _scraper(backend: object, caller: Node | Client) -> Scrape:

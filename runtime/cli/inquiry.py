@@ -10,11 +10,13 @@ import asyncio
 import contextlib
 import ssl
 from collections.abc import Collection, Iterable, Mapping
+from functools import partial
 from typing import Any, cast
 from weakref import WeakValueDictionary
 
 from ringcast.errors import HandshakeRefused
 from ringcast.security.channels import CONTROL
+from ringcast.security.generated_secrets import project_advice
 from ringcast.security.streams import dialled
 from ringcast.security.trust import Trust, explained
 
@@ -99,11 +101,15 @@ def unanswered(replies: Iterable[tuple[Mapping[str, Any], object]]) -> list[Answ
 class Inquiry:
     """Sends control requests to the members of one cluster."""
 
-    def __init__(self, trust: Trust, node: str | None, limit: float, *, refuses_limited: bool = False) -> None:
+    def __init__(
+        self, trust: Trust, node: str | None, limit: float, *, refuses_limited: bool = False, other: Trust | None = None
+    ) -> None:
         """Start from `node`, or from discovered nodes if None. `limit` is the timeout per request in seconds.
 
-        With `refuses_limited`, no request is sent to a node whose credential is limited.
+        With `refuses_limited`, no request is sent to a node whose credential is limited. The secret of `other` is
+        tried if no node has that of `trust`.
         """
+        self._other = other
         self._refuses_limited = refuses_limited
         self._trust = trust
         self._node = node
@@ -111,6 +117,25 @@ class Inquiry:
         self._roster: list[MemberRow] = []
         self._slots = WeakValueDictionary[str, asyncio.Semaphore]()
         """By address. An unused one is dropped, because a command may send its next request on another event loop."""
+
+    @property
+    def trust(self) -> Trust:
+        """The identity with which requests are sent. It stays once a node has answered."""
+        return self._trust
+
+    async def _exchange(self, address: str, request: Answer, expected: str | None) -> Answer:
+        send = partial(
+            exchange, address=address, request=request, expected=expected, refuses_limited=self._refuses_limited
+        )
+        try:
+            answer = await send(self._trust)
+        except ssl.SSLCertVerificationError:
+            if (other := self._other) is None:
+                raise
+            answer = await send(other)
+            self._trust = other
+        self._other = None
+        return answer
 
     async def ask(self, address: str, what: str, expected: str | None = None, /, **details: object) -> Answer:
         """Send a request to one node and return its answer.
@@ -127,9 +152,7 @@ class Inquiry:
         slots = self._slots.setdefault(address, asyncio.Semaphore(REQUESTS_PER_NODE))
         try:
             async with slots, answer_within(self._limit, self._trust, address, expected):
-                answer = await exchange(
-                    self._trust, address, {"what": what, **details}, expected, refuses_limited=self._refuses_limited
-                )
+                answer = await self._exchange(address, {"what": what, **details}, expected)
         except asyncio.IncompleteReadError:
             raise NoAnswerError("closed the connection: it is not a ringcast node, or is leaving") from None
         except HandshakeRefused as error:
@@ -243,6 +266,8 @@ class Inquiry:
     async def _found(self) -> list[Answer]:
         try:
             addresses = await discover_local(self._trust.tags)
+            if not addresses and self._other is not None:
+                addresses = await discover_local(self._other.tags)
         except OSError as error:
             raise NoAnswerError(
                 f"no multicast on this machine ({error}), so no node can be found: name one with --node host:port"
@@ -251,10 +276,11 @@ class Inquiry:
         statuses = [answer for answer in answers if isinstance(answer, dict)]
         if not statuses:
             silent = "".join(f"; {at}: {why}" for at, why in zip(addresses, answers, strict=True))
+            advice = "" if self._trust.is_named else project_advice(self._trust.cluster)
             raise NoAnswerError(
                 f"no node of cluster {self._trust.cluster!r} answers on this machine{silent}. Start one with "
                 "`ringcast up`. If one runs, give its secret with --secret and its cluster's name with --cluster, or "
-                "name it with --node host:port"
+                f"name it with --node host:port{advice}"
             )
         return statuses
 

@@ -15,6 +15,7 @@ from click.core import ParameterSource
 
 from ringcast._typed_text import parse_seconds, split_list
 from ringcast.errors import ConfigError
+from ringcast.security.generated_secrets import existing_secrets, has_project_secret
 from ringcast.security.material import Certificates
 from ringcast.security.trust import Trust
 from ringcast.security.variables import variable
@@ -59,11 +60,34 @@ class QueryOptions:
         """
         with raised_as(click.UsageError, ConfigError):
             set_up_logs()
-            return Trust.found(self.secret, self.cluster, tls=self.tls, unique=unique)
+            is_for_project = has_project_secret(self.cluster)
+            return Trust.found(self.secret, self.cluster, tls=self.tls, unique=unique, is_for_project=is_for_project)
 
     def inquiry(self) -> Inquiry:
-        """Return an `Inquiry` for the selected cluster."""
-        return Inquiry(self.trust(), self.node, self.timeout)
+        """Return an `Inquiry` for the selected cluster, whose nodes may have the project's secret or the user's."""
+        trust = self.trust()
+        return Inquiry(trust, self.node, self.timeout, other=self._other_trust(trust))
+
+    def trust_in_use(self) -> Trust:
+        """Like `trust`, but with the user's secret if the running nodes have that one."""
+        trust = self.trust()
+        if self._other_trust(trust) is None:
+            return trust
+        inquiry = self.inquiry()
+        with contextlib.suppress(NoAnswerError):
+            asyncio.run(inquiry.first())
+        return inquiry.trust
+
+    def _other_trust(self, trust: Trust) -> Trust | None:
+        if trust.is_named or len(existing_secrets(self.cluster)) < 2:
+            return None
+        with raised_as(click.UsageError, ConfigError):
+            return Trust.found(None, self.cluster, tls=self.tls)
+
+
+def local_nodes(cluster: str, node: str | None = None) -> QueryOptions:
+    """Return the options that reach this machine's nodes with a generated secret, for a command that has none."""
+    return QueryOptions(node, cluster, timeout=2.0, as_json=False, secret=None, tls=None)
 
 
 class Number(click.FloatRange):
@@ -240,7 +264,7 @@ SECRET: Option = click.option(
     metavar="FILE",
     envvar="RINGCAST_SECRET_FILE",
     show_envvar=True,
-    help="File with the cluster secret or a node credential.  [default: the current user's local secret]",
+    help="File with the cluster secret or a node credential.  [default: the generated secret]",
 )
 TLS_CA = _tls("ca", "PEM file with the CA certificates to trust. Requires --tls-cert and --tls-key.")
 TLS_CERT = _tls("cert", "PEM file with the certificate to present, signed by a CA in --tls-ca.")

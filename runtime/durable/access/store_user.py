@@ -10,6 +10,8 @@ Descriptions are kept per durable class, so services with no class in common may
 Other instances of the same service are also accepted, such as a worker, or a new container that starts before the old
 one ends. They need not form one cluster, and claims fence them. Clusters that divide the keys of a class among
 them must say so, with ``RINGCAST_STORE_SHARED``.
+
+Projects that have named nothing meet in the default store by accident. It serves one of them at a time.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
+from ringcast.security.generated_secrets import user_secret
 from ringcast.security.trust import Trust
 from ringcast.security.variables import switch_variable, variable
 
@@ -32,6 +35,9 @@ from ....discovery.sources.source import Seeds, Source
 
 NOBODY, AROUND, BY_NAME = "nobody", "around", "by name"
 """Discovery modes: none, multicast only, or with explicitly configured sources."""
+
+WHOLE_STORE = "ringcast:default store"
+"""Stands for a class in a further description, which a node with its project's secret records."""
 
 _ACTOR_CHARACTERS = 200
 """Maximum length of the class name in a description, which must fit in a slot."""
@@ -63,10 +69,11 @@ class StoreUser:
         process: A globally unique id of the process.
         program: A digest of the command line and working directory; empty if unknown.
         is_store_named: Whether the store was configured, rather than the default.
-        is_secret_named: Whether the secret was configured. A generated secret differs in each container.
+        is_secret_named: Whether the secret was configured or is a project's. The user's differs in each container.
         life: The boot id and lock file that show whether a sole user is alive; see `server_use`.
         members: The ids in the node's current view. They are not stored.
         is_exclusive: Whether the rows belong to shared objects, which only one cluster can use. It is not stored.
+        is_of_project: Whether the node has its project's secret, and so the default store. It is not stored.
     """
 
     node: str
@@ -85,11 +92,12 @@ class StoreUser:
     life: str = ""
     members: frozenset[str] = field(default=frozenset(), compare=False)
     is_exclusive: bool = field(default=False, compare=False)
+    is_of_project: bool = field(default=False, compare=False)
 
     def packed(self) -> bytes:
         """Encode the description as JSON."""
         fields = asdict(self)
-        del fields["members"], fields["is_exclusive"]
+        del fields["members"], fields["is_exclusive"], fields["is_of_project"]
         return json.dumps(fields, ensure_ascii=False).encode("utf-8", "surrogatepass")
 
     @classmethod
@@ -97,7 +105,8 @@ class StoreUser:
         """Decode a description; return a placeholder if it is malformed or in an unknown format."""
         try:
             fields: dict[str, Any] = json.loads(data)
-            fields |= {"tags": tuple(fields["tags"]), "members": frozenset[str](), "is_exclusive": False}
+            fields |= {"tags": tuple(fields["tags"]), "members": frozenset[str]()}
+            fields |= {"is_exclusive": False, "is_of_project": False}
             return cls(**{name: fields[name] for name in cls.__slots__})
         except (ValueError, KeyError, TypeError):
             return cls("?", "?", (), NOBODY)
@@ -116,11 +125,16 @@ class StoreUser:
             mine and mine == theirs for mine, theirs in ((self.group, other.group), (self.process, other.process))
         ):
             return True
+        if self.actor == WHOLE_STORE:
+            return self._shares_secret(other)
         if (other.node in self.members and other.cluster == self.cluster) or self._is_like(other):
             return True
-        if self.looks == NOBODY or self.cluster != other.cluster or not set(self.tags) & set(other.tags):
+        if self.looks == NOBODY or self.cluster != other.cluster or not self._shares_secret(other):
             return False
         return other.looks != NOBODY or self.looks == BY_NAME
+
+    def _shares_secret(self, other: StoreUser) -> bool:
+        return not set(self.tags).isdisjoint(other.tags)
 
     @property
     def _needs_one_view(self) -> bool:
@@ -132,12 +146,20 @@ class StoreUser:
             return False
         if (self.cluster, self.looks, self.group) != (other.cluster, other.looks, other.group):
             return False
-        if not set(self.tags) & set(other.tags) and (self.is_secret_named or other.is_secret_named):
+        if not self._shares_secret(other) and (self.is_secret_named or other.is_secret_named):
             return False
         return (self.is_store_named and other.is_store_named) or (self.program != "" and self.program == other.program)
 
     def refusal(self, other: StoreUser) -> str:
         """Return why this node must not use the store of the other, and what to do."""
+        where = f" (process {other.pid} on {other.host})" if other.pid else ""
+        if self.is_of_project and not self._shares_secret(other):
+            return (
+                f"is the default store, and node {other.node}{where} of another project is using it. Give one of the "
+                'projects Node(cluster="NAME") or RINGCAST_CLUSTER=NAME, with which it gets a new, empty store. If the '
+                "two are one service, as in an upgrade from ringcast 0.11, stop that node first, or set "
+                f"RINGCAST_SECRET_FILE={user_secret()} for all its nodes"
+            )
         if self.looks == NOBODY:
             why = "this node looks for no others (discovery=[]), so it cannot join that cluster"
         elif self.cluster != other.cluster:
@@ -146,7 +168,6 @@ class StoreUser:
             why = "that node looks for no others (discovery=[]), so the two will never be members of one cluster"
         else:
             why = "this node has another secret, so it cannot join that cluster"
-        where = f" (process {other.pid} on {other.host})" if other.pid else ""
         rows = f", which has rows of {self.actor}, too" if self.actor else ""
         script = ". A script beside a running service can also use a Client: client.queue(…).put"
         return (
@@ -188,7 +209,8 @@ def describe_user(
             os.getpid(),
             process=f"{_STARTED}-{os.getpid()}",  # a forked child inherits `_STARTED`
             program=_program(),
-            is_secret_named=trust.is_named,
+            is_secret_named=trust.is_named or trust.is_of_project,
+            is_of_project=trust.is_of_project,
         )
 
     return described

@@ -1,0 +1,186 @@
+"""Nodes that name neither a cluster nor a store belong to their project. Commands and clients find both kinds."""
+
+from __future__ import annotations
+
+import json
+import stat
+import sys
+from collections.abc import Callable, Collection
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ringcast import Actor, Client, DurableActor, HandshakeRefused, Node, NodeConfig, Seeds, StoreError, Unreachable
+from ringcast.runtime.cli import inquiry
+from ringcast.runtime.clients import announcements
+from ringcast.runtime.durable.access import store_user
+from ringcast.security.generated_secrets import project_folder, project_secret, user_secret
+from tests.unit.runtime.cli.beside_nodes import invoke
+
+Enter = Callable[[str], Path]
+
+
+class Site(Actor, name="projects.Site", expose=True):
+    async def node(self) -> str:
+        return self.context.node_id
+
+
+class Tally(DurableActor[int], name="projects.Tally"):
+    async def add(self) -> int:
+        self.state += 1
+        return self.state
+
+
+@pytest.fixture
+def enter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Enter:
+    """Provide a function that changes into a folder, as a new process would that no test run has started."""
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
+    monkeypatch.delenv("RINGCAST_GROUP", raising=False)
+
+    def change_to(name: str) -> Path:
+        folder = tmp_path / name
+        folder.mkdir(parents=True, exist_ok=True)
+        monkeypatch.chdir(folder)
+        return folder
+
+    change_to("production")
+    return change_to
+
+
+@pytest.fixture
+def announced(monkeypatch: pytest.MonkeyPatch) -> list[Node]:
+    """Provide the list of nodes that a search finds, without the seconds that it takes to find none."""
+    nodes: list[Node] = []
+
+    async def discover_local(tags: Collection[str]) -> list[str]:
+        return [node.address for node in nodes if node._options.trust.tags[0] in tags]
+
+    monkeypatch.setattr(inquiry, "discover_local", discover_local)
+    monkeypatch.setattr(announcements, "discover_local", discover_local)
+    return nodes
+
+
+def a_node(*seeds: Node, **options: Any) -> Node:
+    discovery = [Seeds([seed.address for seed in seeds])] if seeds else []
+    return Node(discovery=discovery, config=NodeConfig(task_slots=0), **options)
+
+
+@pytest.mark.parametrize("mark", ["pyproject.toml", ".git"])
+def test_the_project_is_the_nearest_marked_folder(enter: Enter, mark: str) -> None:
+    project = enter("shop")
+    assert enter("shop/scripts") == project_folder()
+    (project / mark).touch()
+    assert project_folder() == project
+
+
+def test_a_repository_in_the_home_folder_is_no_project(enter: Enter, monkeypatch: pytest.MonkeyPatch) -> None:
+    home = enter("home")
+    (home / ".git").mkdir()
+    monkeypatch.setenv("HOME", str(home))
+    assert enter("home/lab") == project_folder()
+
+
+def test_services_that_start_in_the_root_are_told_apart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir("/")
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / "venv"))
+    for script, project in (("shop/main.py", "shop"), ("venv/bin/uvicorn", "venv")):
+        monkeypatch.setitem(sys.modules, "__main__", SimpleNamespace(__file__=str(tmp_path / script)))
+        assert project_folder() == tmp_path / project
+
+
+async def test_only_nodes_of_one_project_meet(enter: Enter) -> None:
+    async with a_node() as production:
+        async with a_node(production):
+            await production.wait_for_members(2)
+        staging = enter("staging")
+        with pytest.raises(HandshakeRefused, match=f"their own project, and this one is {staging}"):
+            await a_node(production).start()
+
+
+@pytest.mark.parametrize("named", ["cluster", "store"])
+async def test_nodes_that_name_their_cluster_or_store_meet_from_any_folder(enter: Enter, named: str) -> None:
+    options = {named: "shop" if named == "cluster" else f"sqlite:///{Path.cwd()}/shop.db"}
+    async with a_node(**options) as old:
+        enter("next release")
+        async with a_node(old, **options):
+            await old.wait_for_members(2)
+
+
+async def test_a_setting_may_name_a_projects_secret_without_listen(enter: Enter) -> None:
+    async with a_node() as first:
+        secret = project_secret()
+        enter("elsewhere")
+        async with Node(secret=secret, discovery=[Seeds([first.address])]) as second:
+            assert second._options.trust.is_generated
+
+
+@pytest.mark.parametrize("hosts", [None, []])
+async def test_the_default_store_serves_one_project_at_a_time(
+    enter: Enter, monkeypatch: pytest.MonkeyPatch, hosts: list[str] | None
+) -> None:
+    async with a_node(hosts=hosts) as production:
+        await production._instance.parts.store.opened()  # with hosts=[], the two have no class in common
+        enter("staging")
+        monkeypatch.setattr(store_user, "_STARTED", "another process")
+        mine = production._options.describe(production._options.trust)
+        assert mine.is_of_project
+        async with a_node() as staging:
+            with pytest.raises(StoreError, match=r'another project.*cluster="NAME".*RINGCAST_SECRET_FILE='):
+                await staging.ref(Tally, 1).add()
+        async with a_node(cluster="staging") as staging:
+            assert await staging.ref(Tally, 1).add() == 1
+
+
+async def test_a_project_that_is_moved_keeps_its_default_store(enter: Enter) -> None:
+    for count, folder in enumerate(["production", "moved"], 1):
+        enter(folder)
+        async with a_node() as node:
+            assert await node.ref(Tally, 1).add() == count
+
+
+@pytest.mark.parametrize("store", [None, "memory:"])
+async def test_commands_and_clients_find_either_secret(enter: Enter, announced: list[Node], store: str | None) -> None:
+    for each in (None, "memory:"):
+        a_node(store=each)  # makes both secrets
+    async with a_node(store=store) as node:
+        announced.append(node)
+        for where in ([], ["--node", node.address]):
+            for command in (["status"], ["actors"], ["checkpoints", "list"]):
+                assert (await invoke(*command, *where)).error == ""
+        shown = json.loads((await invoke("secret", "show", "--json")).stdout)
+        assert shown["file"] == str(user_secret() if store else project_secret())
+        for client in (Client(), Client(node.address)):
+            async with client:
+                assert await client.ref(Site, 1).node() == node.id
+
+
+async def test_the_projects_nodes_come_first_and_a_client_stays_with_them(enter: Enter, announced: list[Node]) -> None:
+    async with a_node(store="memory:") as other, a_node() as own:
+        announced += [other, own]
+        status = (await invoke("status")).stdout
+        assert own.id in status
+        assert other.id not in status
+        async with Client() as client:
+            assert await client.ref(Site, 1).node() == own.id
+            announced.remove(own)
+            await client._uplink._search()
+            assert client._uplink.addresses == []
+
+
+async def test_commands_and_clients_name_the_project_if_they_find_no_node(enter: Enter, announced: list[Node]) -> None:
+    async with a_node() as node:
+        announced.append(node)
+        advice = f"this one is {enter('staging')}: run this in theirs"
+        assert advice in (await invoke("status")).error
+        with pytest.raises(Unreachable, match=advice):
+            await Client(connect_timeout=0.1).start()
+
+
+def test_a_new_data_dir_is_closed_to_other_users_and_an_existing_one_keeps_its_mode(tmp_path: Path) -> None:
+    (tmp_path / "existing").mkdir()
+    (tmp_path / "existing").chmod(0o750)
+    for name, mode in (("new/node", 0o700), ("existing", 0o750)):
+        a_node(data_dir=tmp_path / name)
+        assert stat.S_IMODE((tmp_path / name).stat().st_mode) == mode
