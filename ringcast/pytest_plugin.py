@@ -3,8 +3,8 @@
 pytest --ringcast-seeds=100                     run each `ringcast.testing.simulated` test with 100 seeds
 pytest --ringcast-seed=17 -k test_of_that_name  replay a failure
 
-By default a node keeps its secret and durable state in the user's data folder, which real services also use. During a
-test run a temporary folder replaces it, for this process and its children. Each test starts with empty stores there.
+By default a node keeps its secret, durable state and checkpoints in the user's data folder, which real services also
+use. During a test run a temporary folder replaces it, for this process and its children, and each test starts afresh.
 Locations that a test sets by argument or environment variable are used unchanged. Nodes of one test run may share a
 store even if they belong to different clusters.
 """
@@ -125,10 +125,16 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown() -> Generator[None, None, None]:
-    """Delete the default stores after a test, unless a node (such as a fixture's) still uses one."""
+    """Delete the default stores and checkpoints after a test, unless a node (such as a fixture's) still uses them."""
     try:
         return (yield)
     finally:
+        checkpoints = Path(os.environ.get(_FOLDER, ""), "checkpoints")
+        if os.environ.get(_FOLDER) and checkpoints.is_dir():
+            from .runtime.checkpoints.folders import remove_unused_folders
+
+            remove_unused_folders(checkpoints)
+
         state = Path(os.environ.get(_FOLDER, ""), "state")
         if os.environ.get(_FOLDER) and state.is_dir():
             from .runtime.durable.access.file_locks import is_used

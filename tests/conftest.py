@@ -21,6 +21,7 @@ from pytest_asyncio import is_async_test
 
 from ringcast.actors import actor as actors
 from ringcast.logger import load
+from ringcast.runtime.checkpoints.folders import default_root, remove_unused_folders
 from ringcast.runtime.jobs.definition import defined_jobs
 from ringcast.runtime.logs.setup import set_up_logs
 from ringcast.security import secret
@@ -215,6 +216,11 @@ def _quick_tests_cover_one_process(pytestconfig: pytest.Config) -> None:  # pyri
     """Measure no coverage in the processes that quick tests start: each would parse the whole package again."""
     if pytestconfig.getoption("markexpr") == "not slow":
         os.environ.pop("COVERAGE_PROCESS_CONFIG", None)
+
+
+@pytest.fixture(autouse=True)
+def _no_checkpoints_of_another_test(_data_of_the_tests: None) -> None:  # pyright: ignore[reportUnusedFunction]
+    remove_unused_folders(default_root())
 
 
 @pytest.fixture(autouse=True)

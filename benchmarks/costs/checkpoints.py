@@ -42,18 +42,18 @@ class CheckpointWriter(Actor, name="benchmarks.CheckpointWriter"):
 
 async def serve(name: str, seed: str, folder: str) -> None:
     labels = {"place": "remote"}
-    async with Node(cluster=name, discovery=[Seeds([seed])], labels=labels, data_dir=folder or None) as node:
+    async with Node(cluster=name, discovery=[Seeds([seed])], labels=labels, data_dir=folder) as node:
         ready(node.address)
         await node.serve_forever()
 
 
 @contextlib.asynccontextmanager
-async def filled_cluster(entries: int, *, has_disks: bool) -> AsyncIterator[tuple[CheckpointWriter, CheckpointWriter]]:
+async def filled_cluster(entries: int) -> AsyncIterator[tuple[CheckpointWriter, CheckpointWriter]]:
     """Run three nodes whose table has so many entries. Yield an actor of this process, and one of another."""
     name = f"bench-{os.getpid()}-{entries}"
     with TemporaryDirectory() as root, contextlib.ExitStack() as children:
-        own, *folders = [f"{root}/{number}" if has_disks else "" for number in range(3)]
-        async with Node(cluster=name, discovery=[], data_dir=own or None) as node:
+        own, *folders = [f"{root}/{number}" for number in range(3)]
+        async with Node(cluster=name, discovery=[], data_dir=own) as node:
             for folder in folders:
                 children.enter_context(await asyncio.to_thread(Child, __name__, name, node.address, folder))
             await node.wait_for_members(3, 60)
@@ -74,14 +74,14 @@ async def median_times(series: list[tuple[CheckpointWriter, CheckpointWriter | N
     return [statistics.median(times) * 1e6 for times in samples]
 
 
-async def compare(rounds: int, *, has_disks: bool) -> None:
+async def compare(rounds: int) -> None:
     async with (
-        filled_cluster(FEW, has_disks=has_disks) as (among_few, remote),
-        filled_cluster(MANY, has_disks=has_disks) as (among_many, _),
+        filled_cluster(FEW) as (among_few, remote),
+        filled_cluster(MANY) as (among_many, _),
     ):
         call, few, many = await median_times([(among_few, remote), (among_few, None), (among_many, None)], rounds)
-    print(f"{'with' if has_disks else 'without'} data_dir: a remote call takes {call:,.0f} µs")
-    print(f"  among {FEW:,} entries: {few:,.0f} µs, {few / call:.2f} x the call{'' if has_disks else ' (goal: 3)'}")
+    print(f"a remote call takes {call:,.0f} µs")
+    print(f"  among {FEW:,} entries: {few:,.0f} µs, {few / call:.2f} x the call")
     print(f"  among {MANY:,} entries: {many:,.0f} µs, {many / few:.2f} x that (goal: 1.2)", flush=True)
 
 
@@ -90,8 +90,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rounds", type=int, default=60, help="series of each kind (default %(default)s)")
     rounds = parser.parse_args(arguments).rounds
     os.environ.setdefault("RINGCAST_LOG", "error")
-    for has_disks in (False, True):
-        run(compare(rounds, has_disks=has_disks))
+    run(compare(rounds))
     return 0
 
 

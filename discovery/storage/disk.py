@@ -97,10 +97,11 @@ def replace_file(disk: Disk, path: str, data: bytes) -> None:
 class Folder:
     """A `Disk` backed by a directory of the file system."""
 
-    def __init__(self, path: str | os.PathLike[str]) -> None:
-        """Use the directory at `path`, creating it if necessary."""
+    def __init__(self, path: str | os.PathLike[str], *, creates: bool = True) -> None:
+        """Use the directory at `path`. With `creates`, a missing one is made, and closed to other users."""
         self._path = Path(path)
-        self._path.mkdir(parents=True, exist_ok=True)
+        if creates:
+            self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._lock: int | None = None
         notify_after_fork(self)
 

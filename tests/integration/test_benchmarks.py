@@ -167,7 +167,7 @@ def test_the_page_keeps_a_table_that_fails_and_gets_the_next_one(tmp_path: Path)
     assert done.returncode == 1, done.stderr
     before, after = ((root / PAGE).read_text(encoding="utf-8") for root in (ROOT, tmp_path))
     assert section(after, "restate") == section(before, "restate")
-    assert section(after, "checkpoints").count("× |") == 2
+    assert section(after, "checkpoints").count("× |") == 1
     assert "page checkpoints --quick`: ringcast " in section(after, "checkpoints")
 
 

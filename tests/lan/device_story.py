@@ -2,6 +2,7 @@
 
 * A start gets the last checkpoint that has returned, or a later one, if a member has a copy. After a split under
   ``"continue"``, the later write wins. With a majority, no number is given out twice.
+* With a majority and a data_dir, a machine that reboots without its link forms no second cluster.
 * Each timer of a surviving activation fires.
 * Two activations of an actor never overlap on one node.
 * A pool with ``per_node`` has its actors on every machine.
@@ -43,7 +44,7 @@ async def _play(rng: random.Random) -> Counter[str]:
             await c.add(labels={"bench": str(number)})
         await c.settled()
         DeviceModel.current = model = DeviceModel(c, continues=mode == "continue", stop_seconds=rng.choice([0, 2]))
-        story = DeviceStory(c, rng, model, has_disks=data_dir is not None)
+        story = DeviceStory(c, rng, model, remembers_cluster=data_dir is not None and mode == "majority")
         try:
             await story.play()
         except AssertionError as error:
@@ -56,12 +57,12 @@ async def _play(rng: random.Random) -> Counter[str]:
 class DeviceStory:
     """One seed's episodes."""
 
-    def __init__(self, c: Cluster, rng: random.Random, model: DeviceModel, *, has_disks: bool) -> None:
+    def __init__(self, c: Cluster, rng: random.Random, model: DeviceModel, *, remembers_cluster: bool) -> None:
         self.events: list[str] = []
         self._c = c
         self._rng = rng
         self._model = model
-        self._has_disks = has_disks
+        self._remembers_cluster = remembers_cluster
         self._spawned: dict[str, Labels | None] = {"roaming": None, "quiet": None}
         self._spawned |= {f"pinned {number}": Labels(bench=str(number)) for number in range(len(c))}
 
@@ -69,8 +70,7 @@ class DeviceStory:
         c, rng = self._c, self._rng
         await self._run_program()
         episodes = [self._outage, self._split, self._lose_power, self._lose_power, self._sleep, self._restart_in_turn]
-        if self._has_disks:
-            episodes.append(self._blackout)
+        episodes += [self._blackout, self._reboot_without_link]
         for _ in range(rng.choice([1, 2])):
             if rng.random() < 0.6:
                 node, seconds = rng.choice(c.nodes), rng.choice([-1500, -20, 20, 1500])
@@ -153,6 +153,21 @@ class DeviceStory:
         await self._c.settled(60)
         await self._run_program()
 
+    async def _reboot_without_link(self) -> None:
+        """A former member must wait for its cluster. Without a data_dir it would form one, as in `lone_story`."""
+        c = self._c
+        node, *others = self._rng.sample(c.nodes, len(c))
+        self._note("reboot", node)
+        await c.leave(node)
+        if self._remembers_cluster:
+            await c.partition([node], others)
+        booting = asyncio.ensure_future(c.start(node))
+        if self._remembers_cluster:
+            await asyncio.sleep(self._rng.uniform(3, 12))
+            assert not booting.done(), f"{node.name} has formed a second cluster"
+            await c.heal()
+        await booting
+
     async def _restart_in_turn(self) -> None:
         """Replace every process, as a deployment does. The model keeps its copies, since each node hands them over."""
         self._note("deployment")
@@ -171,7 +186,7 @@ class DeviceStory:
                 disk.crash()
                 raise OSError(errno.EIO, "the power is off")
 
-        if self._has_disks and self._rng.random() < 0.5:
+        if self._rng.random() < 0.5:
             disk.on_sync = fail_at_the_cut
             await c.until(lambda: disk.syncs > syncs_before_cut, 10, "a write")
         else:
@@ -181,7 +196,5 @@ class DeviceStory:
             saving.cancel()
         for node in nodes:
             await c.power_off(node)
-            if not self._has_disks:
-                self._model.copies[node].clear()
         disk.on_sync = lambda: None
         await c.heal()

@@ -1,4 +1,4 @@
-"""The promise about a machine that starts alone with an old or empty disk, and meets the others within ten minutes.
+"""The promise about a machine that starts alone with an old disk, and meets the others within ten minutes.
 
 * If they have been running for longer, it overwrites no value that it never saw, and a counter does not fall back.
 * Its other writes stay. If it has been running for longer itself, they all stay, because they are the latest.
@@ -13,6 +13,7 @@ import asyncio
 import itertools
 import random
 from collections import Counter
+from typing import Any
 
 from ringcast import NodeConfig, props
 from ringcast.testing import Cluster, ClusterNode, cluster, run
@@ -33,8 +34,10 @@ async def _play(rng: random.Random) -> Counter[str]:
     mode = rng.choice(["majority", "continue"])
     data_dir = rng.choice(["/data", "/data", "/data", None])
     machines = rng.choice([2, 2, 3])
-    async with cluster(machines, split_brain=mode, data_dir=data_dir, store=None, hosts=[settings], config=CONFIG) as c:
-        story = LoneStory(c, rng, has_disks=data_dir is not None)
+    # With expect=1, a machine starts alone although its data_dir remembers the others.
+    options: dict[str, Any] = {"split_brain": mode, "data_dir": data_dir, "expect": 1}
+    async with cluster(machines, store=None, hosts=[settings], config=CONFIG, **options) as c:
+        story = LoneStory(c, rng)
         try:
             await story.play()
         except AssertionError as error:
@@ -47,11 +50,10 @@ async def _play(rng: random.Random) -> Counter[str]:
 class LoneStory:
     """One seed's machines, and a model of what each side has saved since they parted. None stands for no value."""
 
-    def __init__(self, c: Cluster, rng: random.Random, *, has_disks: bool) -> None:
+    def __init__(self, c: Cluster, rng: random.Random) -> None:
         self.events: list[str] = []
         self._c = c
         self._rng = rng
-        self._has_disks = has_disks
         self._lone, *self._others = rng.sample(c.nodes, len(c))
         self._values = itertools.count(1)
         self._common: dict[int, int | None] = {}
@@ -59,9 +61,8 @@ class LoneStory:
         self._saved_by_others: dict[int, int | None] = {}
 
     async def play(self) -> None:
-        # A machine without a disk forgets even what it has saved itself.
-        await self._save(self._lone, self._common if self._has_disks else self._saved_by_others)
-        if self._has_disks and self._rng.random() < 0.25:
+        await self._save(self._lone, self._common)
+        if self._rng.random() < 0.25:
             await self._start_first()
             winners = self._saved_by_others | self._saved_alone
         else:
@@ -71,8 +72,7 @@ class LoneStory:
         expected = dict.fromkeys(KEYS) | self._common | winners
         await self._check_values(self._others[0], expected)
         self._check_log()
-        if self._has_disks:
-            await self._check_disk(expected)
+        await self._check_disk(expected)
 
     async def _save(self, node: ClusterNode, model: dict[int, int | None]) -> None:
         for key in self._rng.sample(KEYS, 3):
@@ -106,7 +106,7 @@ class LoneStory:
         c = self._c
         other = self._others[0]
         await other.spawn(props(Stopwatch), name="watch")
-        if self._has_disks and self._rng.random() < 0.5:
+        if self._rng.random() < 0.5:
             self.events.append("was the last to stop")  # so it resumes its cluster of one, to which the others yield
             for node in [*self._others, self._lone]:
                 await c.leave(node)
@@ -141,7 +141,7 @@ class LoneStory:
             await self._save(node, model)
             await asyncio.sleep(rng.uniform(0, 3))
 
-        reboot = rng.choice([None, None, "reboots alone", "reboots with its link"]) if self._has_disks else None
+        reboot = rng.choice([None, None, "reboots alone", "reboots with its link"])
         if reboot is not None:
             self.events.append(reboot)
             await rng.choice([c.power_off, c.leave])(self._lone)

@@ -36,8 +36,8 @@ def _do_nothing(*args: Any, **options: Any) -> None:
     pass
 
 
-def _find_nothing(*args: Any) -> dict[str, Any]:
-    return {}
+def _find_nothing(*args: Any) -> list[Any]:
+    return []
 
 
 def _ignore_other_clocks(clock: CheckpointClock, time_us: int, uptime_us: int) -> int:
