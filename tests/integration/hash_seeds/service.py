@@ -57,7 +57,7 @@ def words_in(value: Any) -> list[str]:
     kind = value.__class__
     if kind is str:
         return [value]
-    if kind in (set, frozenset):
+    if issubclass(kind, set | frozenset):
         return list(value) if os.environ.get("SETS") == "unsorted" else sorted(value)
     parts = value.__dict__.values() if kind in (Order, Parcel) else value
     return [word for part in parts for word in words_in(part)]
