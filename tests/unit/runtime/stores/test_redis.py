@@ -455,6 +455,18 @@ async def test_each_page_of_one_moment_takes_one_request(start: Start) -> None:
             assert admin.info("commandstats")["cmdstat_eval"]["calls"] == 1
 
 
+async def test_the_index_of_a_busy_row_drops_the_names_of_expired_replies(start: Start) -> None:
+    server = start()
+    async with opened(server.address) as store:
+        ver = await claimed(store)
+        for step, (name, seconds) in enumerate((("old", -1), ("new", 1000))):
+            replies = tuple(Reply(f"{name} {number}", b"1", time.time() + seconds) for number in range(1000))
+            await commit(store, saving(ver + step, replies=replies), 5.0)
+        with asking(server) as admin:
+            assert admin.zcard("ringcast:replies:ann") == 1000
+        assert await store.reply("ann", "new 0", time.time()) == b"1"
+
+
 async def test_the_index_of_replies_expires_with_the_last(start: Start) -> None:
     server = start()
     async with opened(server.address) as store:
