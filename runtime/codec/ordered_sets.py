@@ -13,6 +13,7 @@ from typing import Any, Self, cast
 from uuid import UUID
 
 _STABLE_HASHES = frozenset({int.__hash__, float.__hash__, Decimal.__hash__, UUID.__hash__})
+_TUPLE_HASH = cast("Any", tuple).__hash__
 
 
 def stored_set(items: list[Any]) -> set[Any]:
@@ -32,7 +33,7 @@ def _has_one_order(items: list[Any]) -> bool:
 
 def _has_stable_hash(item: Any) -> bool:
     hash_function = item.__class__.__hash__
-    return all(map(_has_stable_hash, item)) if hash_function is tuple.__hash__ else hash_function in _STABLE_HASHES
+    return all(map(_has_stable_hash, item)) if hash_function is _TUPLE_HASH else hash_function in _STABLE_HASHES
 
 
 def _keeping_order(name: str) -> Callable[..., Any]:
@@ -98,7 +99,7 @@ class StoredOrderSet(_StoredOrder, set[Any]):
 
     def __init__(self, items: Iterable[Any] = ()) -> None:
         self._order = list(items)
-        set.__init__(self, self._order)
+        super().__init__(self._order)
 
     def add(self, item: Any, /) -> None:
         """Add an item at the end."""

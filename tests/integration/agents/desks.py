@@ -248,7 +248,9 @@ def _answer_with(builder: Any, options: dict[str, Any]) -> Answer:
     graph = builder.compile(checkpointer=RingcastSaver())
 
     async def answer(key: str, prompt: str) -> str:
-        result = await invoke(graph, {"messages": [prompt]}, {"configurable": {"thread_id": key}}, **options)
+        config: Any = {"configurable": {"thread_id": key}}
+        nodes = {"think": {"tries": 5}, **options.get("nodes", {})}  # It stands in for a model, but calls none.
+        result = await invoke(graph, {"messages": [prompt]}, config, **options | {"nodes": nodes})
         return str(result["messages"][-1].content)
 
     return answer

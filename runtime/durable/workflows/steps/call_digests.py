@@ -88,10 +88,10 @@ def _samples(values: Sequence[Any], budget: int) -> list[object]:
     ]
 
 
-def _sample_of_text(text: str | bytes | bytearray, budget: int) -> object:
+def _sample_of_text(text: Any, budget: int) -> object:
     size = len(text)
     if size > _SHORT_TEXT * max(budget, 1):
-        text = text[:32] + text[:: size // 8] + text[-32:]  # type: ignore[operator]
+        text = text[:32] + text[:: size // 8] + text[-32:]
     return size, zlib.crc32(text.encode("utf-8", "surrogatepass") if isinstance(text, str) else text)
 
 

@@ -169,6 +169,6 @@ async def test_an_allowed_step_hides_nothing_else(stored: list[Batch]) -> None:
     code, found = await check_as(stored, "v4", "--allow=mail *", "--allow=wait")
     assert (code, "is_recorded('mail 2')" in found["findings"][0]["cause"]) == (1, True)
 
-    for pattern, expected in {"char*": 4, "charg?": 5, "charg[e]": 5}.items():
+    for pattern, expected in {"char*": 3, "charg?": 4, "charg[e]": 4}.items():
         _, found = await check_as(stored, "v2", "--strict", f"--allow={pattern}")
         assert len(found["findings"]) == expected

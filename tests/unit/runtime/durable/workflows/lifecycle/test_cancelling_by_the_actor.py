@@ -67,7 +67,8 @@ async def grouped(job: Job) -> None:
             group.create_task(job.context.sleep(100, name="nap"))
     except* RunCancelled:
         seen.append("stopped")
-    await job._do("undo")
+        await job._do("undo")
+    await job._do("go on")
 
 
 @story
@@ -75,7 +76,10 @@ async def raced(job: Job) -> None:
     await asyncio.wait([task := asyncio.ensure_future(job.context.sleep(100, name="nap"))])
     with contextlib.suppress(RunCancelled):
         task.result()
-    await job._do("undo")
+    try:
+        await job._do("go on")
+    except RunCancelled:
+        await job._do("undo")
 
 
 @story
@@ -86,10 +90,10 @@ async def heedless(job: Job) -> None:
 
 @pytest.mark.parametrize(("story", "undone"), [(grouped, 1), (raced, 1), (heedless, 0)])
 @simulated()
-async def test_steps_work_again_in_a_task_that_has_got_the_cancellation(story: str, undone: int) -> None:
+async def test_only_a_compensation_works_in_a_task_that_has_got_the_cancellation(story: str, undone: int) -> None:
     async with cluster(1, hosts=[MODULE]) as c:
         await tell(c.ref(Job, "one").run, story)
         await asyncio.sleep(20)
         await c.ref(Job, "one").abort()
         await asyncio.sleep(20)
-        assert (calls["undo"], total(c, "actors"), logged(c)) == (undone, 0, [])
+        assert (calls["undo"], calls["go on"], total(c, "actors"), logged(c)) == (undone, 0, 0, [])

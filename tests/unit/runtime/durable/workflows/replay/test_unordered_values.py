@@ -31,7 +31,9 @@ async def test_a_set_iterates_in_its_stored_order(make: Any, is_argument: bool) 
     def read() -> list[Audience]:
         return [Audience(make(NAMES))]
 
-    async def script(trip: Trip) -> object:
+    async def script(trip: Trip, *args: Any) -> object:
+        if args:
+            return await mail(trip, *args)
         [audience] = await trip.context.step("read", read)
         if is_argument:
             await trip.context.continue_as_new([audience])
@@ -42,7 +44,7 @@ async def test_a_set_iterates_in_its_stored_order(make: Any, is_argument: bool) 
             await trip.context.step(f"mail {number}", acts.append, name)
         return audiences[0].names
 
-    use(lambda trip, *args: mail(trip, *args) if args else script(trip))
+    use(script)
     async with cluster(1, hosts=[MODULE], replay=True) as c:
         result = await c.ref(Trip, 1).lenient()
     assert (acts, result) == (NAMES, set(NAMES))

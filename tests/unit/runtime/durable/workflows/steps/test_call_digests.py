@@ -53,7 +53,7 @@ def cycle() -> list[Any]:
 @pytest.mark.parametrize(
     ("one", "other"),
     [
-        ({"a": 1, "b": 2}, OrderedDict(b=2, a=1)),
+        ({"a": 1, "b": 2}, OrderedDict[str, int](b=2, a=1)),
         ({1: "a", (2,): "b"}, {(2,): "b", 1: "a"}),
         ({"a", "b", "c"}, frozenset("cba")),
         (950, 950.0),
