@@ -22,13 +22,13 @@ trouble: set[str] = set()
 
 
 class Beating(Actor):
-    """Beats in a task, which alone does not keep it from going idle."""
+    """Beats in a task, which alone does not bring it back after a move."""
 
     async def on_start(self) -> None:
         starts[self.context.key] += 1
         if "start" in trouble:
             raise ConnectionError("no start")
-        self.context.create_task(self._beat())
+        self.task = self.context.create_task(self._beat())
         if self.context.key == "eager":
             await self.context.keep_running()
 
@@ -42,6 +42,8 @@ class Beating(Actor):
         await self.context.keep_running(is_wanted)
         if then_fail:
             raise ValueError("undone")
+        if not is_wanted:
+            self.task.cancel()
 
     async def end(self) -> None:
         await self.context.stop(self.context.me)

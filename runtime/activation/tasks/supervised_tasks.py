@@ -1,6 +1,7 @@
 """`Context.create_task`: tasks whose exceptions fail their actor, like those of a told handler.
 
-Like all tasks of an actor they are cancelled when the activation ends; `handler_tasks` does that.
+Like all tasks of an actor they are cancelled when the activation ends; `handler_tasks` does that. Only they keep it
+from going idle. Any other may be a library's, such as that of a connection pool, and never end.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from collections.abc import Coroutine
 from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
+
+from ringcast._timing.clock import monotonic
 
 from ....actors.turn import current_turn
 from .handler_tasks import adopt
@@ -50,8 +53,15 @@ def create_supervised(cell: Cell, coroutine: Coroutine[Any, Any, T], name: str |
     return task
 
 
+def has_supervised_task(cell: Cell) -> bool:
+    """Return whether a task of `Context.create_task` is running in an activation."""
+    adopted = cell.host.runners.handler_tasks.adopted
+    return any(task in adopted for task in cell.tasks or ())
+
+
 def _on_task_done(cell: Cell, first_turn: int, task: asyncio.Task[Any]) -> None:
     """Fail the actor if its task has raised. `first_turn` identifies the activation that has started the task."""
+    cell.last_used = monotonic()  # Somebody may come for the task's result, so the idle time begins only now.
     error = None if task.cancelled() else task.exception()
     if error is None:
         return
