@@ -33,6 +33,7 @@ from ...actors.actor import on_defined
 from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.lease_gate import NEVER
 from ...discovery.member import Event, ViewChanged
+from ...discovery.partitions.serving_hosts import NOBODY, last_to_spare
 from ...discovery.transport.address import split_address
 from ..activation.placement.hosted_classes import hosting_features
 from ..reports.reports import Reports
@@ -70,6 +71,9 @@ EXIT_TIMEOUT = 3.0
 
 REFRESH = 1.0
 """Seconds between checks of the secret and certificate files."""
+
+START_GRACE = 3.0
+"""Seconds for which a node that begins to serve leaves the other hosts their keys, as they may soon serve too."""
 
 NEW_CLASS_DELAY = 0.02
 """Seconds to wait before announcing a new actor class, because a module often defines several."""
@@ -123,6 +127,7 @@ class NodeInstance:
         self._config = options.config
         self._dead_letters = dead_letters
 
+        self._has_declared_serving = False
         self._leaving: asyncio.Task[None] | None = None
         self._first_view: asyncio.Future[None] | None = None
         self._start_finished = asyncio.Event()
@@ -272,8 +277,25 @@ class NodeInstance:
             assert view is not None, "`_join` has waited for it"
             self.log.info("node has joined", **where, view=view.number)
 
+    def declare_serving(self) -> None:
+        """Tell the cluster that this node is no passing script, so that it gets its share of the actors."""
+        if self._has_declared_serving or self.state not in ("new", "running"):
+            return
+        self._has_declared_serving = True
+        view = self._host.view
+        spared_up_to = NOBODY if view is None else last_to_spare(view, self.parts.groups.hosts(view).values(), self.id)
+        self.membership.declare_serving(spared_up_to)
+        if spared_up_to != NOBODY:
+            self._host.background(self._end_grace())
+
+    async def _end_grace(self) -> None:
+        await asyncio.sleep(START_GRACE)
+        if self.is_running:
+            self.membership.declare_serving()
+
     async def serve_forever(self) -> None:
         """See `Node.serve_forever`."""
+        self.declare_serving()
         if self.state != "stopped":
             self._judge_default_store(is_serving=True)
             if self.parts.store.successes:  # Its first durable use is past, and active actors would go on saving.

@@ -256,6 +256,12 @@ def _new_node(name: str, trials: list[tuple[Prediction, str]]) -> PlannedNode:
     }
 
 
+def _sharing_keys(hosts: Sequence[MemberRow]) -> tuple[str, ...]:
+    """Return the ids of those hosts of a class that get its keys."""
+    serving = [member for member in hosts if not member.get("is_script")]
+    return tuple(member["id"] for member in serving or hosts)
+
+
 def predict(
     members: Sequence[MemberRow], loads: dict[str, Load], add: list[str], remove: Collection[str]
 ) -> Prediction:
@@ -264,7 +270,7 @@ def predict(
     rings: Counter[tuple[str, ...]] = Counter()
     total = sum(one["actors"] for load in loads.values() for one in load.report["classes"])
     staying = sorted((member for member in members if not member["leaving"]), key=lambda member: member["id"])
-    everyone = tuple(member["id"] for member in staying if member["hosts"]) or tuple(one["id"] for one in staying)
+    everyone = _sharing_keys([member for member in staying if member["hosts"]] or staying)
     # New nodes are taken to have the weight 1, and the `even_loads` of those that remain.
     remaining = [member for member in staying if member["id"] not in remove] or staying
     rule = RingRule.among(staying)
@@ -280,7 +286,7 @@ def predict(
                 continue
             name = found["name"]
             keyed = found["actors"] - found["spawned"]
-            hosts = tuple(member["id"] for member in staying if name in member["hosts"]) or everyone
+            hosts = _sharing_keys([member for member in staying if name in member["hosts"]]) or everyone
             rings[hosts] += max(keyed, 0)
             if not changed(hosts):
                 outcome.unhosted.add(name)

@@ -27,6 +27,7 @@ from ...actors.actor import imported_types
 from ...actors.job_target import has_schedule, is_job_class
 from ...actors.placement import rules_of
 from ...discovery.features import EVEN_LOADS
+from ...discovery.partitions.serving_hosts import prefer_serving
 from ...discovery.partitions.weights import USUAL_WEIGHT, weight_of
 from ..routing.node_calls import SYSTEM
 from ..transport import rpc
@@ -220,7 +221,9 @@ class Reports:
     def member_rows(self) -> list[MemberRow]:
         """Describe the members, most senior first."""
         rows: list[MemberRow] = []
-        for member in self.standing()[0].members:
+        view = self.standing()[0]
+        preferred = set(prefer_serving(view, tuple(member.id for member in view.members)))
+        for member in view.members:
             row: MemberRow = {
                 "id": member.id,
                 "incarnation": member.incarnation,
@@ -230,6 +233,8 @@ class Reports:
                 "leaving": member.leaving,
                 "started_ms": member.started_ms,
             }
+            if member.id not in preferred:
+                row["is_script"] = True
             if EVEN_LOADS in member.features:
                 row["even_loads"] = True
             row["weight"] = weight_of(member) / USUAL_WEIGHT

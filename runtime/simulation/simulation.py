@@ -119,10 +119,11 @@ class Observer(Protocol):
 class SimulatedNode(Node):
     """A real node that also reports its events to the simulation's observers."""
 
-    def __init__(self, sim: Simulation, process: Process, **options: Any) -> None:
-        """See `Node`."""
+    def __init__(self, sim: Simulation, process: Process, *, _is_script: bool = False, **options: Any) -> None:
+        """See `Node`. A simulated node stands for a service. `_is_script` is for ringcast's own tests."""
         self.sim = sim
         self.process = process
+        self._is_script = _is_script
         super().__init__(**options)
         host = self._host
         machine = process.machine.name
@@ -151,6 +152,9 @@ class SimulatedNode(Node):
         host.started = on_started  # type: ignore[method-assign]
         host.remove = on_removed  # type: ignore[method-assign]
         process.app.on_rested = self._notice_renewals
+
+    def _joins_as_serving(self) -> bool:
+        return not self._is_script
 
     def _notice_renewals(self) -> None:
         """Resume what a blocking callback held back: it ran ahead of the world, so it saw none of the renewals."""
