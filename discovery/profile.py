@@ -111,7 +111,7 @@ class Profile:
     """
 
     drain: float
-    """Seconds that a running turn has to finish when its actor moves to a joining node."""
+    """Seconds for which the other keys of a partition wait for a running turn of an actor that moves."""
 
     dead_remembered: float = 24 * 3600.0
     """Seconds for which dead members are remembered.

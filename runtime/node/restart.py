@@ -76,7 +76,9 @@ class Restarts:
         return {"done": is_done, "failure": self._failures.get(name)}
 
     async def _restart(self, name: str, old: Cell) -> None:
+        always_on = self._supervision.always_on
         was_always_on = old.is_always_on
+        reasons = always_on.reasons(old)
         cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
         actor = None if cell is None else await _wait_until_started(cell)
 
@@ -84,8 +86,13 @@ class Restarts:
             self._failures[name] = "it has ended or moved meanwhile"
         elif actor is None:
             self._failures[name] = failure(cell)["why"]
-        elif was_always_on and not cell.is_always_on:  # stopping it has ended `keep_running`
-            await _keep_running(cell, actor)
+        # Stopping it has ended `keep_running` and its subscriptions.
+        elif isinstance(cell, DurableCell):
+            if was_always_on and not cell.is_always_on:
+                await cell.maintenance.run(actor.context.keep_running)  # it stores the setting, which needs a turn
+        elif reasons:
+            await always_on.change(cell, adding=reasons)
+            always_on.renew_subscriptions(cell)
 
     async def _keyed(self, cell: Cell) -> Cell | None:
         """Stop a keyed actor and activate it again. Return its new cell, if that is on this node."""
@@ -129,11 +136,3 @@ async def _wait_until_started(cell: Cell) -> Actor | None:
             return cell.actor
         await asyncio.sleep(POLL)
     return None
-
-
-async def _keep_running(cell: Cell, actor: Actor) -> None:
-    keep = actor.context.keep_running
-    if isinstance(cell, DurableCell):  # it stores the setting, which needs a turn
-        await cell.maintenance.run(keep)
-    else:
-        await keep()

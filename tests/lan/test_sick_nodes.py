@@ -146,16 +146,6 @@ async def test_a_lack_of_descriptors_is_no_broken_path(
         assert logged(c, "out of file descriptors") == (["node-0"] if code == errno.EMFILE else [])
 
 
-@simulated
-async def test_an_ask_that_a_move_cancels_says_how_to_prevent_that() -> None:
-    async with storeless_cluster(1) as c:
-        calls = asyncio.gather(*(c.node(0).ref(Dimmer, key).fade() for key in range(20)), return_exceptions=True)
-        await c.add()
-        errors = [str(error) for error in await calls if error is not None]
-        assert errors
-        assert all("a move waits for a handler with @handler(timeout=…)" in error for error in errors)
-
-
 LEAKING_NODE = """
 import asyncio, resource, socket, sys
 from ringcast import Node

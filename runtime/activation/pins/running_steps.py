@@ -25,21 +25,21 @@ if TYPE_CHECKING:
     from ..turns.side_turns import SideTurn
 
 
-class RunningStep(NamedTuple):
-    """An attempt of a step: the monotonic time until which a move waits for it, and the number of its side turn."""
+class AwaitedTurn(NamedTuple):
+    """A step's attempt or a side call: the monotonic time until which a move waits for it, and its turn number."""
 
     deadline: float
     turn: int
 
 
-def step_to_wait_for(cell: Cell, moved_at: float) -> RunningStep | None:
+def step_to_wait_for(cell: Cell, moved_at: float) -> AwaitedTurn | None:
     """Return the step of the actor's own workflows that has the most time left, or None if none has any.
 
     `moved_at` is the monotonic time at which the actor was assigned to another node.
     """
     if cell.side is None or not cell.side.steps:
         return None
-    latest = max(RunningStep(_deadline(cell, side_turn, moved_at), turn) for turn, side_turn in cell.side.items())
+    latest = max(AwaitedTurn(_deadline(cell, side_turn, moved_at), turn) for turn, side_turn in cell.side.items())
     return latest if latest.deadline > monotonic() else None
 
 

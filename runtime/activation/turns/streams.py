@@ -145,7 +145,8 @@ def is_feed(call: Envelope) -> bool:
 def end_quiet_feeds(cell: Cell, items_before: int | None = None) -> None:
     """Poll an activation that waits for its side turns before it moves, and end it once only quiet feeds are left.
 
-    While it waits it answers nobody, and feeds may never end. The streams of an always-on actor get no time at all.
+    While it waits it answers nobody, and feeds may never end. The streams of an actor that has called
+    `Context.keep_running` get no time at all.
 
     Args:
         cell: The activation.
@@ -158,7 +159,7 @@ def end_quiet_feeds(cell: Cell, items_before: int | None = None) -> None:
     windows = [host.stream_window(call.reply_to, call.number) for call in calls if call.reply_to is not None]
     items_sent = sum(window.items for window in windows if window is not None)
     are_quiet_feeds = all(map(is_feed, calls)) and items_sent == items_before
-    if cell.task is None and (cell.is_always_on or are_quiet_feeds):
+    if cell.task is None and (cell.keeps_running or are_quiet_feeds):
         cell.start()  # the cell's task ends the activation, which cancels the streams
     else:
         host.loop.call_later(QUIET, end_quiet_feeds, cell, items_sent, context=Context())

@@ -5,8 +5,9 @@ activation. To follow the actor, its `Terms` are recorded where the next activat
 
 * For a durable actor, as a reminder that is always due, so that the actor's owner activates it without a message.
 * For any other spawned actor, in the notes of its row in the registry.
+* For any other keyed actor, as a reason to keep it running; see `supervision.watches.always_on`.
 
-On a kept topic the position has to follow too. So such an actor that names no cursor gets one of its own.
+On a kept topic the position has to follow too. So an actor that names no cursor gets one of its own.
 """
 
 from __future__ import annotations
@@ -33,12 +34,14 @@ from ....actors.spawned import is_spawned
 from ....actors.topics import Cursor, Inbox, Topic, WhenFull
 from ....actors.verbs import using
 from ...activation.context.activation_context import open_transaction
+from ...activation.lifecycle.life import STOPPED_REASONS
 from ...activation.messages.envelope import Envelope
 from ...activation.placement.ownership import check_not_fenced
 from ...durable.durable_cell import DurableCell
 from ...durable.reminders.reminders import SUBSCRIPTION
 from ...durable.rows.reminder_table import Reminder
 from ...supervision.spawn_state import spawn_state_of
+from ...supervision.watches.handover_format import KEEP
 from ..queues.kept_topics import KeptInbox, KeptTopic
 from ..shared import Shared
 
@@ -49,6 +52,9 @@ if TYPE_CHECKING:
 
 _UNNAMED = re.compile(r"/[0-9a-f]{12}(/|$)")
 """Matches the path of an actor that was spawned without a name, or below such a one."""
+
+_IN_ON_START = "start"
+"""The reason to keep a keyed actor running that its `on_start` has subscribed. The next activation does so again."""
 
 
 class Terms(NamedTuple):
@@ -113,8 +119,8 @@ class Subscription(Timer):
             )
             self._error = self._error or ActorStopped(what, certainty=NOT_SENT, actor=cell.name)
             self._ready.set()
-        if cell.life.reason in ("ended", "stopped") and is_spawned(cell.key) and _UNNAMED.search(str(cell.key[1])):
-            cell.host.background(self.delete_own_cursor())  # no later actor has this key
+        if cell.life.reason in STOPPED_REASONS and _forgets_when_stopped(cell):
+            cell.host.background(self.delete_own_cursor())
         elif self.reminder is not None and cell.life.is_ending and cell.is_sound and self._is_deleted():
             cell.host.background(self.delete_own_cursor())  # no record leads to it any more
         if cell.timers is not None:
@@ -125,7 +131,8 @@ class Subscription(Timer):
     async def delete_own_cursor(self) -> None:
         """Delete the cursor that the actor got without naming one, unless it has subscribed again."""
         await asyncio.wait([self._task])
-        running = (one for one in self.cell.timers or () if isinstance(one, Subscription))
+        latest = self.cell.actor_class.cells.get(self.cell.key, self.cell)
+        running = (one for one in latest.timers or () if isinstance(one, Subscription))
         if self.own_cursor is None or any(
             (one.terms[:2], one.own_cursor) == (self.terms[:2], self.own_cursor) for one in running
         ):
@@ -218,6 +225,7 @@ class Subscriptions:
         """Act for `cell`, which holds all the state."""
         self._shared = shared
         self._cell = cell
+        self._supervision = cast("Supervision", cell.host.supervision)
 
     def _running(self, topic: str, method: str | None) -> list[Subscription]:
         timers = self._cell.timers or ()
@@ -234,11 +242,11 @@ class Subscriptions:
         of = topic.type
         type_name = wire_name(of) if isinstance(of, type) and not travels_by_value(of) else None
         terms = Terms(topic.name, name, type_name, topic.keep, buffer, when_full, cursor)
-        # `on_start` runs in every activation, so a spawned actor needs no record of what it subscribes to there.
+        # `on_start` runs in every activation, so only a durable actor's subscriptions from there are recorded.
         is_starting = cell.current is not None and cell.current.message.name == "on_start"
         if isinstance(topic, KeptTopic):
-            must_be_found = not is_starting and (isinstance(cell, DurableCell) or is_spawned(cell.key))
-            terms = terms._replace(schema=topic.format.schema, migrate=_place_of(topic.format.migration, must_be_found))
+            migrate = _place_of(topic.format.migration, must_be_found=not is_starting)
+            terms = terms._replace(schema=topic.format.schema, migrate=migrate)
         subscription = next((one for one in self._running(topic.name, name) if one.terms == terms), None)
         if subscription is None:
             for replaced in self._running(topic.name, name):
@@ -257,6 +265,8 @@ class Subscriptions:
             subscription.reminder = SUBSCRIPTION + terms.text
         if subscription.reminder is not None or not is_starting:
             await self._record(topic.name, name, terms)
+        elif _is_plain_keyed(cell):
+            await self._supervision.always_on.change(cell, adding=[_IN_ON_START])
 
     async def unsubscribe(self, topic: Topic[Any], method: Callable[..., Any] | None) -> None:
         """See `Context.unsubscribe`."""
@@ -269,6 +279,25 @@ class Subscriptions:
                 else:
                     await subscription.delete_own_cursor()
         await self._record(topic.name, name, None)
+
+    def renew(self) -> None:
+        """Continue the subscriptions of a keyed actor that is not durable, which has started."""
+        reasons = self._supervision.always_on.reasons(self._cell)
+        for reason in reasons:
+            if reason not in (KEEP, _IN_ON_START):
+                self.resume(reason)
+        if _IN_ON_START in reasons:  # the code of this node may not subscribe there any more
+            self._cell.host.background(self._forget_on_start_if_unused())
+
+    async def _forget_on_start_if_unused(self) -> None:
+        """Stop keeping a keyed actor running for the subscriptions of its `on_start`, if none of them is left."""
+        cell = self._cell
+        always_on = self._supervision.always_on
+        reasons = always_on.reasons(cell)
+        running = (one for one in cell.timers or () if isinstance(one, Subscription))
+        is_active = cell.is_registered and cell.actor is not None and cell.life.is_serving
+        if _IN_ON_START in reasons and is_active and all(one.terms.text in reasons for one in running):
+            await always_on.change(cell, without=_IN_ON_START)
 
     def resume(self, text: str) -> None:
         """Continue a recorded subscription, unless it is running."""
@@ -320,18 +349,29 @@ class Subscriptions:
                 cell.reminders.keep(Reminder(SUBSCRIPTION + text, 1.0, None, "once", SUBSCRIPTION, (text,)))
         elif (state := spawn_state_of(cell)) is not None:
             state.subscriptions = tuple(sorted({*filter(stays, state.subscriptions), *added}))
-            await cast("Supervision", cell.host.supervision).row_writer.write(state)
+            await self._supervision.row_writer.write(state)
+        elif cell.is_registered and cell.life.reason not in STOPPED_REASONS:
+            replaced = prefix if method is None else f"{prefix} {json.dumps(method)},"
+            await self._supervision.always_on.change(cell, without=replaced, adding=added)
+            await self._forget_on_start_if_unused()
+
+
+def _is_plain_keyed(cell: Cell) -> bool:
+    return not is_spawned(cell.key) and not isinstance(cell, DurableCell)
+
+
+def _forgets_when_stopped(cell: Cell) -> bool:
+    """Return whether no later actor continues the subscriptions of one that is stopped."""
+    return _UNNAMED.search(str(cell.key[1])) is not None if is_spawned(cell.key) else _is_plain_keyed(cell)
 
 
 def _own_cursor(cell: Cell, terms: Terms) -> str | None:
-    """Return the name of the cursor for an actor that has named none, if its subscription follows it."""
+    """Return the name of the cursor for an actor that has named none, if the topic is kept."""
     if is_spawned(cell.key):
         return _cursor_name(str(cell.key[1]), terms)
-    return (
-        _cursor_name(cell.store.row_of(cell.actor_class.actor, cell.key), terms)
-        if isinstance(cell, DurableCell)
-        else None
-    )
+    if isinstance(cell, DurableCell):
+        return _cursor_name(cell.store.row_of(cell.actor_class.actor, cell.key), terms)
+    return _cursor_name(f"{cell.actor_class.name}[{cell.key!r}]", terms)
 
 
 def open_own_cursor(shared: Shared, actor: str, record: str) -> Cursor[Any] | None:

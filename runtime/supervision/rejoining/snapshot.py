@@ -12,7 +12,7 @@ from ....discovery.storage.cluster_row import is_decided_by_store
 from ...flow.slices import TASKS_PER_SLICE
 from ...registry.rows import RegistryRow, RowId
 from ..actor_ids import ActorId
-from .stop_log import StartOrigin
+from ..watches.handover_format import AlwaysOnHandover
 
 RowsByParent = dict[RowId, list[RegistryRow]]
 """The rows of children, by the row id of their spawned parent."""
@@ -40,7 +40,7 @@ class FenceSnapshot:
     former_peers: set[str] = field(default_factory=set[str])
     rows: dict[RowId, RegistryRow] = field(default_factory=dict[RowId, RegistryRow])
     ran_here: set[RowId] = field(default_factory=set[RowId])
-    always_on: dict[ActorId, StartOrigin | None] = field(default_factory=dict[ActorId, StartOrigin | None])
+    always_on: dict[ActorId, AlwaysOnHandover] = field(default_factory=dict[ActorId, AlwaysOnHandover])
 
     def is_new_generation(self, view: View) -> bool:
         """Return whether the node has rejoined, with `view`, another generation of the cluster than it has left."""

@@ -1,4 +1,8 @@
-"""Starts always-on keyed actors (`Context.keep_running`) again, without a message.
+"""Starts always-on keyed actors again, without a message.
+
+An actor is always on while it has a *reason*: a call of `Context.keep_running`, or a subscription to a topic. Reasons
+are texts, which move with the actor. A message may reach its new owner before they do. So that node remembers which
+reasons the actor has withdrawn, and merges the others with those that it has given since.
 
 One node at a time has the *duty* to keep such an actor running. After a failure, the cell restarts the actor by itself.
 When the cell is removed, its node follows the actor: it activates it anew, or hands the duty to the actor's owner.
@@ -12,15 +16,16 @@ A request's *origin* identifies it in the log of deliberate stops, so that a sto
 from __future__ import annotations
 
 import itertools
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from ...activation.lifecycle.life import FENCED, STOPPED_REASONS, EndReason
 from ...registry.claim_ids import new_claim_id
 from ...routing.node_calls import NodeCalls, TryAgain
 from ..rejoining.stop_log import STOPS_MAX, StartOrigin
-from .handover_format import AlwaysOnHandover, always_on_id, handover_request
+from .handover_format import KEEP, AlwaysOnHandover, always_on_id, handover_request
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -28,8 +33,14 @@ if TYPE_CHECKING:
     from ..actor_ids import ActorId
     from ..supervision import Supervision
 
+K = TypeVar("K")
+V = TypeVar("V")
+
 RETRY_DELAY = 0.5
 """Seconds until an unanswered handover is repeated."""
+
+WITHDRAWALS_MAX = 32
+"""The most withdrawals that are remembered of one actor. Only those just after a move matter."""
 
 
 class AlwaysOnActors:
@@ -44,7 +55,9 @@ class AlwaysOnActors:
         """They are compared by identity. Each handover makes a new one, so two that cross cannot both end the duty."""
         self._request_numbers = itertools.count()
         self._ended_in_view: dict[ActorId, int] = {}  # an OrderedDict would take twice the memory
-        """The view in which each actor was last stopped here or ceased to be always on, unless it has begun again."""
+        """The view in which each actor was last stopped here, unless it has begun again."""
+        self._withdrawn_in_view: dict[ActorId, dict[str, int]] = {}
+        """The prefixes of the reasons that each actor has withdrawn here, each with the view in which it did."""
 
     # ---- the requests of actors ------------------------------------------------------------------
 
@@ -52,25 +65,62 @@ class AlwaysOnActors:
         """Return whether this node has the duty to keep a cell's actor running."""
         return bool(self._duties) and (cell.actor_class.name, cell.key) in self._duties
 
-    async def keep(self, cell: Cell) -> None:
-        """Keep an actor that is not durable running from now on, and wait until the backups know."""
+    def reasons(self, cell: Cell) -> tuple[str, ...]:
+        """Return why this node keeps a cell's actor running; nothing if it does not."""
+        duty = self._duties.get((cell.actor_class.name, cell.key))
+        return () if duty is None else duty.reasons
+
+    def keeps_on_request(self, cell: Cell) -> bool:
+        """Return whether `Context.keep_running` is among the reasons to keep a cell's actor running."""
+        return KEEP in self.reasons(cell)
+
+    async def keep(self, cell: Cell, is_wanted: bool) -> None:
+        """Carry out `Context.keep_running` for an actor that is not durable."""
+        await self.change(cell, without=KEEP, adding=[KEEP] if is_wanted else [])
+
+    async def change(self, cell: Cell, *, without: str | None = None, adding: Iterable[str] = ()) -> None:
+        """Change the reasons of an actor that is not durable, and wait until the backups know any that remain.
+
+        Args:
+            cell: Its activation.
+            without: The reasons that begin with this text are withdrawn first.
+            adding: The new reasons.
+        """
         actor = cell.actor_class.name, cell.key
+        view_number = self._host.view_number
+        remaining = self.reasons(cell)
+        if without is not None:
+            remaining = tuple(reason for reason in remaining if not reason.startswith(without))
+            withdrawn = self._withdrawn_in_view.get(actor, {})
+            _remember(withdrawn, without, view_number, WITHDRAWALS_MAX)
+            _remember(self._withdrawn_in_view, actor, withdrawn, STOPS_MAX)
+        reasons = tuple(sorted({*remaining, *adding}))
+        if not reasons:
+            self._cancel_duty(actor)
+            return
+
         self._ended_in_view.pop(actor, None)
-        if actor not in self._duties:
-            self._duties[actor] = AlwaysOnHandover(actor, self._host.view_number, self._new_origin(actor))
+        if reasons != self.reasons(cell):
+            origin = self.origin_of(actor) or self._new_origin(actor)
+            self._duties[actor] = AlwaysOnHandover(actor, view_number, origin, reasons)
         await self._back_up(actor)
 
+    def renew_subscriptions(self, cell: Cell) -> None:
+        """Have an actor that has started, or has just got its reasons, subscribe as they say."""
+        if self._duties and self.reasons(cell) not in ((), (KEEP,)):
+            self._host.shared.open("subscriptions", cell).renew()
+
     def end(self, actor: ActorId) -> None:
-        """Record that a keyed actor was stopped, or is no longer always on, so that no node starts it again."""
+        """Record that a keyed actor was stopped, so that no node starts it again."""
+        self._cancel_duty(actor)
+        _remember(self._ended_in_view, actor, self._host.view_number, STOPS_MAX)
+
+    def _cancel_duty(self, actor: ActorId) -> None:
+        """Drop a duty, and have the nodes that still know its request ignore that."""
         origin = self.origin_of(actor)
         if origin is not None:
             self._supervision.stop_exchange.record(actor, origin)
         self._drop_duty(actor)
-        self._ended_in_view.pop(actor, None)  # so that it is inserted last, and the oldest entry stays first
-        self._ended_in_view[actor] = self._host.view_number
-        if len(self._ended_in_view) > STOPS_MAX:
-            oldest = next(iter(self._ended_in_view))
-            del self._ended_in_view[oldest]
 
     def has_ended(self, cell: Cell) -> bool:
         """Return whether a durable actor was stopped in this view, and has not run since."""
@@ -122,9 +172,9 @@ class AlwaysOnActors:
             self._follow(duty)
             await self._back_up(duty.actor)
 
-    def revive(self, actor: ActorId, origin: StartOrigin | None, rejoined_in: int) -> None:
+    def revive(self, request: AlwaysOnHandover, rejoined_in: int) -> None:
         """Start an actor that was always on before a fence, unless it was stopped in view `rejoined_in` or later."""
-        duty = self._duty_unless_stopped(AlwaysOnHandover(actor, max(rejoined_in - 1, 0), origin))
+        duty = self._duty_unless_stopped(replace(request, requested_in_view=max(rejoined_in - 1, 0)))
         if duty is not None:
             # Only the owner may back it up.
             self._follow(duty, backs_up_if_here=True)
@@ -135,15 +185,28 @@ class AlwaysOnActors:
         actor = request.actor
         if stop_exchange.is_stopped(actor, request.origin):
             return None
-        if self._ended_in_view.get(actor, -1) > request.requested_in_view:
+        # A message may have started the actor here meanwhile.
+        request = self._with_changes_since(request)
+        if not request.reasons or self._ended_in_view.get(actor, -1) > request.requested_in_view:
             if request.origin is not None:  # the stop came before this handover, so no other node has heard of it
                 stop_exchange.record(actor, request.origin)
             return None
-        # A message may have started the actor here meanwhile. Nodes that are away know only the older origin.
+        # Nodes that are away know only the older origin.
         origins = [origin for origin in (request.origin, self.origin_of(actor)) if origin is not None]
         if not origins:
             return replace(request, origin=self._new_origin(actor))
         return replace(request, origin=min(origins, key=lambda origin: origin.at_ms))
+
+    def _with_changes_since(self, request: AlwaysOnHandover) -> AlwaysOnHandover:
+        """Return a request without the reasons that were withdrawn here after it, and with those that hold here."""
+        withdrawals = self._withdrawn_in_view.get(request.actor, {})
+        withdrawn = tuple(prefix for prefix, view in withdrawals.items() if view > request.requested_in_view)
+        reasons = {reason for reason in request.reasons if not reason.startswith(withdrawn)}
+        here = self._duties.get(request.actor)
+        if here is None:
+            return replace(request, reasons=tuple(sorted(reasons)))
+        latest_view = max(request.requested_in_view, here.requested_in_view)
+        return replace(request, requested_in_view=latest_view, reasons=tuple(sorted({*reasons, *here.reasons})))
 
     # ---- fulfilling it ---------------------------------------------------------------------------
 
@@ -151,6 +214,10 @@ class AlwaysOnActors:
         """Take on a duty, and activate its actor or hand it over in the background. A leaving node waits for that."""
         duty = replace(request)  # a new object, which ends any earlier attempt for this actor
         self._duties[duty.actor] = duty
+        type_name, key = duty.actor
+        cell = self._host.classes.named(type_name).cells.get(key)
+        if cell is not None and _has_started(cell):  # otherwise it subscribes when it has
+            self.renew_subscriptions(cell)
 
         async def follow() -> None:
             attempt = partial(self._activate_or_hand_over, duty, backs_up_if_here)
@@ -177,7 +244,7 @@ class AlwaysOnActors:
                 await self._back_up(duty.actor)
             return None
 
-        if owner is None or owner == host.node_id:
+        if owner is None or owner == host.node_id or not await self._can_take(owner, duty):
             # No node can run it now. If this one is leaving, the backups wait for a host in its place.
             me = host.members.get(host.node_id)
             return None if me is not None and me.leaving else TryAgain()
@@ -186,6 +253,10 @@ class AlwaysOnActors:
         if self._is_current(duty) and key not in actor_class.cells:
             self._drop_duty(duty.actor)
         return None
+
+    async def _can_take(self, owner: str, duty: AlwaysOnHandover) -> bool:
+        """Return whether a node can fulfil a duty. A limited one could neither subscribe, nor hand the duty on."""
+        return KEEP in duty.reasons or await self._supervision.registry.hosts.is_unrestricted(owner)
 
     def _is_current(self, duty: AlwaysOnHandover) -> bool:
         return self._duties.get(duty.actor) is duty
@@ -202,13 +273,28 @@ class AlwaysOnActors:
 
     # ---- fences ----------------------------------------------------------------------------------
 
-    def known_origins(self) -> dict[ActorId, StartOrigin | None]:
+    def known_requests(self) -> dict[ActorId, AlwaysOnHandover]:
         """Return the always-on actors that are not durable, and that this node keeps running or is a backup for."""
-        origins = {stored.actor: stored.origin for stored in self._supervision.watch_backups.stored_always_on()}
-        origins.update((actor, duty.origin) for actor, duty in self._duties.items() if duty.origin is not None)
-        return origins
+        requests = {stored.actor: stored for stored in self._supervision.watch_backups.stored_always_on()}
+        requests.update((actor, duty) for actor, duty in self._duties.items() if duty.origin is not None)
+        return requests
 
     def fenced(self) -> None:
         """Drop all duties, because this node's incarnation has ended. They were saved for its rejoining."""
         self._duties.clear()
         self._ended_in_view.clear()
+        self._withdrawn_in_view.clear()
+
+
+def _has_started(cell: Cell) -> bool:
+    """Return whether an activation has finished its `on_start`, and is not about to end."""
+    is_starting = cell.current is not None and cell.current.message is cell.actor_class.hooks["on_start"]
+    return cell.actor is not None and cell.life.is_serving and not is_starting
+
+
+def _remember(table: dict[K, V], key: K, value: V, most: int) -> None:
+    """Make an entry the newest of a table, and drop the oldest if there are more than `most`."""
+    table.pop(key, None)
+    table[key] = value
+    if len(table) > most:
+        del table[next(iter(table))]

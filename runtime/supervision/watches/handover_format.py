@@ -7,13 +7,14 @@ Two things are handed over: a keyed actor's watch, and a keyed actor's request t
 | --- | --- | --- |
 | watcher | the watching actor | the actor that is always on |
 | target | the watched actor | a placeholder that names no class |
-| hint | the node in a spawned target's ref | the request's `StartOrigin` as text |
+| hint | the node in a spawned target's ref | the request's `StartOrigin` and reasons as text |
 | host | where the target was last seen | None |
 | since | the view in which the watch began | ``-1 - view``, for the view in which the request was made |
 """
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -23,6 +24,12 @@ from ..actor_ids import ActorId
 from ..rejoining.stop_log import StartOrigin, origin_in
 
 _ALWAYS_ON_TARGET: ActorId = "ringcast:keep-running", 0
+
+KEEP = "keep"
+"""The reason to keep an actor running that it has called `Context.keep_running`. Others are about its subscriptions."""
+
+_BEFORE_REASONS = " by "
+"""`origin_in` ignores what follows this. So does a node of 0.11, which keeps the actor running as if for `KEEP`."""
 
 HandoverId = tuple[ActorId, ActorId]
 """Identifies a watch or request: the actor to which it belongs, and the target or its placeholder."""
@@ -70,11 +77,13 @@ class AlwaysOnHandover:
             later view ignores a handover that comes late or twice.
         origin: Identifies that request, so that a node which rejoins learns whether the actor was stopped meanwhile.
             None for a durable actor.
+        reasons: Why it is kept running, sorted: `KEEP`, and the records of its subscriptions.
     """
 
     actor: ActorId
     requested_in_view: int
     origin: StartOrigin | None
+    reasons: tuple[str, ...] = (KEEP,)
 
     @property
     def id(self) -> HandoverId:
@@ -131,17 +140,31 @@ def handover_from_wire(
 ) -> Handover:
     """Decode the fields that a request of `handover_request` and a backup's record begin with."""
     if _pair(target) == _ALWAYS_ON_TARGET:
-        return AlwaysOnHandover(_pair(watcher), -1 - since, origin_in(hint))
+        return AlwaysOnHandover(_pair(watcher), -1 - since, origin_in(hint), _reasons_in(hint))
     return WatchHandover(_pair(watcher), _pair(target), hint, None if host is None else _pair(host), since)
 
 
 def _fields_of(handover: Handover) -> tuple[ActorId, ActorId, str | None, list[Any] | None, int]:
     """Return the wire fields: watcher, target, hint, host and since."""
     if isinstance(handover, AlwaysOnHandover):
-        origin = None if handover.origin is None else str(handover.origin)
-        return handover.actor, _ALWAYS_ON_TARGET, origin, None, -1 - handover.requested_in_view
+        return handover.actor, _ALWAYS_ON_TARGET, _hint_of(handover), None, -1 - handover.requested_in_view
     host = None if handover.target_host is None else list(handover.target_host)
     return handover.actor, handover.target, handover.target_node_hint, host, handover.began_in_view
+
+
+def _hint_of(handover: AlwaysOnHandover) -> str | None:
+    if handover.origin is None:
+        return None
+    if handover.reasons == (KEEP,):
+        return str(handover.origin)
+    reasons = json.dumps(handover.reasons).replace("@", "\\u0040")  # the last "@" must be that of the origin
+    return f"{handover.origin}{_BEFORE_REASONS}{reasons}"
+
+
+def _reasons_in(hint: str | None) -> tuple[str, ...]:
+    _, _, after_call = (hint or "").rpartition("@")
+    _, _, reasons = after_call.partition(_BEFORE_REASONS)
+    return tuple(json.loads(reasons)) if reasons else (KEEP,)
 
 
 def _pair(parts: Any) -> tuple[Any, Any]:

@@ -43,9 +43,6 @@ class Chat(DurableActor[int], name="lingering.Chat"):
     async def study(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def dawdle(self) -> None:
-        await asyncio.sleep(10)
-
     async def status(self) -> tuple[str, int]:
         self.state += 1
         return node_of(self), self.state
@@ -244,18 +241,17 @@ async def test_other_keys_do_not_wait_for_ever_for_a_member_that_takes_no_pins()
 
 
 @simulated
-async def test_work_without_a_timeout_and_feeds_do_not_delay_a_move() -> None:
+async def test_a_feed_does_not_delay_a_move() -> None:
     async with cluster(3, hosts=HERE, data_dir="/data") as c:
-        told, fed = await keys_of(c, c.node(2), 2)
+        [fed] = await keys_of(c, c.node(2))
 
         async def read(node: Node) -> list[int]:
             return [item async for item in node.ref(Chat, fed).feed()]
 
         feed = asyncio.create_task(c.node(0).run(read))
-        await tell(c.ref(Chat, told).dawdle)
         await c.start(2)
         await asyncio.sleep(3)
-        assert await where(c.node(0), told) == await where(c.node(0), fed) == c.node(2).id
+        assert await where(c.node(0), fed) == c.node(2).id
         with pytest.raises(CallError):
             await feed
 

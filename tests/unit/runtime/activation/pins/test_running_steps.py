@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Backoff, DurableActor, Node, NodeConfig, Unreachable, handler, start, tell
+from ringcast import Backoff, DurableActor, Node, NodeConfig, handler, start, tell
 from ringcast.testing import Cluster, cluster, simulated
 
 DRAIN_TIMEOUT = 8
@@ -191,9 +191,8 @@ async def test_an_actor_that_keeps_running_finishes_its_step() -> None:
 
 
 @simulated
-async def test_a_plain_call_is_still_cancelled() -> None:
+async def test_a_plain_call_finishes_too() -> None:
     async with before_join() as (c, task):
         asking = asyncio.ensure_future(task.call(7))
         await join(c)
-        with pytest.raises(Unreachable):
-            await asking
+        await asking

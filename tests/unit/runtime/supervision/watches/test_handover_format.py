@@ -29,6 +29,10 @@ ORIGIN = StartOrigin("a 1 0", "abcd", 255)
         (WATCH.with_undelivered_notice(), [ACTOR, TARGET, None, ["b", 2], 4]),
         (AlwaysOnHandover(ACTOR, 5, ORIGIN), [ACTOR, ("ringcast:keep-running", 0), "a 1 0 @abcd:ff", None, -6]),
         (AlwaysOnHandover(ACTOR, 0, None), [ACTOR, ("ringcast:keep-running", 0), None, None, -1]),
+        (
+            AlwaysOnHandover(ACTOR, 5, ORIGIN, ("x @a:1", "keep")),
+            [ACTOR, ("ringcast:keep-running", 0), r'a 1 0 @abcd:ff by ["x \u0040a:1", "keep"]', None, -6],
+        ),
     ],
 )
 def test_a_handover_has_the_released_fields(handover: Handover, fields: list[Any]) -> None:
