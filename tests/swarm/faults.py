@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Any
 
-from ringcast import NodeConfig
+from ringcast import Node, NodeConfig
 from ringcast.testing import Cluster, ClusterClient, ClusterNode, Quality
 
 from ..sick_machines import brief_contact, read_only_disk
@@ -44,6 +45,11 @@ def drawn_weight(c: Cluster) -> float:
     if "weights" not in record.on:
         return 1.0
     return record.random(f"weight {len(c)} {c.now}").choice([0.25, 1.0, 2.0, 4.0])
+
+
+async def _serve_later(seconds: float, node: Node) -> None:
+    """Do what `serve_forever` does after a service's set-up."""
+    asyncio.get_running_loop().call_later(seconds, node._instance.declare_serving)
 
 
 class Faults:
@@ -155,11 +161,16 @@ class Faults:
         if "even_loads" in record.on and record.random(f"even loads {c.now}").random() < 0.5:
             # This switches even loads off in the whole cluster, until the node ends.
             options["config"] = replace(options.get("config", self._config), even_loads=False)
+        rng = record.random(f"script {c.now}")
+        is_script = "scripts" in record.on and rng.random() < 0.7
+        options["_is_script"] = is_script
         if node is None:
             node = await c.add(**options)
         else:
             await c.start(node, **options)
         self._joins -= 1
+        if is_script and rng.random() < 0.5:
+            await node.run(partial(_serve_later, rng.uniform(0, 3)))
         await node.run(start_load)
 
     async def _end_node(self, delay: float, kind: str, node: ClusterNode) -> None:

@@ -488,6 +488,8 @@ class Survey:
     gauges: dict[str, float] = field(default_factory=dict[str, float])
     books: dict[Name, tuple[list[int], list[int]]] = field(default_factory=dict[Name, tuple[list[int], list[int]]])
     marks: dict[int, list[str]] = field(default_factory=dict[int, list[str]])
+    lookouts: set[int] = field(default_factory=set[int])
+    """The keys of the subscribers that have heard the survey's message."""
     waiting: int = 0
     lists: dict[int, list[int]] = field(default_factory=dict[int, list[int]])
     statements: dict[int, Statement] = field(default_factory=dict[int, Statement])

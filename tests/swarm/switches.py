@@ -70,9 +70,10 @@ FEATURES = {
     "ends": 0.2,  # delete_state, expire_after and erase
     "provided": 0.3,  # one node lacks a dependency
     "callers": 0.2,  # one node hosts nothing, and does not vote
-    "long": 0.35,  # work with a timeout of its own
+    "scripts": 0.3,  # some nodes join without serving, and some of those serve later
+    "long": 0.35,  # work that takes seconds, with and without a timeout of its own
     "background": 0.35,  # handlers, with context.turn and context.cancel
-    "kept": 0.4,  # keep_running and create_task
+    "kept": 0.4,  # keep_running, create_task and the subscriptions of keyed actors
     "checkpoints": 0.3,
     "ballast": 0.4,  # rows that no chore has business with
     "enter": 0.3,  # activations hold a context manager

@@ -60,6 +60,7 @@ def at_rest() -> Iterator[Violation]:
             yield from check()
     yield from cluster.rest()
     yield from cluster.chores()
+    yield from cluster.scripts()
 
 
 def after_leaving() -> Iterator[Violation]:

@@ -19,4 +19,13 @@ def kept_actors_run() -> Iterator[Violation]:
             yield Violation(f"kept-stopped:{cls}", f"{cls} {key} last ran at {last:.3f}")
 
 
-CHECKS = [kept_actors_run]
+def subscribers_hear() -> Iterator[Violation]:
+    if "kept" not in record.on:
+        return
+    for key in record.survey.lookouts - set(KEPT):
+        yield Violation("kept-too-long:Lookout", f"{key} has heard a message after it had unsubscribed")
+    for key in () if record.was_taken_over else set(KEPT) - record.survey.lookouts:
+        yield Violation("subscriber-deaf", f"Lookout {key}")
+
+
+CHECKS = [kept_actors_run, subscribers_hear]

@@ -68,6 +68,16 @@ def chores() -> Iterator[Violation]:
         yield Violation("chore-cost", f"each idle row was read {searches:.0f} times, in {walks:.0f} walks")
 
 
+def scripts() -> Iterator[Violation]:
+    nodes = [one.node for one in record.cluster.running]
+    serving = [node for node in nodes if node._instance._has_declared_serving]
+    served = {name for node in serving for name in node._membership.me.hosts}
+    for node in nodes:
+        for cell in () if node in serving else node._host.cells():
+            if cell.spawn_state is None and cell.actor_class.name in served:
+                yield Violation("script-hosts", f"{cell.name} is on {node.id}")
+
+
 def _was_frozen_throughout(machine: str, now: float) -> bool:
     """Return whether a machine stood still for the time that an added child has to stop, which ends at `now`."""
     return all(record.was_frozen(machine, now - ago, now - ago) for ago in (0.01, SHUTDOWN / 2, SHUTDOWN - 0.1))

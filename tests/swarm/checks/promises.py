@@ -61,13 +61,15 @@ PROMISES = {
     "once-twice": "A step with once=True runs at most once.",
     # activations
     "two-activations": "One activation of an actor acts at a time.",
-    "work-cut-short": "A join or a leave does not cut work short that is within its handler's timeout.",
+    "work-cut-short": "A join or a leave does not cut work short that is within its timeout, or drain_timeout.",
     "dependency": "An actor runs where its dependencies are provided, and only while they are open.",
     "resource": "What an activation has entered exits when it ends, after on_stop and in the same task.",
     "background-turn-lost": "A background call's turns are saved, also the one in its `finally` after an interruption.",
     "interrupt": "context.cancel ends the running calls, and their callers get a CallError.",
     "kept-stopped": "An actor that keeps running runs again after every fault, without a message.",
     "kept-too-long": "After keep_running(False) an actor goes idle, and its tasks end.",
+    "subscriber-deaf": "A keyed actor's subscription outlasts every move and fault, without a message.",
+    "script-hosts": "A node that does not serve gets no keys of a class that a serving node hosts.",
     "checkpoint-lost": "An actor reads its last checkpoint that has returned, or a later one.",
     # supervision
     "child-count": "A child runs exactly once until it is removed, and not afterwards.",

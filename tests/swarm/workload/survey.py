@@ -10,7 +10,7 @@ from ringcast import Client, Node, tell
 from ringcast.testing import Cluster, Quality
 
 from ..record import record
-from . import accounts, chats, ends, enqueued, rooms, runs, shared, tables, tallies
+from . import accounts, beacons, chats, ends, enqueued, rooms, runs, shared, tables, tallies
 from .calls import ref_of
 from .operations import ERRORS
 from .supervision import find_tree
@@ -100,6 +100,9 @@ async def _read(node: Node) -> None:
     for key in chats.CHATS if "background" in record.on else ():
         with _asking("a chat"):
             found.marks[key] = await node.ref(chats.SavedChat, key).marks()
+    if "kept" in record.on:
+        with _asking("the lookouts"):
+            await beacons.fire_flare(node)
     if "queues" in record.on:
         with _asking("the queue"):
             found.waiting = await shared.jobs(node).waiting()
