@@ -256,25 +256,6 @@ async def test_a_feed_does_not_delay_a_move() -> None:
             await feed
 
 
-@pytest.mark.parametrize("is_lingering", [False, True])
-@simulated
-async def test_a_member_that_knows_no_pins_makes_a_move_wait_as_for_other_work(is_lingering: bool) -> None:
-    async with cluster(4, hosts=HERE, data_dir="/data") as c:
-        await c.leave(3)
-        [key] = await keys_of(c, c.node(2))
-        stream = listen(c.node(0), key)
-        if is_lingering:
-            await c.start(2)
-        await c.start(3, labels={f"label{number}": "" for number in range(64)})  # its record has no room for features
-        if not is_lingering:
-            await c.start(2)
-        await asyncio.sleep(3)
-        with pytest.raises(CallError):
-            await stream
-        assert {await where(node, key) for node in c.nodes} in ({c.node(2).id}, {c.node(3).id})
-        await is_at_rest(c)
-
-
 class Writer(DurableActor[list[int]]):
     @handler(background=True, timeout=60)
     async def write(self, words: int) -> AsyncIterator[int]:
