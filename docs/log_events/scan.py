@@ -24,7 +24,6 @@ FORWARDERS = [
     ("runtime/node/providers.py", "_log", 0, "error"),
     ("runtime/tasks/", "Notice", 0, "warning"),
     ("runtime/tasks/submitting/", "warn", 1, "warning"),
-    ("runtime/tasks/submitting/", "_warn_of_apps", 1, "warning"),
 ]
 """Calls that pass an event on to a logger: their path's prefix, their name, the event's position, and its level."""
 

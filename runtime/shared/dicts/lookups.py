@@ -11,7 +11,7 @@ import copy
 import inspect
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, cast
+from typing import Any
 
 _CONTAINERS = frozenset({dict, list, tuple})
 
@@ -37,11 +37,10 @@ def may_be_looked_up(value: Any, result: Any) -> bool:
     return value.__class__ is list and result.__class__ is list and _is_within(value, result)
 
 
-def _continues(old: dict[Any, Any], result: object) -> bool:
+def _continues(old: dict[Any, Any], new: Any) -> bool:
     """Return whether a result has all the keys of a dict, or is a selection of its entries."""
-    if not isinstance(result, dict):
+    if not issubclass(new.__class__, dict):
         return not old
-    new = cast("dict[Any, Any]", result)
     return old.keys() <= new.keys() or (bool(new) and all(key in old and old[key] is new[key] for key in new))
 
 

@@ -128,7 +128,8 @@ async def test_a_limited_node_uses_no_shared_objects_and_delays_none(nodes: tupl
 async def test_a_limited_node_gains_nothing_by_announcing_the_feature(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     one, _ = nodes
     edge = limited_node(one, tmp_path)
-    edge._membership._record = replace(edge._membership._record, features={"shared": "yes"})
+    record = edge._membership._record
+    edge._membership._record = replace(record, features={**record.features, "shared": "yes"})
     async with asyncio.timeout(60), edge:
         await asyncio.gather(*(node.wait_for_members(3) for node in nodes))
         topics = edge._shared.service(Topics)
