@@ -91,7 +91,7 @@ async def _act_in_step(tool: str, item: str) -> str:
 
     run = current_run()
     assert run is not None
-    return await (act() if world.are_steps else run.step(run.numbered(f"{tool} {item}"), act))
+    return await (act() if world.are_steps else run.step(run.numbered(f"{tool} {item}"), lambda *_: act(), tool, item))
 
 
 def _arguments(item: str) -> dict[str, str]:

@@ -103,7 +103,11 @@ def _sample_of_items(items: Sequence[Any], budget: int) -> object:
     size = len(items)
     if budget < 1:
         return [size]
-    return size, _samples(items if size <= budget else (items[0], items[-1]), budget)
+    if size <= budget:
+        return size, _samples(items, budget)
+    first = items[0]
+    # A long sequence is alike throughout. A second item is worth its time only if it is a single value.
+    return size, _sample(first, budget // 2), _sample(items[-1], 0) if isinstance(first, int | float | str) else None
 
 
 def _sample_of_entries(entries: dict[Any, Any], budget: int) -> object:
