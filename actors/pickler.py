@@ -19,6 +19,8 @@ from typing import Any, cast
 
 import cloudpickle
 
+from ringcast.legacy.class_paths import FORMER_MODULES
+
 from .naming import import_class, released_name
 
 if sys.version_info >= (3, 14):
@@ -40,7 +42,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         """Reduce `obj` as cloudpickle does, except for moved ringcast classes and unresolved annotations."""
         if isinstance(obj, type) and (name := released_name(obj)):
             return import_class, (name,)  # every release has this function, and resolves this name
-        if isinstance(obj, FunctionType) and obj.__module__ == "ringcast.runtime.failures":
+        if isinstance(obj, FunctionType) and obj.__module__ in FORMER_MODULES:
             return NotImplemented  # by name; cloudpickle would send it by value unless that module is imported
         reduce = cast("Any", super()).reducer_override
         if sys.version_info >= (3, 14):

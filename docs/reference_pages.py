@@ -20,7 +20,7 @@ CHAPTERS = {
     "Membership": ["discovery"],
     "Durable state": ["actors.durable", "actors.stored", "actors.indexes", "actors.reminders"],
     "Workflows": ["actors.resumable", "actors.run_handle", "actors.approvals", "actors.concurrency"],
-    "Tasks": ["runtime.tasks", "runtime.node.executor"],
+    "Tasks": ["runtime.tasks", "runtime.workers", "runtime.node.executor"],
     "Shared objects": ["actors.dicts", "actors.pools", "actors.queues", "actors.topics"],
     "Security": ["security", "runtime.links.authorization"],
     "Errors": ["errors"],

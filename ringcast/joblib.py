@@ -23,12 +23,12 @@ from queue import SimpleQueue
 from typing import Any
 
 from .errors import ConfigError
-from .runtime.tasks.arrays import ArraySharing
 from .runtime.tasks.dispatch.dispatcher import refuse_on_loop
 from .runtime.tasks.dispatch.groups import Workers, checked_workers, make_group
 from .runtime.tasks.executor import TaskExecutor, TaskFuture, innermost_executor
-from .runtime.tasks.scheduling.jobs import TaskOptions
-from .runtime.tasks.workers.worker_main import WorkerMain
+from .runtime.tasks.scheduling.records import TaskOptions
+from .runtime.workers.packing.arrays import ArraySharing
+from .runtime.workers.worker_main import WorkerMain
 
 try:
     from joblib import ParallelBackendBase, register_parallel_backend

@@ -13,7 +13,7 @@ from unittest import mock
 
 from ringcast.runtime.activation.cell import Cell
 from ringcast.runtime.activation.placement.ownership import NOT_ADMITTED, PINNED, PartitionOwnership
-from ringcast.runtime.isolation.job_workers import Reservation
+from ringcast.runtime.workers.jobs.job_workers import Reservation
 from ringcast.testing import Cluster, ClusterNode
 
 

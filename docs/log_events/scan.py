@@ -23,6 +23,7 @@ FORWARDERS = [
     ("runtime/durable/workflows/", "_warn", 0, "warning"),
     ("runtime/node/providers.py", "_log", 0, "error"),
     ("runtime/tasks/", "Notice", 0, "warning"),
+    ("runtime/workers/", "Notice", 0, "warning"),
     ("runtime/tasks/submitting/", "warn", 1, "warning"),
 ]
 """Calls that pass an event on to a logger: their path's prefix, their name, the event's position, and its level."""
@@ -37,7 +38,7 @@ COMPOSERS = [
     ("runtime/stores/postgresql/tables.py", "warnings", "warning"),
     ("runtime/stores/postgresql/views.py", "_index", "warning"),
     ("runtime/stores/redis/server.py", "describe_risks", "warning"),
-    ("runtime/tasks/workers/execution.py", "REPLACED", "warning"),
+    ("runtime/workers/execution.py", "REPLACED", "warning"),
 ]
 """Functions and constants whose sentences other code logs: their file, their name, and the level."""
 

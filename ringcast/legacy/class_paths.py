@@ -1,6 +1,11 @@
-"""The names that earlier releases gave to ringcast's own classes. Messages, pickles and stored data still use them."""
+"""The names that earlier releases gave to ringcast's classes and functions. Pickles and stored data use them."""
 
 from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+F = TypeVar("F", bound=Callable[..., object])
 
 _STORE_CLASSES = ("Claim", "Claimed", "Outcome", "PromptStore", "Reply", "Store", "Told", "Write", "Written")
 
@@ -18,6 +23,9 @@ CURRENT_NAMES = {
     "ringcast.runtime.node:Node": "ringcast.runtime.node.node:Node",
     "ringcast.runtime.register:HasEnded": "ringcast.runtime.registry.registry:HasEnded",
     "ringcast.runtime.supervision:TooManyRestarts": "ringcast.runtime.supervision.errors:TooManyRestarts",
+    "ringcast.runtime.tasks.arrays:ArraySharing": "ringcast.runtime.workers.packing.arrays:ArraySharing",
+    "ringcast.runtime.tasks.kept:Kept": "ringcast.runtime.workers.kept:Kept",
+    "ringcast.runtime.tasks.packing:MissingModule": "ringcast.runtime.workers.packing.packer:MissingModule",
     "ringcast.runtime.tasks.options:TaskKeywords": "ringcast.actors.task_access:TaskKeywords",
     **{f"ringcast.runtime.stores.port:{name}": f"ringcast.runtime.stores:{name}" for name in _STORE_CLASSES},
 }
@@ -25,3 +33,19 @@ CURRENT_NAMES = {
 
 RELEASED_NAMES = {current.partition(":")[2]: released for released, current in CURRENT_NAMES.items()}
 """The released names, by the bare name that the class has today."""
+
+FORMER_MODULES = frozenset(
+    {"ringcast.runtime.failures", *(f"ringcast.runtime.tasks.{name}" for name in ("arrays", "functions", "packing"))}
+)
+"""The modules by which pickles name functions that have moved. Each still exists, and only imports its functions."""
+
+
+def pickled_as_part_of(module: str) -> Callable[[F], F]:
+    """Return a decorator that keeps a moved function's name in pickles, so that the release before can load them."""
+    assert module in FORMER_MODULES, "the function would otherwise travel by value"
+
+    def decorate(function: F) -> F:
+        function.__module__ = module
+        return function
+
+    return decorate

@@ -16,8 +16,8 @@ from typing import Any
 
 from ringcast.interpreter.instructions import has_implementation
 
-from ..tasks.options import unwrapped
-from .requests import call_method
+from ..workers.callables import unwrapped
+from ..workers.dedicated.requests import call_method
 
 Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 """A function, its arguments after the object, and its keywords."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from .process import DedicatedProcess
+    from ..workers.dedicated.process import DedicatedProcess
 
 CALL_SECONDS = 5.0
 CLEANUP_SECONDS = 5.0

@@ -14,7 +14,7 @@ from .one_attempt import send_to_sentry
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
-    from ..isolation.job_workers import Reservation
+    from ..workers.jobs.job_workers import Reservation
 
 
 def log_failed_job(

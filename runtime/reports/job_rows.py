@@ -11,8 +11,8 @@ from ...actors.messages import concurrency_of
 from ..activation.placement.class_names import stored_name
 from ..durable.workflows.handles.task_names import stored_task_field
 from ..durable.workflows.run_queue.slot_counts import processes_for, slots_of
-from ..isolation.job_line import device_of
 from ..jobs.definition import defined_jobs
+from ..workers.jobs.job_line import device_of
 from .shapes import (
     EndedJobsRow,
     FailedJobsRow,

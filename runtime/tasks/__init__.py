@@ -1,4 +1,4 @@
-"""Tasks: plain functions that run in worker processes on any node.
+"""Schedules tasks: plain functions that run on any node, in the processes of `runtime.workers`.
 
 A *task* is one call of a function, and a *job* is a function with its options. The *submitter* is the node on which
 a task was submitted. Its tasks wait there in *lanes*, one for each set of requirements. A *span* stands for consecutive
@@ -16,14 +16,11 @@ Each layer imports only those below it, and a contract in .ci/layers.toml keeps 
 * `snapshots` describes tasks for operators, and `dask_cluster` lends slots to Dask.
 * `submitting` and `running` are the two sides of a member.
 * `peers` carries messages, programs and large values between members.
-* `workers` calls functions, in processes or on the event loop.
 * `api`, `executor` and `results` are what applications use. `dispatch` has their common parts.
-* `packing` turns values into payloads, with the help of `script_state`, `arrays` and `functions`.
-* `options` checks options, `application` finds the application's code, and `storage` has the files.
-* `scheduling` has the pure rules. `kept`, `pool_errors` and `importer` depend on nothing else here.
+* `options` checks options, `scheduling` has the pure rules, and `pool_errors` depends on nothing else here.
 
 Pickles name classes and functions by their modules, and nodes of different releases exchange them. This is why the
-single modules from `api` downwards are in no folder, and must not move.
+single modules from `api` downwards are in no folder. `packing`, `functions`, `arrays` and `kept` only keep such names.
 
 docs/internals/tasks.md follows one task through all layers.
 """

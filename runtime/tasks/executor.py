@@ -14,11 +14,11 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 from ringcast.interpreter.event_loop import running_loop
 
+from ..workers.kept import Kept
 from .dispatch.blocking_map import BlockingMap
 from .dispatch.dispatcher import Dispatcher, refuse_on_loop
 from .dispatch.groups import Workers, make_group
-from .kept import Kept
-from .scheduling.jobs import Failed, Span, TaskOptions
+from .scheduling.records import Failed, Span, TaskOptions
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -13,10 +12,10 @@ from typing import Any, TypeVar, Unpack, cast, overload
 from ringcast.errors import ConfigError
 
 from ...actors.messages import TIMEOUT_MAX, is_timeout
-from ...actors.naming import MAIN_MODULES, main_module_name
 from ...actors.placement import Device, Labels, Local, Ring
 from ...actors.task_access import TaskKeywords as TaskKeywords
-from .scheduling.jobs import TaskOptions
+from ..workers.callables import name_of, unwrapped
+from .scheduling.records import TaskOptions
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -111,26 +110,6 @@ def declaration_of(fn: object) -> Declaration | None:
 def declared(name: str) -> Callable[..., Any] | None:
     """Return the function that this process has declared under `name`. Nothing is imported."""
     return _by_name.get(name)
-
-
-def unwrapped(fn: Any) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
-    """Return the function and the arguments of a `partial`; for any other callable, itself without arguments."""
-    return (fn.func, fn.args, fn.keywords) if fn.__class__ is partial else (fn, (), {})
-
-
-def name_of(fn: object) -> str:
-    """Return ``module:qualname`` of a function, or of the class of another callable."""
-    inner = unwrapped(fn)[0]
-    named: Any = inner if hasattr(inner, "__qualname__") else inner.__class__
-    module = getattr(named, "__module__", None) or "builtins"
-    if module in MAIN_MODULES:
-        module = main_module_name() or module  # the name under which other nodes import the script
-    return f"{module}:{named.__qualname__}"
-
-
-def is_async(fn: object) -> bool:
-    """Return whether `fn` is an ``async def`` function, or an object with such a ``__call__``."""
-    return inspect.iscoroutinefunction(fn) or inspect.iscoroutinefunction(unwrapped(fn)[0].__class__.__call__)
 
 
 def check_function(fn: object) -> None:

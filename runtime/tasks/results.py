@@ -11,7 +11,7 @@ from typing import Any, Generic, Self, TypeVar, cast
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.mapping import MapRun, length_of
 from .dispatch.progress import Progress
-from .scheduling.jobs import Failed, Job
+from .scheduling.records import Failed, Job
 
 R = TypeVar("R")
 

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from ringcast import Executor, NodeConfig
-from ringcast.runtime.tasks.functions import by_value
+from ringcast.runtime.workers.packing.functions import by_value
 from tests.integration.outside_suites import exceptions
 from tests.unit.runtime.places import new_cluster
 

@@ -18,7 +18,7 @@ INDIRECT_CALLS = {
     "runtime/stores/postgresql/views.py": 1,
     "runtime/stores/redis/store.py": 2,
     "runtime/tasks/submitting/notices.py": 1,
-    "runtime/tasks/workers/worker_main.py": 1,
+    "runtime/workers/worker_main.py": 1,
 }
 """The log calls whose texts the scan finds through its `FORWARDERS` and `COMPOSERS`."""
 

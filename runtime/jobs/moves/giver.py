@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
-    from ...isolation.job_line import JobLine, PlaceInLine
     from ...routing.node_calls import NodeCalls
+    from ...workers.jobs.job_line import JobLine, PlaceInLine
     from .handover import JobHandovers
 
 CHECK_INTERVAL = 0.5

@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
-from ...isolation.job_line import device_of
 from ...transport import rpc
+from ...workers.jobs.job_line import device_of
 from .handover import has_work_left, must_stay_on_taker, waits_for_result
 from .states import MoveAction, MoveEvent, MovePhase, MoveRecord
 from .timing import HANDLE_TIMEOUT, INACTIVE_CHECK_INTERVAL, START_TIMEOUT, STEP_TIMEOUT
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.pins.invitations import Invitation
-    from ...isolation.job_line import JobLine
     from ...routing.node_calls import NodeCalls
+    from ...workers.jobs.job_line import JobLine
     from .handover import JobHandovers
     from .messages import JobOffer, YieldedJob
 

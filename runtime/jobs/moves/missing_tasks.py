@@ -20,8 +20,8 @@ from ringcast._timing.cancellation import shielded
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
-from ...isolation.job_line import PlaceInLine
 from ...transport import rpc
+from ...workers.jobs.job_line import PlaceInLine
 from ..one_attempt import look_up_task
 from .handover import function_of
 from .timing import LOOKUP_TIMEOUT, MISSING_FOR, STEP_TIMEOUT
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
-    from ...isolation.job_workers import Reservation
     from ...isolation.service import IsolationService
     from ...routing.node_calls import NodeCalls
+    from ...workers.jobs.job_workers import Reservation
     from ..definition import AnyJob
     from .giver import JobGiver
 

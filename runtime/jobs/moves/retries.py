@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 
-from ...isolation.job_line import PlaceInLine
 from ...transport import rpc
+from ...workers.jobs.job_line import PlaceInLine
 from .handover import can_move, function_of
 from .timing import DECLINES_PER_TAKER, RETRY_OFFER_MAX, STEP_TIMEOUT, better_hosts
 

@@ -13,7 +13,7 @@ from ...durable.workflows.replay.active_step import ActiveStep
 from ...durable.workflows.replay.execution import Execution
 from ...durable.workflows.steps.calls import StepCall
 from ...durable.workflows.steps.try_scope import TryScope
-from ...isolation.job_workers import JobInterrupted
+from ...workers.jobs.job_workers import JobInterrupted
 from ..attempts import AttemptInterrupted, JobAttempts
 from .attempt import AttemptPhase, AttemptTimeoutError, FirstAttempt
 from .queued_row import HANDLER

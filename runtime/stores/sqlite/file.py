@@ -36,9 +36,9 @@ from ringcast.system.files import read_at
 
 from ..interfaces import Write, Written
 from .errors import advice
-from .jobs import TABLES, Answer, SQLiteJob, guard_floor, write_row
 from .location import FileChanged, FileGuard, LogLost
 from .mark import is_mark_cleared, mark, why_incomplete
+from .operations import TABLES, Answer, SQLiteJob, guard_floor, write_row
 
 __all__ = ["CHECKPOINT", "SQLiteFile"]
 

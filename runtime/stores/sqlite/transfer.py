@@ -15,8 +15,8 @@ from pathlib import Path
 from ..interfaces import UNFINISHED, require_finished
 from ..transfer import Batch, Table, in_batches, no_store, not_empty, refusal, taken_over
 from .errors import advice
-from .jobs import TABLES, guard_floor, store_id
 from .mark import why_incomplete
+from .operations import TABLES, guard_floor, store_id
 
 __all__ = ["SQLiteReader", "SQLiteTransfer"]
 

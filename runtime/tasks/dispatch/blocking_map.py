@@ -16,7 +16,7 @@ from typing import Any
 from ringcast._timing.clock import monotonic
 from ringcast.logger import get_logger
 
-from ..scheduling.jobs import Failed, Job
+from ..scheduling.records import Failed, Job
 from .dispatcher import Dispatcher, refuse_on_loop
 from .mapping import MapRun, length_of
 

@@ -15,7 +15,7 @@ import cloudpickle
 from ringcast.errors import NOT_SENT, Unreachable
 
 from ....actors.process_wide import process_wide_classes, reduce_process_wide
-from ..scheduling.jobs import TaskOptions
+from ..scheduling.records import TaskOptions
 
 BATCH = "dask.local:batch_execute_tasks"
 """The function that Dask submits, with a list of ``(key, pickled task, …)``."""

@@ -8,8 +8,9 @@ from typing import Any, Protocol
 
 from ringcast.interpreter.event_loop import running_loop
 
-from ..kept import Kept
-from ..scheduling.jobs import Classes, Group, Job, OutcomeReceiver, Payload, Span, TaskOptions
+from ...workers.kept import Kept
+from ...workers.payloads import Classes, Payload
+from ..scheduling.records import Group, Job, OutcomeReceiver, Span, TaskOptions
 
 Argument = tuple[Payload, int, tuple[object, ...], str | None]
 """A packed argument, with the `Span` fields `task_bytes`, `holds` and `prefers`."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from ..scheduling.capacity import Quota
-from ..scheduling.jobs import Group
+from ..scheduling.records import Group
 from .dispatcher import Packing
 
 

@@ -13,7 +13,8 @@ from typing import Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
-from ..scheduling.jobs import CHUNK_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Failed, Job, Span
+from ...workers.payloads import CHUNK_BYTES, NUMBERS, PAYLOAD_BYTES, Classes
+from ..scheduling.records import Failed, Job, Span
 from .dispatcher import Dispatcher
 
 READ_SECONDS = 0.01

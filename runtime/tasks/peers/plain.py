@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import CodecError, RingcastError
 
 from ...codec.exceptions import error_from_wire, error_to_wire
-from ..options import declared, is_async, unwrapped
-from ..packing import Packer
-from ..scheduling.jobs import FILE_BYTES, Payload
-from ..workers.execution import Order, Refusal, Refused, load_call
+from ...workers.callables import is_async, unwrapped
+from ...workers.execution import Order, Refusal, Refused, load_call
+from ...workers.packing.packer import Packer
+from ...workers.payloads import FILE_BYTES, Payload
+from ..options import declared
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec

@@ -14,9 +14,11 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, NodeStopped, NotAllowed, U
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.ref import CallOptions, UnknownRef, unknown_messages
 from ...transport import rpc
+from ...workers.callables import name_of, unwrapped
+from ...workers.payloads import PAYLOAD_BYTES
 from ..dispatch.dispatcher import Argument, Packing, UnfinishedMap
-from ..options import checked_options, declaration_of, name_of, unwrapped
-from ..scheduling.jobs import PAYLOAD_BYTES, Group, Job, OutcomeReceiver, Span, TaskOptions
+from ..options import checked_options, declaration_of
+from ..scheduling.records import Group, Job, OutcomeReceiver, Span, TaskOptions
 from .exposed import TASK_KEY, not_exposed
 
 if TYPE_CHECKING:

@@ -18,10 +18,10 @@ from ...devices.holds import DeviceHold, DeviceWish
 
 if TYPE_CHECKING:
     from ...devices.node_devices import NodeDevices
-    from ..importer import Modules
+    from ...workers.application.importer import Modules
+    from ...workers.execution import PooledWorker, Program, Scope, Worker
+    from ...workers.pool import WorkerPool
     from ..scheduling.slots import SlotTicket
-    from ..workers.execution import PooledWorker, Program, Scope, Worker
-    from ..workers.pool import WorkerPool
 
 
 class _TaskScope(NamedTuple):

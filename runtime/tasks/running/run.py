@@ -6,8 +6,8 @@ import asyncio
 
 from ringcast._timing.clock import monotonic
 
+from ...workers.execution import Order, Worker
 from ..scheduling.slots import SlotTicket
-from ..workers.execution import Order, Worker
 
 REPORT_SECONDS = 0.1
 """After this long, a worker sends its results and gives back the tasks that it has not begun."""

@@ -6,17 +6,19 @@ import itertools
 import pickle
 from typing import Any
 
-from ..arrays import ArraySharing
+from ...workers.callables import is_async, name_of, unwrapped
+from ...workers.execution import Order
+from ...workers.kept import Kept
+from ...workers.packing.arrays import ArraySharing
+from ...workers.packing.functions import captured, digest_of
+from ...workers.packing.packer import Packer
+from ...workers.payloads import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes
 from ..dispatch.dask_pool import BATCH, DiskShuffles
 from ..dispatch.dispatcher import Argument
-from ..functions import captured, digest_of
-from ..kept import Kept
-from ..options import declaration_of, is_async, name_of, unwrapped
-from ..packing import Packer
+from ..options import declaration_of
 from ..peers.transfers import Transfers
 from ..scheduling.backlog import Chunk
-from ..scheduling.jobs import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes, Job, OutcomeReceiver, Span, TaskOptions
-from ..workers.execution import Order
+from ..scheduling.records import Job, OutcomeReceiver, Span, TaskOptions
 
 JOBS_CACHED = 128
 """How many jobs of `submit` are remembered. The cache is emptied when it is full."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from ringcast import Device
-from ringcast.runtime.tasks.workers.node_line import current_line
+from ringcast.runtime.workers.own_node.node_line import current_line
 from ringcast.testing import Cluster, ClusterNode
 
 SLACK = 0.001

@@ -20,8 +20,8 @@ from typing import Any, cast
 import pytest
 
 from ringcast import NOT_SENT, CallError, Node, NodeStopped, RunCancelled, WorkerLost, own_node
-from ringcast.runtime.tasks.workers import call_frames, calls, node_line, operations, worker_line
-from ringcast.runtime.tasks.workers.call_frames import BrokenFrame, frame_of, take_message
+from ringcast.runtime.workers.own_node import call_frames, calls, node_line, operations, worker_line
+from ringcast.runtime.workers.own_node.call_frames import BrokenFrame, frame_of, take_message
 from tests.unit.runtime.clients.workplace import (
     Article,
     Notes,
@@ -371,7 +371,7 @@ async def test_open_calls_and_streams_are_limited(monkeypatch: pytest.MonkeyPatc
 def leave_a_large_reply_and_crash() -> None:
     notes = me.ref(Notes, "large")
     me.call(notes.add, bytes(1 << 20))
-    cast("Any", sys.modules["ringcast.runtime.tasks.workers.worker_line"]).outcome_of = lambda *_: os._exit(1)
+    cast("Any", sys.modules["ringcast.runtime.workers.own_node.worker_line"]).outcome_of = lambda *_: os._exit(1)
     me.call(notes.read)
 
 

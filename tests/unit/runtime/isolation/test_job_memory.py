@@ -15,8 +15,9 @@ from unittest import mock
 import pytest
 
 from ringcast import ConfigError, Node, NodeConfig, Seeds, WorkerLost, job
-from ringcast.runtime.isolation import job_workers, pool_memory, service
+from ringcast.runtime.isolation import service
 from ringcast.runtime.node.config_variable import config_from_environment
+from ringcast.runtime.workers.jobs import job_workers, pool_memory
 from ringcast.system.hardware import memory_limit
 from ringcast.testing import cluster, simulated
 from tests.job_paths import short_jobs

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from ringcast.runtime.isolation.job_turns import JobTurns
+from ringcast.runtime.workers.jobs.job_turns import JobTurns
 
 
 def test_functions_take_turns() -> None:

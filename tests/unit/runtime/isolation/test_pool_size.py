@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from ringcast.runtime.isolation.job_turns import JobTurns
-from ringcast.runtime.isolation.pool_size import PoolSize, SizedProcess
+from ringcast.runtime.workers.jobs.job_turns import JobTurns
+from ringcast.runtime.workers.jobs.pool_size import PoolSize, SizedProcess
 
 MIB = 1 << 20
 LIMIT = 512 * MIB

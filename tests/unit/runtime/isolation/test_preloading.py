@@ -16,7 +16,7 @@ import pytest
 
 from ringcast import ConfigError, NodeConfig, WorkerLost
 from ringcast.logger import recent_warnings
-from ringcast.runtime.isolation import preloader
+from ringcast.runtime.workers.jobs import preloader
 from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, times_warned, until
 from tests.unit.runtime.isolation.devices import is_running
 

@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import numpy
 
 from ringcast import Node
-from ringcast.runtime.tasks.arrays import ArraySharing
 from ringcast.runtime.tasks.executor import TaskFuture, innermost_executor
-from ringcast.runtime.tasks.scheduling.jobs import TaskOptions
+from ringcast.runtime.tasks.scheduling.records import TaskOptions
+from ringcast.runtime.workers.packing.arrays import ArraySharing
 from tests.unit.runtime.places import new_cluster
 
 

@@ -7,8 +7,8 @@ from typing import Any, SupportsIndex
 
 import pytest
 
-from ringcast.runtime.tasks.packing import Packer
-from ringcast.runtime.tasks.storage.files import Files
+from ringcast.runtime.workers.packing.packer import Packer
+from ringcast.runtime.workers.storage.files import Files
 
 
 class RegisteredError(Exception):

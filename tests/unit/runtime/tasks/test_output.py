@@ -16,8 +16,8 @@ from collections.abc import Iterator
 import pytest
 
 from ringcast import Executor, Labels, Local, WorkerLost
-from ringcast.runtime.tasks.workers.loop_output import captured
-from ringcast.runtime.tasks.workers.output import BURST_BYTES, OutputAllowance
+from ringcast.runtime.workers.loop_output import captured
+from ringcast.runtime.workers.output import BURST_BYTES, OutputAllowance
 from tests.unit.runtime.tasks.machines import Machine, both_ways, machine
 
 starting = both_ways()

@@ -14,7 +14,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ringcast import CodecError, Executor
-from ringcast.runtime.tasks.application import sources
+from ringcast.runtime.workers.application import sources
 from tests.unit.runtime.tasks.machines import Machine, machine, script
 
 

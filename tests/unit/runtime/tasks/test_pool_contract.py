@@ -20,7 +20,7 @@ import pytest
 
 from ringcast import CodecError, Executor, Labels, NodeConfig, Seeds
 from ringcast.runtime.tasks.running import run
-from ringcast.runtime.tasks.storage import folders
+from ringcast.runtime.workers.storage import folders
 from ringcast.system.shared_files import MEMORY_FOLDER
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.tasks import work

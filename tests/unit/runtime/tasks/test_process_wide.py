@@ -11,8 +11,8 @@ import cloudpickle
 import pytest
 
 from ringcast import Executor
-from ringcast.runtime.tasks.packing import Packer
-from ringcast.runtime.tasks.storage.files import Files
+from ringcast.runtime.workers.packing.packer import Packer
+from ringcast.runtime.workers.storage.files import Files
 from tests.unit.runtime.tasks.machines import machine, script
 
 

@@ -44,7 +44,7 @@ from ringcast import (
 )
 from ringcast.runtime.cli.commands import cli
 from ringcast.runtime.tasks.running import run
-from ringcast.runtime.tasks.workers import pool
+from ringcast.runtime.workers import pool
 from tests.unit.runtime.places import eventually, new_cluster
 from tests.unit.runtime.tasks import work
 from tests.unit.runtime.tasks.machines import both_ways

@@ -1,0 +1,499 @@
+"""`JobWorkers`: the processes in which a node runs plain-function jobs.
+
+An attempt first gets a `Reservation`, and then runs in it. Everything that must not count towards the job's timeout
+happens in the first part: waiting for a turn, starting a process, the initializer, and importing the job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, Self
+
+from ringcast._timing.clock import monotonic
+from ringcast.errors import Unreachable
+from ringcast.system.memory_use import LIMITS_DATA, private_bytes
+from ringcast.system.processes import PRELOADS
+from ringcast.system.sigterm_guard import seconds_until_sigterm_is_known
+
+from ... import framework
+from ..dedicated.job_memory import limit_error, limit_memory, limit_text
+from ..dedicated.links import POLL_SECONDS, ProcessLinks, RunningCall
+from ..dedicated.process import DedicatedProcess, Launcher, ProcessDied
+from ..dedicated.requests import INITIALIZE, LOAD_JOB, RUN_JOB
+from ..pool import IDLE_SECONDS
+from .inline_jobs import InlineJobs
+from .job_code import JobAddress, address_of, import_function, received_function
+from .pool_memory import JobIdentity, MeasuredProcess, PoolMemory
+from .preloaded_imports import restore_changes_of_imports
+from .preloader import Preloader
+
+if TYPE_CHECKING:
+    from ...activation.cell import Cell
+    from ...activation.host import Host
+    from ...config import NodeConfig
+    from ...devices.holds import DeviceHold
+    from .job_line import JobLine, PlaceInLine
+
+TaskCheck = Callable[["Reservation", "Cell", str], Awaitable[bool]]
+"""Given a reservation, its cell and the path of a task, returns True, or releases the reservation."""
+
+
+class JobInterrupted(Unreachable):
+    """The node has stopped an attempt, because another node may take the job over. It is not the job's fault."""
+
+
+@dataclass(slots=True, eq=False)
+class _JobProcess:
+    """A process, and what it has done so far.
+
+    Attributes:
+        memory_limit: Its `NodeConfig.job_memory`, if that has an effect.
+        is_preloaded: Whether it was forked after the jobs' imports.
+        is_spent: Whether it has reached or come near its memory limit, or has failed after a SIGTERM.
+        first_bytes: Its size after its first attempt, if it has a limit.
+        imported: The addresses of its jobs by name.
+    """
+
+    process: DedicatedProcess
+    measured: MeasuredProcess
+    memory_limit: int | None
+    is_preloaded: bool
+    attempts: int = 0
+    is_spent: bool = False
+    first_bytes: int | None = None
+    imported: dict[str, JobAddress | None] = field(default_factory=dict[str, JobAddress | None])
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether it may run another job. After a SIGTERM it may be about to be killed, or have lost its helpers."""
+        return not (self.process.is_ending or self.is_spent or self.process.worker.is_signalled)
+
+    def check_room(self) -> None:
+        """After an attempt, spend a process whose later jobs have left half of its room in use, as caches and leaks do.
+
+        The next job would otherwise fail for the memory of earlier ones.
+        """
+        if self.memory_limit is None or not self.attempts or not self.is_reusable:
+            return
+        size = private_bytes(self.process.worker.pid)
+        if self.first_bytes is None:
+            self.first_bytes = size
+        if size >= (self.first_bytes + self.memory_limit) / 2:
+            self.is_spent = True
+
+
+class JobWorkers:
+    """Lends processes to jobs. They start on demand, and are kept for a while when they are idle."""
+
+    def __init__(
+        self,
+        host: Host,
+        launcher: Launcher,
+        links: ProcessLinks,
+        line: JobLine,
+        config: NodeConfig,
+        initializer: Callable[[], object] | None,
+    ) -> None:
+        self.check_task: TaskCheck | None = None
+        """Called before each attempt of a task queue, so that a task which this node lacks can go to another."""
+        self._host = host
+        self._launcher = launcher
+        self._links = links
+        self._initializer = initializer
+        self._attempts_max = config.jobs_per_worker
+        self._line = line
+        # A simulation has no threads, and calls the function in the node's process anyway.
+        self._inline = InlineJobs(host, initializer) if config.inline_jobs and launcher.pool.has_processes else None
+        has_processes = launcher.pool.has_processes and self._inline is None
+        self._memory = PoolMemory(host, line, config) if has_processes else None
+        self._memory_limit = config.job_memory if has_processes and LIMITS_DATA else None
+        self._preloader = Preloader(host, launcher) if config.preload_jobs and has_processes and PRELOADS else None
+        self._addresses: dict[str, tuple[object, JobAddress | None]] = {}
+        """The latest job of each name, with its address."""
+        self._idle: dict[_JobProcess, asyncio.TimerHandle] = {}
+        """The idle processes, the most recently used last, each with the timer that retires it."""
+
+    async def reserve(
+        self, name: str, job: Any, cell: Cell, task: str | None = None, on_no_device: Callable[[], None] = lambda: None
+    ) -> Reservation:
+        """Wait for a process that is ready to run a job. The caller must release the reservation.
+
+        If the process cannot be started or prepared, `Reservation.run` raises the reason, as a failed attempt.
+
+        Args:
+            name: The job's name, by which functions take turns.
+            job: What the decorator has returned. Its ``__wrapped__`` is the function.
+            cell: The activation that owns the process meanwhile.
+            task: For a task queue, the path of the function that it runs.
+            on_no_device: Called if the job needs a device, and must wait for it.
+
+        Raises:
+            NodeStopped: If the node has left its cluster.
+        """
+        reservation = await self._reserve(name, job, cell, task, on_no_device)
+        if task is None or self.check_task is None:
+            return reservation
+        try:
+            is_kept = await self.check_task(reservation, cell, task)
+        except BaseException:
+            reservation.release()
+            raise
+        return reservation if is_kept else await self._reserve(name, job, cell, task, on_no_device)
+
+    async def _reserve(
+        self, name: str, job: Any, cell: Cell, task: str | None, on_no_device: Callable[[], None]
+    ) -> Reservation:
+        place = self._line.join(name, cell)
+        inline = self._inline if place.need is None else None  # A thread could not get a device's variables.
+        reservation = Reservation(name, job, cell, inline, partial(self._release, place))
+        try:
+            if place.need is not None and place.hold is None:
+                on_no_device()
+            await place.has_turn.wait()
+            await self._wait_for_lease()
+            if inline is None:
+                try:
+                    await self._prepare(reservation, name, job, cell, task, place.hold)
+                except Exception as error:
+                    reservation.fail(error)
+        except BaseException:
+            reservation.release()
+            raise
+        place.began = monotonic()
+        return reservation
+
+    @property
+    def preload_refusal(self) -> str | None:
+        """Why `NodeConfig.preload_jobs` has had no effect, or None."""
+        return None if self._preloader is None else self._preloader.refusal
+
+    @property
+    def ready(self) -> int:
+        """How many more jobs could begin without waiting for a process to start."""
+        started = self._line.free if self._inline is not None else len(self._idle) - self._line.kept
+        return max(min(started, self._line.free), 0)
+
+    async def start_idle(self, name: str, job: Any) -> None:
+        """Start a process that has loaded a job, and leave it idle. The caller must hold a turn meanwhile."""
+        started = await self._start_process(name)
+        try:
+            await self._load(started, name, job, is_new=True)
+            self._links.check_open()
+        except BaseException:
+            started.process.kill()
+            raise
+        self._keep_idle(started)
+
+    async def run_aside(self, job: Any, call: Callable[..., object], /, *args: object) -> Any:
+        """Make a brief ``call(function, emit, *args)`` in a process that has loaded a job, outside of any attempt.
+
+        That answers a question about the application's code, which the node itself must not import, such as whether it
+        has a certain task. The arguments of `call` are those of `Reservation.run`.
+        """
+        # As a function of its own, it gets an extra process instead of waiting behind the job's long attempts.
+        place = self._line.add(f"{job.name} aside", (job.name, None))
+        try:
+            await place.has_turn.wait()
+            if self._inline is not None:
+                return await self._inline.run(call, job.__wrapped__, args, None)
+            idle = self._take_idle()
+            lent = idle or await self._start_process(job.name)
+            try:
+                await self._load(lent, job.name, job, is_new=idle is None)
+                result = await lent.process.run_or_kill(RUN_JOB, lent.process.pack(call, args), job.name)
+                self._links.check_open()
+            except BaseException:
+                lent.process.kill()
+                raise
+            self._keep_idle(lent)
+            return result
+        finally:
+            self._line.leave(place)
+
+    def stop(self) -> None:
+        """Retire the idle processes. The others end with their links."""
+        for idle in list(self._idle):
+            self._retire(idle)
+
+    async def _wait_for_lease(self) -> None:
+        # `LeaseWatch.permit` gives up after a few seconds, but a job waits for as long as the node is cut off.
+        self._links.check_open()
+        while not self._host.gate.is_open:
+            await asyncio.sleep(10 * POLL_SECONDS if self._host.lease_watch.is_overdue else POLL_SECONDS)
+            self._links.check_open()
+
+    async def _prepare(
+        self, reservation: Reservation, name: str, job: Any, cell: Cell, task: str | None, hold: DeviceHold | None
+    ) -> None:
+        """Give a reservation a process that has loaded its job."""
+        lent = self._take_idle() if hold is None else await self._take_held(hold)
+        is_new = lent is None
+        if lent is None:
+            lent = await (self._start_process(name) if hold is None else self._start_on_device(name, hold))
+        lent.measured.function = name
+        lent.measured.job = JobIdentity(cell.name, name, str(cell.key), task)
+        reservation.lent = lent
+        reservation.running = RunningCall("its set-up", monotonic())
+        self._links.add(reservation, cell)
+        if self._links.is_closed or not cell.is_registered:
+            reservation.revoke("its actor has ended")  # while the process was starting
+            return
+        await self._load(lent, name, job, is_new=is_new)
+
+    async def _start_process(self, name: str) -> _JobProcess:
+        measured = MeasuredProcess(monotonic(), function=name)
+        if self._memory is not None:
+            self._memory.add(measured)
+        try:
+            starter = None if self._preloader is None else await self._preloader.starter()
+            process = await self._launcher.start(f"job {name}", env={}, limits_threads=True, starter=starter)
+        except BaseException:
+            self._forget(measured)
+            raise
+        measured.pid = process.worker.pid
+        process.gone.add_done_callback(lambda _: self._forget(measured))
+        return _JobProcess(process, measured, self._memory_limit, is_preloaded=starter is not None)
+
+    async def _start_on_device(self, name: str, hold: DeviceHold) -> _JobProcess:
+        """Start a process that stays with its hold. It is not preloaded, and is no part of the pool's size."""
+        process = await self._launcher.start(f"job {name}", env={}, limits_threads=True, hold=hold)
+        started = _JobProcess(process, MeasuredProcess(monotonic()), self._memory_limit, is_preloaded=False)
+        self._host.devices.attach(hold, started, process.retire, process.gone)
+        return started
+
+    async def _take_held(self, hold: DeviceHold) -> _JobProcess | None:
+        """Return the process on a device, if any. If it must be replaced, wait until it is gone."""
+        held: _JobProcess | None = hold.process
+        if held is None or (held.is_reusable and held.process.code_version == self._launcher.code_version()):
+            return held
+        held.process.retire()
+        await held.process.wait_until_gone()
+        return None
+
+    def _forget(self, measured: MeasuredProcess) -> None:
+        if self._memory is not None:
+            self._memory.remove(measured)
+
+    async def _load(self, lent: _JobProcess, name: str, job: Any, *, is_new: bool) -> None:
+        """Have a process load a job, and before that run the initializers if it `is_new`."""
+        process = lent.process
+        if is_new and lent.is_preloaded:
+            await process.run_or_kill(INITIALIZE, process.pack(restore_changes_of_imports, ()))
+        if is_new and lent.memory_limit is not None:
+            await process.run_or_kill(INITIALIZE, process.pack(limit_memory, (lent.memory_limit,)))
+        # A request of its own, because unpacking the application's initializer may already import its models.
+        if is_new and framework.installed is not None:
+            await process.run_or_kill(INITIALIZE, process.pack(framework.installed.worker_initializer(), ()))
+        if is_new and self._initializer is not None:
+            await process.run_or_kill(INITIALIZE, process.pack(self._initializer, ()))
+        address = self._address_of(name, job)
+        if address is None:  # it is sent for each attempt, because the variables that it uses may have changed
+            await process.run_or_kill(LOAD_JOB, process.pack(received_function, (job.__wrapped__,)), name)
+        elif lent.imported.get(name) != address:
+            await process.run_or_kill(LOAD_JOB, process.pack(import_function, tuple(address)), name)
+        lent.imported[name] = address
+        if is_new:
+            if self._memory is not None and lent.measured.pid:  # One on a device is not measured.
+                await self._memory.measure_loaded(lent.measured)
+            lent.measured.ready_at = monotonic()
+
+    def _address_of(self, name: str, job: object) -> JobAddress | None:
+        known, address = self._addresses.get(name, (None, None))
+        if known is not job:
+            address = address_of(job)
+            self._addresses[name] = job, address
+        return address
+
+    def _take_idle(self) -> _JobProcess | None:
+        """Take the most recently used process, so that surplus ones stay idle and are retired."""
+        code_version = self._launcher.code_version()
+        while self._idle:
+            idle, timer = self._idle.popitem()
+            timer.cancel()
+            if idle.is_reusable and idle.process.code_version == code_version:
+                return idle
+            idle.process.retire()
+        return None
+
+    def _release(self, place: PlaceInLine, reservation: Reservation) -> None:
+        """Take a process back. If it must end, its turn is over only when it is gone."""
+
+        def end_turn(_: object = None) -> None:
+            self._links.remove(reservation)
+            self._line.leave(place)
+
+        if reservation.has_failed is not None:
+            self._line.count_outcome(place.function, has_failed=reservation.has_failed)
+        lent = reservation.lent
+        if lent is not None:
+            lent.check_room()
+        if lent is None:
+            end_turn()
+        elif not lent.is_reusable or lent.attempts >= (self._attempts_max or math.inf):
+            self._links.remove(reservation)  # no job runs in it any more, so the actor need not wait
+            lent.process.retire()
+            lent.process.gone.add_done_callback(end_turn)
+        else:
+            if place.hold is None:  # Otherwise the hold keeps it.
+                self._keep_idle(lent)
+            end_turn()
+
+    def _keep_idle(self, idle: _JobProcess) -> None:
+        self._idle[idle] = self._host.loop.call_later(IDLE_SECONDS, self._retire, idle)
+
+    def _retire(self, idle: _JobProcess) -> None:
+        self._idle.pop(idle).cancel()
+        idle.process.retire()
+
+
+class Reservation:
+    """The right to run one attempt of a job, and the `ProcessLink` of its process. A ``with`` block releases it."""
+
+    def __init__(
+        self, name: str, job: Any, cell: Cell, inline: InlineJobs | None, on_release: Callable[[Reservation], None]
+    ) -> None:
+        self.lent: _JobProcess | None = None
+        self.name = name
+        self.running: RunningCall | None = None
+        self.has_failed: bool | None = None
+        """Whether a call has raised. None if none has ended by itself."""
+        self.has_failed_after_sigterm = False
+        """Whether a call has failed after every process was signalled. That is no fault of the job."""
+        self._job = job
+        self._cell = cell
+        self._inline = inline
+        self._on_release: Callable[[Reservation], None] | None = on_release
+        self._failure: Exception | None = None
+        """Why the attempt cannot run, or was interrupted."""
+
+    def __enter__(self) -> Self:
+        """Return the reservation."""
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        """Release the reservation."""
+        self.release()
+
+    async def run(
+        self, attempt: Callable[..., object], /, *args: object, on_item: Callable[[Any], object] | None = None
+    ) -> Any:
+        """Call ``attempt(function, emit, *args)`` in the process, and return its result or raise its exception.
+
+        Each ``emit(item)`` there becomes an ``on_item(item)`` here, whose result is awaited if it is awaitable. A
+        cancellation kills the process and its subprocesses, and is raised only when they are gone.
+
+        Raises:
+            WorkerLost: If the process has died.
+            JobInterrupted: If the node has killed it, because the job may continue on another node.
+        """
+        times_out_at = monotonic() + (self._job._policy.timeout or math.inf)
+        try:
+            result = await self._run(attempt, args, on_item)
+        except asyncio.CancelledError:  # It may be the job's timeout, as when it waits for a helper that has died.
+            await self._check_for_sigterm(None, times_out_at)
+            raise
+        except Exception as error:
+            await self._check_for_sigterm(error, times_out_at)
+            if not self.has_failed_after_sigterm:
+                self.has_failed = True
+            raise
+        if self.has_failed is None:  # A further call reports a failure to Sentry.
+            self.has_failed = False
+        return result
+
+    async def _check_for_sigterm(self, error: Exception | None, times_out_at: float) -> None:
+        """Set `has_failed_after_sigterm` for a call that has raised an error, or was cancelled."""
+        if self.lent is None or self.has_failed or isinstance(error, JobInterrupted):
+            return
+        worker = self.process.worker
+        if error is None and not worker.is_signalled:
+            return  # An ordinary cancellation does not wait for the server.
+        seconds = seconds_until_sigterm_is_known(error)
+        # The job's timeout runs on during this wait, and would replace its error. The factor allows for a busy machine.
+        has_time = monotonic() + 2 * seconds < times_out_at
+        deadline = monotonic() + (seconds if has_time else 0)
+        while not await worker.has_server_got_sigterm():
+            if monotonic() >= deadline:
+                return
+            await asyncio.sleep(POLL_SECONDS)
+        self.has_failed_after_sigterm = True
+        self.lent.is_spent = True
+
+    async def _run(
+        self, attempt: Callable[..., object], args: tuple[object, ...], on_item: Callable[[Any], object] | None
+    ) -> Any:
+        if self._inline is not None:
+            return await self._inline.run(attempt, self._job.__wrapped__, args, on_item)
+        if self._failure is None:
+            assert self.lent is not None
+            self.lent.attempts += 1
+            self.running = RunningCall(self.name, monotonic())
+            process = self.process
+            try:
+                return await process.run_or_kill(RUN_JOB, process.pack(attempt, args), self.name, on_item=on_item)
+            except Exception as error:
+                if isinstance(error, MemoryError) and self.lent.memory_limit is not None:
+                    self.lent.is_spent = True  # It is not killed yet, because it may have to report to Sentry.
+                # The process survives an exception, unless it has left subprocesses that would overlap with the retry.
+                if not process.is_ending and not process.worker.has_subprocesses():
+                    raise
+                self.fail(error)
+
+        if self.lent is not None:
+            await self.process.wait_until_gone()
+        assert self._failure is not None
+        raise self._failure
+
+    def release(self) -> None:
+        """Give the process back. It is safe to call this repeatedly, but not during `run`."""
+        on_release = self._on_release
+        self._on_release = None
+        if on_release is not None:
+            on_release(self)
+
+    def fail(self, error: Exception) -> None:
+        """Kill the process, and have `run` raise an error. The first one counts."""
+        if isinstance(error, ProcessDied):
+            error = self._loss()
+        if self._failure is None:
+            self._failure = error
+        if self.lent is not None:
+            self.process.kill()
+
+    def _loss(self) -> Exception:
+        """Return the error for a process that has died."""
+        assert self.lent is not None
+        limit = self.lent.memory_limit
+        if limit is not None and self.process.worker.is_killed_for_memory:
+            return limit_error(limit, "the process did not end the job by itself, and was killed")
+        # A library in C may exit or crash when it gets no memory.
+        hint = "" if limit is None else f"; its memory was limited by {limit_text(limit)}"
+        return self.process.loss(f"job {self.name}", self._cell.name, self.name, hint)
+
+    @property
+    def process(self) -> DedicatedProcess:
+        """The process, once there is one."""
+        assert self.lent is not None
+        return self.lent.process
+
+    def revoke(self, why: str) -> None:
+        """Interrupt the attempt."""
+        cell = self._cell
+        self.fail(JobInterrupted(f"job {self.name} was stopped: {why}", actor=cell.name, node=cell.host.node_id))
+
+    def last_call(self) -> None:
+        """Return None, because a revoked attempt is not waited for."""
+
+    def begin_cleanup(self) -> None:
+        """Do nothing, because a job has no clean-up."""
+
+    def end(self) -> asyncio.Future[None]:
+        """Interrupt an attempt that has outlasted its activation's tasks."""
+        self.revoke("its actor has ended")
+        gone = self.process.gone
+        gone.add_done_callback(lambda _: self.release())
+        return gone
