@@ -14,7 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from queue import PriorityQueue
 
-Job = Callable[[], None]
+Action = Callable[[], None]
 
 
 class HandshakeWorker:
@@ -22,12 +22,12 @@ class HandshakeWorker:
 
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, "ringcast handshakes")
-        self._waiting: PriorityQueue[tuple[bool, int, Job, Job]] = PriorityQueue()
+        self._waiting: PriorityQueue[tuple[bool, int, Action, Action]] = PriorityQueue()
         self._submitted = 0
         self._is_stopped = False
         self._has_thread = True
 
-    def submit(self, compute: Job, then: Job, *, is_first: bool) -> None:
+    def submit(self, compute: Action, then: Action, *, is_first: bool) -> None:
         """Call `compute` on the thread and afterwards `then` on this loop. `is_first` marks a new handshake."""
         if self._is_stopped:
             return
@@ -35,23 +35,23 @@ class HandshakeWorker:
         self._waiting.put((is_first, -self._submitted if is_first else self._submitted, compute, then))
         self._start_next().add_done_callback(self._continue)
 
-    def _start_next(self) -> asyncio.Future[Job]:
+    def _start_next(self) -> asyncio.Future[Action]:
         loop = asyncio.get_running_loop()
         if self._has_thread:
             try:
                 return loop.run_in_executor(self._thread, self._compute_next)
             except RuntimeError:  # the main thread has ended, or the process may start no more threads
                 self._has_thread = False
-        computed: asyncio.Future[Job] = loop.create_future()
+        computed: asyncio.Future[Action] = loop.create_future()
         computed.set_result(self._compute_next())
         return computed
 
-    def _compute_next(self) -> Job:
+    def _compute_next(self) -> Action:
         *_, compute, then = self._waiting.get_nowait()
         compute()
         return then
 
-    def _continue(self, computed: asyncio.Future[Job]) -> None:
+    def _continue(self, computed: asyncio.Future[Action]) -> None:
         if not self._is_stopped:
             computed.result()()
 

@@ -4,6 +4,6 @@
   each message and stops when it has none. The receiver returns it when the mailbox has room.
 * A peer's queued messages are *charged* to its *account*, which limits the memory that they take (`in_flight`). A
   message's *weight* is that account and its bytes. A local message has none.
-* A *job* is a generator that yields the estimated cost of its work. It runs in *slices*, between which the event loop
+* *Sliced work* is a generator that yields the estimate of its cost. It runs in *slices*, between which the event loop
   serves others (`slices`).
 """

@@ -4,7 +4,7 @@ One answer of the store, or one loop of tells, can make thousands of tasks ready
 reads a socket again. Here they wait in a line for each *kind* of work, and the lines take turns to start one timed
 batch. This does not limit the requests that are with the store, so a distant database stays as busy.
 
-Unlike a job of `slices`, a piece runs users' code, whose cost cannot be estimated. It is measured instead: the tasks
+Unlike the work of `slices`, a piece runs users' code, whose cost cannot be estimated. It is measured instead: the tasks
 that a batch has woken run in the next iteration, between two callbacks that read the clock.
 """
 

@@ -1,4 +1,4 @@
-"""Runs a node's jobs (see `slices`) so that all of them together take one slice per loop iteration."""
+"""Runs a node's sliced work (see `slices`) so that all of it together takes one slice per loop iteration."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .slices import BUDGET, SHORT, SlicedWork, run_to_end
 
 
 class Scheduler:
-    """Takes turns among unfinished jobs, or runs them in order."""
+    """Takes turns among unfinished pieces of work, or runs them in order."""
 
     def __init__(
         self,
@@ -20,36 +20,36 @@ class Scheduler:
         *,
         in_order: bool = False,
     ) -> None:
-        """Start with no jobs.
+        """Start with no work.
 
         Args:
             start: Starts a background task.
-            fail: Handles a job's error. The other jobs go on.
-            in_order: Whether a job waits for the end of earlier ones. A burst of short jobs then shares its slices too.
+            fail: Handles the error of a piece of work. The other pieces go on.
+            in_order: Whether a piece waits for the end of earlier ones. A burst of short ones then shares slices too.
         """
         self._start = start
         self._fail = fail
         self._in_order = in_order
         self._spent = 0
-        self._jobs: deque[SlicedWork] = deque()
+        self._unfinished: deque[SlicedWork] = deque()
         self._task: asyncio.Task[None] | None = None
 
-    def run(self, job: SlicedWork) -> None:
-        """Run a job. Its first slice runs now, unless other jobs are unfinished."""
+    def run(self, work: SlicedWork) -> None:
+        """Run a piece of work. Its first slice runs now, unless other pieces are unfinished."""
         if not self._in_order:
             self._spent = 0
-        if self._jobs or not self._advance(job, BUDGET if self._in_order else SHORT):
-            self._jobs.append(job)
-            # `asyncio.run` cancels all tasks at its end, and the node needs its jobs to leave.
-            if len(self._jobs) == 1 or (self._task is not None and self._task.cancelling()):
-                self._task = None  # an eager task may add jobs before `_start` returns
+        if self._unfinished or not self._advance(work, BUDGET if self._in_order else SHORT):
+            self._unfinished.append(work)
+            # `asyncio.run` cancels all tasks at its end, and the node needs its pieces to leave.
+            if len(self._unfinished) == 1 or (self._task is not None and self._task.cancelling()):
+                self._task = None  # an eager task may add pieces before `_start` returns
                 self._task = self._start(run_to_end(self._take_turns()))
 
-    def _advance(self, job: SlicedWork, limit: int) -> bool:
-        """Run a job until the costs reach `limit`; return whether it has ended."""
+    def _advance(self, work: SlicedWork, limit: int) -> bool:
+        """Run a piece of work until the costs reach `limit`; return whether it has ended."""
         try:
             while self._spent < limit:
-                self._spent += next(job)
+                self._spent += next(work)
         except StopIteration:
             pass
         except Exception as error:
@@ -59,14 +59,14 @@ class Scheduler:
         return True
 
     def _take_turns(self) -> SlicedWork:
-        jobs = self._jobs
+        unfinished = self._unfinished
         while True:
             self._spent = 0
-            if self._advance(jobs[0], SHORT):
-                jobs.popleft()
+            if self._advance(unfinished[0], SHORT):
+                unfinished.popleft()
             elif not self._in_order:
-                jobs.rotate(-1)
-            if not jobs:
+                unfinished.rotate(-1)
+            if not unfinished:
                 return
             yield self._spent
 

@@ -67,7 +67,7 @@ def awaited_functions(cell: Cell) -> list[str]:
         if instance_suspended_in(coroutine, _Submission.result, resumed.__code__) is not None:
             functions[task.get_name()] = None  # `submit` names its asyncio task after the function
         elif (results := instance_suspended_in(coroutine, Results[object]._fill, resumed.__code__)) is not None:
-            functions[results._run.job.name] = None
+            functions[results._run.routine.name] = None
     return [clipped(name) for name in functions][:LISTED_MAX]
 
 

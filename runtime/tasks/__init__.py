@@ -1,11 +1,11 @@
 """Schedules tasks: plain functions that run on any node, in the processes of `runtime.workers`.
 
-A *task* is one call of a function, and a *job* is a function with its options. The *submitter* is the node on which
+A *task* is one call of a function, and a *routine* is a function with its options. The *submitter* is the node on which
 a task was submitted. Its tasks wait there in *lanes*, one for each set of requirements. A *span* stands for consecutive
 tasks of one `submit` or `map`, and that call's *receiver* gets their *outcomes*: results or failures.
 
 A *slot* is one core's share of a node. A node with free slots, the *runner*, requests a *chunk*, which is a batch of
-tasks of one job. It arrives as an *order*, and a *worker* calls the function. Arguments and results travel as
+tasks of one routine. It arrives as an *order*, and a *worker* calls the function. Arguments and results travel as
 *payloads*. A large value is a file, which is named by a *handle*. The submitter's *program* is its own modules, the
 versions of its packages and its log levels. A *group* is what the tasks of one executor have in common.
 

@@ -217,10 +217,10 @@ class TaskExecutor(concurrent.futures.Executor):
             raise ValueError("buffersize must be None or > 0")
         self._require_open()
         deadline = None if timeout is None else monotonic() + timeout
-        job = self._dispatcher.packing.job(fn, self._options_for(fn))
-        job.least = chunksize
-        job.spreads = len(iterables) != 1
-        return BlockingMap(self._dispatcher, job, iterables, buffersize, self._maps).results(deadline)
+        routine = self._dispatcher.packing.routine(fn, self._options_for(fn))
+        routine.least = chunksize
+        routine.spreads = len(iterables) != 1
+        return BlockingMap(self._dispatcher, routine, iterables, buffersize, self._maps).results(deadline)
 
     def put(self, value: R) -> Kept[R]:
         """Keep a value on the node, so that it is sent to each other node only once; see `Node.put`."""

@@ -11,7 +11,7 @@ from typing import Any, Generic, Self, TypeVar, cast
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.mapping import MapRun, length_of
 from .dispatch.progress import Progress
-from .scheduling.records import Failed, Job
+from .scheduling.records import Failed, Routine
 
 R = TypeVar("R")
 
@@ -33,7 +33,7 @@ class Results(Generic[R]):
     def __init__(
         self,
         dispatcher: Dispatcher,
-        job: Job,
+        routine: Routine,
         items: Iterable[Any] | AsyncIterable[Any],
         ordered: bool,
         return_exceptions: bool,
@@ -41,7 +41,7 @@ class Results(Generic[R]):
     ) -> None:
         """Start the map. Applications call `Node.map` instead."""
         source = items if isinstance(items, AsyncIterable) else iter(items)
-        label = progress if isinstance(progress, str) else job.name
+        label = progress if isinstance(progress, str) else routine.name
         length = length_of(items, is_wanted=bool(progress))
         display = Progress(label, length) if progress else None
         changed = asyncio.Event()
@@ -52,7 +52,7 @@ class Results(Generic[R]):
             if display is not None and (live := watched()) is not None:
                 display.update(live.done, is_finished=live.is_finished)
 
-        run = MapRun(dispatcher, job, on_change, length, is_ordered=ordered)
+        run = MapRun(dispatcher, routine, on_change, length, is_ordered=ordered)
         self._run = run
         watched = weakref.ref(run)
         self._returns_exceptions = return_exceptions

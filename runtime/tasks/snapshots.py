@@ -92,7 +92,7 @@ def task_rows(
         add(tasks["function"], "waiting", node_id)["waits_for"] = tasks["waits_for"]
     for map_run in submitter.maps:
         if items_left := map_run.items_left:
-            row = add(map_run.job.name, "waiting", node_id)
+            row = add(map_run.routine.name, "waiting", node_id)
             row["items_left"] = min((row["items_left"] or 0) + items_left, ITEMS_MAX)
     for run in runner.runs.values():
         # A worker runs one task of its chunk at a time, and the others wait.

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Order(NamedTuple):
-    """A chunk as it is sent. See `Job` and `Group` for the fields, which travel by position."""
+    """A chunk as it is sent. See `Routine` and `Group` for the fields, which travel by position."""
 
     name: str
     function: Payload

@@ -301,7 +301,7 @@ class WorkerMain:
         if order.function is not None and order.function == self._function_payload:
             return self._function
 
-        self._scripts.begin_job()
+        self._scripts.begin_function()
         self._packer.forget_classes()
         # The previous function may hold a large model, so it is freed before the next one is loaded.
         self._function_payload = None

@@ -1,6 +1,6 @@
-"""Run groups of jobs on an SQLite file, one transaction per group.
+"""Run groups of operations on an SQLite file, one transaction per group.
 
-If a job fails, the group is rolled back and each job is retried separately.
+If an operation fails, the group is rolled back and each operation is retried separately.
 
 Processes share the file through its lock. If the lock holder is suspended (SIGSTOP), the others wait for `busy` seconds
 and then fail without writing.
@@ -38,7 +38,7 @@ from ..interfaces import Write, Written
 from .errors import advice
 from .location import FileChanged, FileGuard, LogLost
 from .mark import is_mark_cleared, mark, why_incomplete
-from .operations import TABLES, Answer, SQLiteJob, guard_floor, write_row
+from .operations import TABLES, Answer, SQLiteOperation, guard_floor, write_row
 
 __all__ = ["CHECKPOINT", "SQLiteFile"]
 
@@ -164,11 +164,11 @@ class SQLiteFile:
             return False
         return is_mark_cleared(self._connection, self.path, self._retry_busy)
 
-    def run(self, group: list[SQLiteJob]) -> list[Answer]:
-        """Run a group in one transaction, or job by job if that fails. Wait for other processes' locks."""
+    def run(self, group: list[SQLiteOperation]) -> list[Answer]:
+        """Run a group in one transaction, or operation by operation if that fails. Wait for other processes' locks."""
         answers = self._together(group)
         if answers is None:
-            answers = [answer for job in group for answer in self._together([job]) or ()]
+            answers = [answer for operation in group for answer in self._together([operation]) or ()]
         return answers
 
     def checkpoint(self) -> None:
@@ -190,12 +190,12 @@ class SQLiteFile:
             self.pages = max(self.pages, CHECKPOINT)  # force a checkpoint, since the WAL may have filled the disk
         return self.refusal(str(error) if isinstance(error, FileChanged) else f"refused: {advice(error, self.path)}")
 
-    def _together(self, group: list[SQLiteJob]) -> list[Answer] | None:
+    def _together(self, group: list[SQLiteOperation]) -> list[Answer] | None:
         """Run a group in one transaction. Return None if nothing was done and the caller must retry."""
         connection = self._connection
         if len(group) == 1 and type(row := group[0].request) is Write and not (row.replies or row.items):
             return self._alone(group[0], row)
-        pages = sum(job.pages for job in group)
+        pages = sum(operation.pages for operation in group)
         self.last = 0.0
         began = perf_counter()
         try:
@@ -216,15 +216,15 @@ class SQLiteFile:
             except sqlite3.Error as error:
                 self._undo()
                 if error.sqlite_errorcode & 0xFF == sqlite3.SQLITE_FULL:
-                    return [(job.callback, None, self._refused(error)) for job in group]
-                return [self._unknown(job, f"the commit failed: {error}") for job in group]
+                    return [(operation.callback, None, self._refused(error)) for operation in group]
+                return [self._unknown(operation, f"the commit failed: {error}") for operation in group]
             self.groups += 1
             self.last = perf_counter() - began
             is_overestimated = self.pages < CHECKPOINT <= self.pages + pages and _log_is_short(self.path)
             self.pages = SHORT_LOG if is_overestimated else self.pages + pages
         return answers
 
-    def _alone(self, job: SQLiteJob, row: Write) -> list[Answer]:
+    def _alone(self, operation: SQLiteOperation, row: Write) -> list[Answer]:
         """Write one row with an autocommit statement."""
         began = self.last = 0.0
 
@@ -239,24 +239,26 @@ class SQLiteFile:
             written = self._retry_busy(work)
         except Exception as error:
             if getattr(error, "sqlite_errorcode", 0) & 0xFF in _LEFT_OPEN:
-                return [self._unknown(job, f"the commit failed: {error}")]
-            return [(job.callback, None, self._refused(error))]
+                return [self._unknown(operation, f"the commit failed: {error}")]
+            return [(operation.callback, None, self._refused(error))]
         self.groups += 1
-        self.pages += job.pages
+        self.pages += operation.pages
         self.last = perf_counter() - began
-        return [(job.callback, written, None)]
+        return [(operation.callback, written, None)]
 
-    def _answers(self, group: list[SQLiteJob]) -> list[Answer]:
-        """Run a group's jobs in order, combining consecutive writes and consecutive claims."""
+    def _answers(self, group: list[SQLiteOperation]) -> list[Answer]:
+        """Run a group's operations in order, combining consecutive writes and consecutive claims."""
         connection = self._connection
         answers: list[Answer] = []
         for work, same in groupby(group, attrgetter("work")):
-            jobs = list(same)
-            if jobs[0].request is not None:
-                results = work(connection, [job.request for job in jobs])
+            operations = list(same)
+            if operations[0].request is not None:
+                results = work(connection, [operation.request for operation in operations])
             else:
-                results = [self._retry_busy(partial(work, connection)) for _ in jobs]
-            answers += [(job.callback, result, None) for job, result in zip(jobs, results, strict=True)]
+                results = [self._retry_busy(partial(work, connection)) for _ in operations]
+            answers += [
+                (operation.callback, result, None) for operation, result in zip(operations, results, strict=True)
+            ]
         return answers
 
     def _retry_busy(self, work: Callable[[], T]) -> T:
@@ -277,10 +279,10 @@ class SQLiteFile:
             if self._connection.in_transaction:
                 self._connection.execute("ROLLBACK")
 
-    def _unknown(self, job: SQLiteJob, why: str) -> Answer:
-        if job.if_unknown is None:
-            return job.callback, None, self.refusal(why)
-        return job.callback, job.if_unknown(why), None
+    def _unknown(self, operation: SQLiteOperation, why: str) -> Answer:
+        if operation.if_unknown is None:
+            return operation.callback, None, self.refusal(why)
+        return operation.callback, operation.if_unknown(why), None
 
 
 def _log_is_short(path: Path) -> bool:

@@ -1,4 +1,4 @@
-"""The SQLite store's jobs and SQL statements.
+"""The SQLite store's operations and SQL statements.
 
 The statements must work on SQLite 3.24. In particular they cannot use `RETURNING`, which needs 3.35.
 """
@@ -43,7 +43,7 @@ __all__ = [
     "PRUNE_SLICE_IDLE",
     "TABLES",
     "Answer",
-    "SQLiteJob",
+    "SQLiteOperation",
     "claiming",
     "count_entries",
     "due",
@@ -155,7 +155,7 @@ _ROW = "(?,?,?,?,?,?,'',-1,'')"
 
 
 @dataclass(slots=True)
-class SQLiteJob:
+class SQLiteOperation:
     """One operation on the database."""
 
     work: Callable[..., Any]
@@ -178,9 +178,9 @@ def store_id(connection: sqlite3.Connection) -> str:
     return cast("str", connection.execute("SELECT id FROM ringcast_store").fetchone()[0])
 
 
-def claiming(claim: Claim, callback: Told[Claimed | None]) -> SQLiteJob:
-    """Return a job that claims a row."""
-    return SQLiteJob(_claim_rows, callback, 2, request=claim)
+def claiming(claim: Claim, callback: Told[Claimed | None]) -> SQLiteOperation:
+    """Return an operation that claims a row."""
+    return SQLiteOperation(_claim_rows, callback, 2, request=claim)
 
 
 def _claim_rows(connection: sqlite3.Connection, claims: list[Claim]) -> list[Claimed | None]:
@@ -192,8 +192,8 @@ def _claim_rows(connection: sqlite3.Connection, claims: list[Claim]) -> list[Cla
     return [found.get((claim.id, claim.lineage, claim.view)) for claim in claims]  # a refused row has another view
 
 
-def writing(write: Write, callback: Told[Written]) -> SQLiteJob:
-    """Return a job that writes a row."""
+def writing(write: Write, callback: Told[Written]) -> SQLiteOperation:
+    """Return an operation that writes a row."""
     # Count the row's page, its overflow pages, the reminder index, and each reply with its indexes.
     pages = 1 + len(write.payload or b"") // _PAGE
     if write.due is not None:
@@ -201,7 +201,9 @@ def writing(write: Write, callback: Told[Written]) -> SQLiteJob:
     if write.items:
         size = sum(len(write.id) + len(key) + len(value or b"") for key, value in write.items)
         pages += min(len(write.items), 4) + 2 * size // _PAGE  # the keys of a large write are mostly adjacent
-    return SQLiteJob(_write_rows, callback, pages + 3 * len(write.replies) + len(write.entries), _is_unknown, write)
+    return SQLiteOperation(
+        _write_rows, callback, pages + 3 * len(write.replies) + len(write.entries), _is_unknown, write
+    )
 
 
 def reply(id: str, key: str, now: float, connection: sqlite3.Connection) -> bytes | None:

@@ -16,7 +16,7 @@ from typing import Any
 from ringcast._timing.clock import monotonic
 from ringcast.logger import get_logger
 
-from ..scheduling.records import Failed, Job
+from ..scheduling.records import Failed, Routine
 from .dispatcher import Dispatcher, refuse_on_loop
 from .mapping import MapRun, length_of
 
@@ -35,7 +35,7 @@ class BlockingMap:
     def __init__(
         self,
         dispatcher: Dispatcher,
-        job: Job,
+        routine: Routine,
         iterables: tuple[Iterable[Any], ...],
         buffersize: int | None,
         unfinished: dict[BlockingMap, None],
@@ -45,7 +45,7 @@ class BlockingMap:
         self._is_read_on_loop = buffersize is None and all(type(items) in _SEQUENCES for items in iterables)
         # The standard executors read a list at once, so the caller is free to change it afterwards.
         copies = [tuple(items) if items.__class__ is list else items for items in iterables]
-        self._items = zip(*copies, strict=False) if job.spreads else iter(copies[0])
+        self._items = zip(*copies, strict=False) if routine.spreads else iter(copies[0])
         self._buffersize = buffersize
         self._yielded = 0
         self._unfinished = unfinished
@@ -57,7 +57,7 @@ class BlockingMap:
         self._is_dropped = False
         """Whether the iterator was collected before its first step. The tasks then still run."""
         self._cut_off_error: RuntimeError | None = None
-        run = MapRun(dispatcher, job, self._on_change, length_of(*iterables), is_ordered=True)
+        run = MapRun(dispatcher, routine, self._on_change, length_of(*iterables), is_ordered=True)
         self._run = run
         unfinished[self] = None
         run.post(run.start, self._items if self._is_read_on_loop else None)
@@ -85,7 +85,7 @@ class BlockingMap:
                     break
                 elif deadline is not None and monotonic() >= deadline:
                     raise TimeoutError(
-                        f"the map of {run.job.name} did not finish within its timeout: raise timeout=, or add nodes"
+                        f"the map of {run.routine.name} did not finish within its timeout: raise timeout=, or add nodes"
                     )
                 elif not has_read:
                     refuse_on_loop(run.dispatcher, "reading an executor's map", "`node.map(…)`")
@@ -133,7 +133,7 @@ class BlockingMap:
         run = self._run
         if not run.has_input_ended and (self._yielded or run.is_reader_behind):
             self._cut_off_error = RuntimeError(
-                f"the executor was shut down before its map of {run.job.name} had read all items: "
+                f"the executor was shut down before its map of {run.routine.name} had read all items: "
                 "take the results before the shutdown, or pass the items as a list"
             )
             run.end_input(self._cut_off_error)
@@ -144,12 +144,12 @@ class BlockingMap:
         if run.input_error is None or run.is_cancelled:
             return None
         if self._is_dropped:
-            error = RuntimeError(f"the map of {run.job.name} ended after {run.count} items: {run.input_error!r}")
+            error = RuntimeError(f"the map of {run.routine.name} ended after {run.count} items: {run.input_error!r}")
             error.__cause__ = run.input_error
             return error
         if self._cut_off_error is not None and not self._has_reader_begun:
             return self._cut_off_error
-        fields = {"function": run.job.name, "items": run.count, "reason": str(run.input_error)}
+        fields = {"function": run.routine.name, "items": run.count, "reason": str(run.input_error)}
         get_logger("ringcast").warning("a map has ended before the end of its input", **fields)
         return None
 

@@ -10,7 +10,7 @@ from ringcast.interpreter.event_loop import running_loop
 
 from ...workers.kept import Kept
 from ...workers.payloads import Classes, Payload
-from ..scheduling.records import Group, Job, OutcomeReceiver, Span, TaskOptions
+from ..scheduling.records import Group, OutcomeReceiver, Routine, Span, TaskOptions
 
 Argument = tuple[Payload, int, tuple[object, ...], str | None]
 """A packed argument, with the `Span` fields `task_bytes`, `holds` and `prefers`."""
@@ -19,7 +19,7 @@ Argument = tuple[Payload, int, tuple[object, ...], str | None]
 class UnfinishedMap(Protocol):
     """The interface of a map that status reports use."""
 
-    job: Job
+    routine: Routine
 
     @property
     def items_left(self) -> int | None:
@@ -36,7 +36,7 @@ class Packing(Protocol):
         """Pack one `submit`."""
         ...
 
-    def job(self, fn: Any, options: TaskOptions) -> Job:
+    def routine(self, fn: Any, options: TaskOptions) -> Routine:
         """Pack the function of a `map`."""
         ...
 
@@ -85,8 +85,8 @@ class Dispatcher(Protocol):
         """The number of slots of the largest node."""
         ...
 
-    def width(self, job: Job) -> int:
-        """Return how many of a job's tasks can run at once; at least 1."""
+    def width(self, routine: Routine) -> int:
+        """Return how many of a routine's tasks can run at once; at least 1."""
         ...
 
     def add(self, span: Span) -> None:

@@ -14,7 +14,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
 from ...workers.payloads import CHUNK_BYTES, NUMBERS, PAYLOAD_BYTES, Classes
-from ..scheduling.records import Failed, Job, Span
+from ..scheduling.records import Failed, Routine, Span
 from .dispatcher import Dispatcher
 
 READ_SECONDS = 0.01
@@ -52,12 +52,18 @@ class MapRun:
     """
 
     def __init__(
-        self, dispatcher: Dispatcher, job: Job, on_change: Callable[[], None], length: int | None, *, is_ordered: bool
+        self,
+        dispatcher: Dispatcher,
+        routine: Routine,
+        on_change: Callable[[], None],
+        length: int | None,
+        *,
+        is_ordered: bool,
     ) -> None:
         """Call `on_change` whenever there may be something new to take or to read. `length` is only for reports."""
         self._length = length
         self.dispatcher = dispatcher
-        self.job = job
+        self.routine = routine
         self.count = 0
         self.done = 0
         self.is_cancelled = False
@@ -118,14 +124,14 @@ class MapRun:
         """Let the feeder and the reader look at the state again."""
         stopped = self.dispatcher.stopped
         if stopped is not None and not self.has_input_ended:
-            self.end_input(NodeStopped(f"the map of {self.job.name} was cut short: {stopped}", certainty=NOT_SENT))
+            self.end_input(NodeStopped(f"the map of {self.routine.name} was cut short: {stopped}", certainty=NOT_SENT))
         if self._feeder is not None and (self.is_cancelled or stopped is not None):
             self._feeder.cancel()
             self._feeder = None
         if self.is_finished:
             self.dispatcher.listeners.pop(self.wake, None)
             self.dispatcher.maps.discard(self)
-            self.job.holds = ()
+            self.routine.holds = ()
         self._room.set()
         self._on_change()
 
@@ -189,7 +195,7 @@ class MapRun:
             except CodecError as error:
                 outcome = Failed(error)
         attributes = vars(outcome.error)  # not `add_note`, which a frozen exception refuses
-        attributes["__notes__"] = [*attributes.get("__notes__", ()), f"In item {index} of a map of {self.job.name}"]
+        attributes["__notes__"] = [*attributes.get("__notes__", ()), f"In item {index} of a map of {self.routine.name}"]
         return outcome
 
     # ---- items -----------------------------------------------------------------------------------
@@ -198,9 +204,9 @@ class MapRun:
         """Return how many items to read now: enough for a running and two waiting chunks for every slot."""
         if self.has_input_ended or self.is_cancelled or self.is_reader_behind:
             return 0
-        width = self.dispatcher.width(self.job)
-        affordable = width + self.dispatcher.task_bytes // max(self._item_bytes, self.job.task_bytes)
-        useful = max(3 * width * self.job.chunk_size(), least)
+        width = self.dispatcher.width(self.routine)
+        affordable = width + self.dispatcher.task_bytes // max(self._item_bytes, self.routine.task_bytes)
+        useful = max(3 * width * self.routine.chunk_size(), least)
         in_progress = self.count - self.done
         return max(0, min(useful, affordable) - in_progress)
 
@@ -213,7 +219,7 @@ class MapRun:
             values = list(itertools.islice(items, min(most, CHUNK_BYTES // PAYLOAD_BYTES)))
             if values and NUMBERS.issuperset(map(type, values)):
                 self.count += len(values)
-                return [Span(self.job, self, self.count - len(values), values)]
+                return [Span(self.routine, self, self.count - len(values), values)]
             to_pack += values
         deadline = monotonic() + READ_SECONDS
         size = 0
@@ -258,7 +264,7 @@ class MapRun:
             spans[-1].payloads.append(payload)
             spans[-1].task_bytes = max(spans[-1].task_bytes, size)
         else:
-            spans.append(Span(self.job, self, self.count, [payload], size, holds, prefers))
+            spans.append(Span(self.routine, self, self.count, [payload], size, holds, prefers))
         self.count += 1
         self._item_bytes = size
         return size

@@ -18,7 +18,7 @@ from ...workers.callables import name_of, unwrapped
 from ...workers.payloads import PAYLOAD_BYTES
 from ..dispatch.dispatcher import Argument, Packing, UnfinishedMap
 from ..options import checked_options, declaration_of
-from ..scheduling.records import Group, Job, OutcomeReceiver, Span, TaskOptions
+from ..scheduling.records import Group, OutcomeReceiver, Routine, Span, TaskOptions
 from .exposed import TASK_KEY, not_exposed
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ IN_FLIGHT_MAX = 256
 
 
 class PlainPacking:
-    """The `Packing` of a relay. A job's function is only the arguments that a `partial` has bound."""
+    """The `Packing` of a relay. A routine's function is only the arguments that a `partial` has bound."""
 
     def __init__(self, codec: Codec) -> None:
         """Use a codec without pickle that nothing else uses."""
@@ -46,19 +46,19 @@ class PlainPacking:
         self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, receiver: OutcomeReceiver
     ) -> Span:
         """Pack one `submit`."""
-        job = self.job(fn, options)
-        job.is_map = False
+        routine = self.routine(fn, options)
+        routine.is_map = False
         payload = self.argument([list(args), kwargs])[0]
-        return Span(job, receiver, 0, [payload])
+        return Span(routine, receiver, 0, [payload])
 
-    def job(self, fn: Any, options: TaskOptions) -> Job:
+    def routine(self, fn: Any, options: TaskOptions) -> Routine:
         """Pack the function of a `map`."""
         declaration = declaration_of(fn)
         if options != checked_options(declaration.given if declaration else {}):
             raise NotAllowed(f"clients and limited nodes cannot set the options of {name_of(fn)}: give them to @task")
         _, bound_args, bound_kwargs = unwrapped(fn)
         payload = self.argument((bound_args, bound_kwargs))[0]
-        return Job(name_of(fn), options, is_map=True, function=payload)
+        return Routine(name_of(fn), options, is_map=True, function=payload)
 
     def argument(self, value: object, classes: object = None) -> Argument:
         """Pack a value."""
@@ -100,7 +100,7 @@ class Relay:
         """The number of tasks that wait to be sent."""
         return len(self._queue)
 
-    def width(self, job: Job) -> int:
+    def width(self, routine: Routine) -> int:
         """Return a width at which a map keeps about `IN_FLIGHT_MAX` items submitted."""
         return IN_FLIGHT_MAX // 3
 
@@ -124,7 +124,7 @@ class Relay:
         self.stopped = why
         for sending, span in self._in_flight.items():
             if sending.cancel():
-                span.fail(NodeStopped(why, certainty=MAYBE_EXECUTED, method=span.job.name))
+                span.fail(NodeStopped(why, certainty=MAYBE_EXECUTED, method=span.routine.name))
         self._advance()
         for listener in list(self.listeners):
             listener()
@@ -136,7 +136,7 @@ class Relay:
         while self._queue and (self.stopped or len(self._in_flight) < IN_FLIGHT_MAX):
             span = self._queue.popleft()
             if self.stopped is not None:
-                span.fail(NodeStopped(self.stopped, certainty=NOT_SENT, method=span.job.name))
+                span.fail(NodeStopped(self.stopped, certainty=NOT_SENT, method=span.routine.name))
             elif span.receiver.begin():
                 sending = self._host.background(self._run(span))
                 self._in_flight[sending] = span
@@ -144,28 +144,28 @@ class Relay:
 
     def _arguments_of(self, span: Span) -> tuple[list[Any], dict[str, Any]]:
         """Return the arguments of a single task, including those that a `partial` has bound."""
-        job = span.job
+        routine = span.routine
         (payload,) = span.payloads
         value = self.packing.load(payload) if type(payload) is bytes else payload
         kwargs: dict[str, Any] = {}
-        if job.is_map:
-            args = value if job.spreads else [value]
+        if routine.is_map:
+            args = value if routine.spreads else [value]
         else:
             args, kwargs = value
-        bound_args, bound_kwargs = self.packing.load(job.function)
+        bound_args, bound_kwargs = self.packing.load(routine.function)
         return [*bound_args, *args], bound_kwargs | kwargs
 
     async def _run(self, span: Span) -> None:
-        job = span.job
+        routine = span.routine
         try:
             args, kwargs = self._arguments_of(span)
-            returned = await self._send(job.name, args, kwargs)
+            returned = await self._send(routine.name, args, kwargs)
             result, size, _, _ = self.packing.argument(returned, {})
         except Exception as error:
             span.failures += 1
             # For all other failures, the member has already decided whether to retry.
             is_connection_lost = type(error) is Unreachable and not hasattr(error, "remote_traceback")
-            if is_connection_lost and span.failures <= job.options.retries:
+            if is_connection_lost and span.failures <= routine.options.retries:
                 self._queue.appendleft(span)
             else:
                 span.fail(error)

@@ -2,6 +2,6 @@
 
 * `backlog` has the submitter's rules: who is offered which tasks, and what goes into a chunk.
 * `slots` has the runner's rules: whose offer is taken next, and when a chunk may start.
-* `jobs` has the records of submitted tasks.
+* `records` has the records of submitted tasks.
 * `capacity` describes what tasks need and what nodes have.
 """

@@ -80,8 +80,8 @@ class OutcomeReceiver(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Job:
-    """A function with its options. Only tasks of one job share a chunk.
+class Routine:
+    """A function with its options. Only tasks of one routine share a chunk.
 
     Attributes:
         function: The function's payload; None if each task carries its own.
@@ -154,7 +154,7 @@ class Span:
         avoids_until: Until this time, the tasks wait for a node that is not among those.
     """
 
-    job: Job
+    routine: Routine
     receiver: OutcomeReceiver
     index: int
     payloads: list[Payload]
@@ -171,7 +171,7 @@ class Span:
     def part(self, start: int, stop: int | None = None) -> Span:
         """Return a span of some of these tasks."""
         return Span(
-            self.job,
+            self.routine,
             self.receiver,
             self.index + start,
             self.payloads[start:stop],

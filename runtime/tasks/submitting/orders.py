@@ -18,10 +18,10 @@ from ..dispatch.dispatcher import Argument
 from ..options import declaration_of
 from ..peers.transfers import Transfers
 from ..scheduling.backlog import Chunk
-from ..scheduling.records import Job, OutcomeReceiver, Span, TaskOptions
+from ..scheduling.records import OutcomeReceiver, Routine, Span, TaskOptions
 
-JOBS_CACHED = 128
-"""How many jobs of `submit` are remembered. The cache is emptied when it is full."""
+ROUTINES_CACHED = 128
+"""How many routines of `submit` are remembered. The cache is emptied when it is full."""
 
 FUNCTION_BYTES = 8192
 """A larger function becomes a file, which travels once per node. A smaller one is part of each chunk."""
@@ -35,12 +35,12 @@ class Orders:
         self._packer = packer
         self._transfers = transfers
         self._shuffles = shuffles
-        self._jobs: dict[tuple[object, ...], tuple[Job, object]] = {}
+        self._routines: dict[tuple[object, ...], tuple[Routine, object]] = {}
 
     def call(
         self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, receiver: OutcomeReceiver
     ) -> Span:
-        """Pack one `submit`. Calls of the same function share a job, and can therefore share a chunk."""
+        """Pack one `submit`. Calls of the same function share a routine, and can therefore share a chunk."""
         fn, bound, keywords = unwrapped(fn)
         if bound or keywords:
             args = (*bound, *args)
@@ -49,23 +49,23 @@ class Orders:
             options = self._shuffles.options_for(args[0], options)
 
         parts = captured(fn)
-        job = self._shared_job(fn, options, parts)
+        routine = self._shared_routine(fn, options, parts)
         if parts and not kwargs and NUMBERS.issuperset(map(type, args)):
             payload = pickle.dumps((None, args, kwargs), 5)  # numbers need none of the packer's work
-            return Span(job, receiver, 0, [payload], PAYLOAD_BYTES + len(payload))
+            return Span(routine, receiver, 0, [payload], PAYLOAD_BYTES + len(payload))
 
         # A function that refers to something mutable is pickled again with each call.
         own_function = None if parts else fn
         payload, size, holds, prefers = self.argument((own_function, args, kwargs))
         if prefers == self._packer.node and args and type(args[0]) is ArraySharing:
             prefers = None  # joblib's arrays are stored here for all nodes, which must not wait for their turn
-        return Span(job, receiver, 0, [payload], size, holds, prefers)
+        return Span(routine, receiver, 0, [payload], size, holds, prefers)
 
-    def job(self, fn: Any, options: TaskOptions) -> Job:
+    def routine(self, fn: Any, options: TaskOptions) -> Routine:
         """Pack the function of a `map`."""
-        job = self._new_job(fn, options, is_packed=True)
-        job.is_map = True
-        return job
+        routine = self._new_routine(fn, options, is_packed=True)
+        routine.is_map = True
+        return routine
 
     def argument(self, value: object, classes: Classes | None = None, file_bytes: int = FILE_BYTES) -> Argument:
         """Pack a value, which arrives with its `Kept` handles replaced by their values."""
@@ -87,46 +87,46 @@ class Orders:
 
     def order(self, chunk: Chunk) -> Order:
         """Return the order for a chunk."""
-        job = chunk.job
-        options = job.options
-        group = job.options.group
+        routine = chunk.routine
+        options = routine.options
+        group = routine.options.group
         payloads = list(itertools.chain.from_iterable(span.payloads for span in chunk.spans))
         order = Order(
-            job.name,
-            job.function,
-            job.digest,
-            job.is_map,
-            job.spreads,
-            job.is_chunked,
+            routine.name,
+            routine.function,
+            routine.digest,
+            routine.is_map,
+            routine.spreads,
+            routine.is_chunked,
             options.keep,
             options.timeout,
             payloads,
         )
-        if group is None or job.is_async:
+        if group is None or routine.is_async:
             return order
         return order._replace(group=group.name, initializer=group.initializer, tasks_per_worker=group.tasks_per_worker)
 
-    def _shared_job(self, fn: Any, options: TaskOptions, parts: list[object] | None) -> Job:
-        """Return the job for a call of `submit`. `parts` is what `captured` has returned for the function."""
+    def _shared_routine(self, fn: Any, options: TaskOptions, parts: list[object] | None) -> Routine:
+        """Return the routine for a call of `submit`. `parts` is what `captured` has returned for the function."""
         key: tuple[object, ...]
         if parts:
             key = (options, *map(id, parts))
         else:
             is_declared = declaration_of(fn) is not None
             key = (options, name_of(fn), is_async(fn), is_declared)
-        cached = self._jobs.get(key)
+        cached = self._routines.get(key)
         if cached is not None:
             return cached[0]
 
-        if len(self._jobs) >= JOBS_CACHED:
-            self._jobs.clear()
-        job = self._new_job(fn, options, is_packed=bool(parts))
-        self._jobs[key] = (job, parts)  # while the parts are alive, no other objects get the ids in the key
-        return job
+        if len(self._routines) >= ROUTINES_CACHED:
+            self._routines.clear()
+        routine = self._new_routine(fn, options, is_packed=bool(parts))
+        self._routines[key] = (routine, parts)  # while the parts are alive, no other objects get the ids in the key
+        return routine
 
-    def _new_job(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Job:
-        job = Job(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)
+    def _new_routine(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Routine:
+        routine = Routine(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)
         if is_packed:
-            job.function, _, job.holds, _ = self.argument(fn, file_bytes=FUNCTION_BYTES)
-            job.digest = digest_of(fn)
-        return job
+            routine.function, _, routine.holds, _ = self.argument(fn, file_bytes=FUNCTION_BYTES)
+            routine.digest = digest_of(fn)
+        return routine

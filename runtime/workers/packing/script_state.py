@@ -221,7 +221,7 @@ class ScriptState:
         other._classes = self._classes
         return other
 
-    def begin_job(self) -> None:
+    def begin_function(self) -> None:
         """Note that another function is about to be loaded."""
         self._names_of_call.clear()
 
