@@ -31,7 +31,7 @@ class OnNode(NamedTuple):
     @property
     def is_suspended(self) -> bool:
         """Whether the node has stopped the job's process, because its lease has expired."""
-        suspended = self.node.node._parts.isolation._links._suspended
+        suspended = self.node.node._parts.workers.links._suspended
         return any(process in suspended for process in self.cell.processes or ())
 
 

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from ...discovery.member import View
     from ..clients.listener import ClientListener
-    from ..isolation.service import IsolationService
     from ..jobs.schedules import JobSchedules
     from ..shared.shared import Shared
     from ..tasks.service import TaskService
+    from ..workers.service import WorkerService
 
 
 class Service:
@@ -53,17 +53,31 @@ def services(
     tasks: TaskService,
     client_listener: ClientListener,
     shared: Shared,
-    isolation: IsolationService,
+    workers: WorkerService,
     schedules: JobSchedules,
 ) -> Sequence[Service]:
-    """Return an instance's services. Tasks come first, so they end last: actors and clients wait for them."""
+    """Return an instance's services. Tasks and their pool end last, because actors and clients wait for them."""
     return (
+        _Pool(workers),
         _Tasks(tasks),
         _Clients(client_listener),
         _SharedObjects(shared),
-        _Isolation(isolation),
+        _DedicatedWorkers(workers),
         _Schedules(schedules),
     )
+
+
+class _Pool(Service):
+    """The pool of all worker processes."""
+
+    def __init__(self, workers: WorkerService) -> None:
+        self._workers = workers
+
+    def view_changed(self, view: View) -> None:
+        self._workers.view_changed(view)
+
+    async def stop(self, why: str) -> None:
+        await self._workers.stop_pool()
 
 
 class _Tasks(Service):
@@ -133,17 +147,17 @@ class _Schedules(Service):
         self._schedules.check_soon()
 
 
-class _Isolation(Service):
+class _DedicatedWorkers(Service):
     """The processes of isolated objects and jobs."""
 
-    def __init__(self, isolation: IsolationService) -> None:
-        self._isolation = isolation
+    def __init__(self, workers: WorkerService) -> None:
+        self._workers = workers
 
     def fenced(self) -> None:
-        self._isolation.fenced()
+        self._workers.fenced()
 
     def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
-        return self._isolation.leave(actors)
+        return self._workers.leave(actors)
 
     async def stop(self, why: str) -> None:
-        await self._isolation.stop(why)
+        await self._workers.stop_dedicated(why)

@@ -46,12 +46,12 @@ if TYPE_CHECKING:
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
     from ..durable.workflows.operator_requests import OperatorRequests
-    from ..isolation.service import IsolationService
     from ..jobs.schedules import JobSchedules
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
     from ..supervision.supervision import Supervision
     from ..tasks.service import TaskService
+    from ..workers.service import WorkerService
     from .observer import ClusterObserver
     from .reporter import Reporter
     from .shapes import MemberRow, NodeReport
@@ -115,7 +115,7 @@ class ReportedParts(Protocol):
     checkpoints: CheckpointService
     store: NodeStore
     durable: DurableLayer
-    isolation: IsolationService
+    workers: WorkerService
     job_schedules: JobSchedules
     node_calls: NodeCalls
     tasks: TaskService
@@ -151,7 +151,7 @@ class Reports:
         self.tasks = parts.tasks
         self.shared = parts.shared
         self.durable = parts.durable
-        self.isolation = parts.isolation
+        self.workers = parts.workers
         self.job_schedules = parts.job_schedules
         self._node_calls = parts.node_calls
         self._trust = parts.trust

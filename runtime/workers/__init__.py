@@ -16,5 +16,5 @@ Each layer imports only those below it, and a contract in .ci/layers.toml keeps 
 * `own_node` is the way back from a worker to its node.
 * `packing` turns values into payloads.
 * `application` finds the application's code, and `storage` has the files.
-* `payloads`, `kept` and `callables` depend on nothing else here.
+* `payloads`, `kept`, `callables` and `idle` depend on nothing else here.
 """

@@ -1,4 +1,4 @@
-"""`WorkerPool`: a node's worker processes, their starters, and the folders that they share.
+"""`WorkerPool`: a node's worker processes, their starters, and the folders that they share. Each node has one.
 
 A worker inherits the hash seed of its starter, so there is a starter for each seed in use. A simulation substitutes the
 pool as a whole.
@@ -22,6 +22,7 @@ from ringcast.system.processes import WorkerEntry, WorkerStarter, new_starter
 from ringcast.system.shared_files import MEMORY_FOLDER
 
 from .execution import DedicatedWorker, Dedication, PooledWorker, Scope, Worker
+from .idle import IdleWorkers
 from .process_worker import ProcessWorker
 from .storage.files import Files
 from .storage.folders import make_folder, remove_abandoned, remove_folder
@@ -32,9 +33,6 @@ if TYPE_CHECKING:
 
 AttachProcess = Callable[[object, Callable[[], None], "asyncio.Future[str]"], None]
 """`NodeDevices.attach` for one hold."""
-
-IDLE_SECONDS = 60.0
-"""How long an idle worker is kept."""
 
 EXIT_SECONDS = 2.0
 """How long a worker has to exit before it is killed."""
@@ -58,12 +56,8 @@ class WorkerPool:
 
     has_processes = True
 
-    def __init__(self, node: str, data_dir: str | None, *, is_strict: bool = False) -> None:
-        """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full.
-
-        See `WorkerEntry` for `is_strict`. The workers of a strict pool also have its `outlasts_sigterm`.
-        """
-        self._is_strict = is_strict
+    def __init__(self, node: str, data_dir: str | None) -> None:
+        """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
         self._node = node
         self._data_dir = data_dir
         self.generation = ""
@@ -79,8 +73,9 @@ class WorkerPool:
         self._preloaded: WorkerStarter | None = None
         """The starter that has imported the application, or is doing so."""
         self._workers: set[ProcessWorker] = set()
-        self._idle: dict[ProcessWorker, asyncio.TimerHandle] = {}
-        """The idle workers, the most recently used last, each with the timer that retires it."""
+        self._dedicated: set[ProcessWorker] = set()
+        """Those among them that run no tasks."""
+        self._idle: IdleWorkers[ProcessWorker] = IdleWorkers(_ask_to_exit)
         self._is_stopped = False
 
     @property
@@ -100,7 +95,7 @@ class WorkerPool:
             OSError: If no process can be started.
         """
         seed = _hash_seed("ringcast" if is_for_dask else self.generation)
-        worker = self._take_idle(slots, seed, scope)
+        worker = self._idle.take(lambda idle: idle.slots == slots and idle.seed == seed and idle.suits(scope))
         if worker is None:
             self._make_room(slots, seed, most)
             worker = await self._start_worker(slots, seed)
@@ -167,6 +162,7 @@ class WorkerPool:
             )
         else:
             worker = ProcessWorker(starter, self.disk_folder, 0, seed)
+        self._dedicated.add(worker)
         await self._connect(worker, {**limits, **inherited, **env})
         worker.enter(scope)
         worker.send(dedication)
@@ -207,11 +203,7 @@ class WorkerPool:
         self, environment: Mapping[str, str], seed: int, hold: DeviceHold | None
     ) -> ProcessWorker:
         """Start a worker from a new interpreter. Variables such as LD_LIBRARY_PATH have no effect after a fork."""
-        entry = self._entry(folders=[])
-        if hold is None:
-            starter = new_starter(entry, environment)
-        else:  # Its subprocesses may use the device too, so they must be gone before the next holder starts.
-            starter = new_starter(entry._replace(is_strict=True), environment, hold.descriptor)
+        starter = new_starter(self._entry(folders=[]), environment, None if hold is None else hold.descriptor)
         try:
             worker = ProcessWorker(starter, self.disk_folder, 0, seed)
         except OSError:
@@ -221,34 +213,31 @@ class WorkerPool:
         return worker
 
     def _entry(self, folders: list[str]) -> WorkerEntry:
-        return WorkerEntry(
-            _name_of(work), _name_of(remove_folder), folders, self._is_strict, outlasts_sigterm=self._is_strict
-        )
+        return WorkerEntry(_name_of(work), _name_of(remove_folder), folders, True, True)
 
     def release(self, worker: Worker, *, is_usable: bool) -> None:
         """Take back a worker, and kill it unless it can run another order."""
         assert isinstance(worker, ProcessWorker)
         if is_usable and not worker.ended.done():
-            self._idle[worker] = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._retire, worker)
+            self._idle.add(worker)
             if worker.is_spent:
-                self._retire(worker)
+                self._idle.retire(worker)
         else:
             worker.kill()
             worker.close()
 
     def disband(self, submitter: str, group: str | None) -> None:
         """End the idle workers that serve only this submitter; with `group`, only that group's."""
-        for worker in list(self._idle):
+        for worker in list(self._idle.workers):
             if worker.owner == submitter and group in (None, worker.group):
-                self._retire(worker)
+                self._idle.retire(worker)
 
     async def stop(self) -> None:
         """End all processes, and remove all files."""
         with self._lock:
             self._is_stopped = True
         exits = [worker.ended for worker in self._workers]
-        for worker in list(self._idle):
-            self._retire(worker)
+        self._idle.retire_all()
         if exits:
             await asyncio.wait(exits, timeout=EXIT_SECONDS)
         starters = [*self._private_starters.values(), *self._starters.values()]
@@ -264,23 +253,16 @@ class WorkerPool:
         while self._folder_locks:
             os.close(self._folder_locks.pop())
 
-    def _take_idle(self, slots: int, seed: int, scope: Scope) -> ProcessWorker | None:
-        """Take the most recently used worker that suits, so that surplus workers stay idle and are retired."""
-        for worker in reversed(self._idle):
-            if worker.slots == slots and worker.seed == seed and worker.suits(scope):
-                self._idle.pop(worker).cancel()
-                return worker
-        return None
-
     def _make_room(self, slots: int, seed: int, most: int) -> None:
-        """Retire one idle worker if there are too many processes."""
-        if len(self._workers) < most:
+        """Retire one idle worker if there are too many processes for tasks."""
+        count = len(self._workers) - len(self._dedicated)
+        if count < most:
             return
-        candidates = [worker for worker in self._idle if worker.slots != slots or worker.seed != seed]
-        if not candidates and len(self._workers) >= 2 * most:
-            candidates = list(self._idle)
+        candidates = [worker for worker in self._idle.workers if worker.slots != slots or worker.seed != seed]
+        if not candidates and count >= 2 * most:
+            candidates = list(self._idle.workers)
         if candidates:
-            self._retire(candidates[0])
+            self._idle.retire(candidates[0])
 
     async def _start_worker(self, slots: int, seed: int) -> ProcessWorker:
         worker = ProcessWorker(self._starter_for(seed), self.disk_folder, slots, seed)
@@ -300,16 +282,13 @@ class WorkerPool:
             worker.close()
             raise
 
-    def _retire(self, worker: ProcessWorker) -> None:
-        self._idle.pop(worker).cancel()
-        _ask_to_exit(worker)
-
     def _on_ended(self, worker: ProcessWorker) -> None:
         self._workers.discard(worker)
+        self._dedicated.discard(worker)
         if worker in self._private_starters:
             self._private_starters.pop(worker).kill()
-        if worker in self._idle:
-            self._retire(worker)
+        if worker in self._idle.workers:
+            self._idle.retire(worker)
         else:  # a process that escaped the worker's group may keep the socket open
             asyncio.get_running_loop().call_later(EXIT_SECONDS, worker.close)
 

@@ -23,7 +23,7 @@ from collections import deque
 from typing import Any, NamedTuple, cast
 
 from ringcast._timing.clock import monotonic
-from ringcast.system.processes import Parent
+from ringcast.system.processes import Parent, renew_sigterm_guard
 
 from .application.importer import Importer, SentLoader
 from .application.sources import survey
@@ -148,6 +148,7 @@ class WorkerMain:
             self._data.sendall(framed(os.getpid()))  # this tells the node that the worker is ready
             while True:
                 self._handle(self._receive())
+                renew_sigterm_guard()
                 leave_shuffles_to(setup.folders[-1])
 
     def _set_up(self, setup: Setup) -> None:

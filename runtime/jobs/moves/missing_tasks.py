@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...activation.placement.hosted_classes import HostedClass
-    from ...isolation.service import IsolationService
     from ...routing.node_calls import NodeCalls
     from ...workers.jobs.job_workers import Reservation
+    from ...workers.service import WorkerService
     from ..definition import AnyJob
     from .giver import JobGiver
 
@@ -146,10 +146,10 @@ class MissingTasks:
         A busy node may have no process for the look-up until a long job ends. So only a look-up that had a free process
         counts as hanging when its time is up, and any other is repeated.
         """
-        isolation = cast("IsolationService", self._host.isolation)
-        workers = isolation.job_workers
+        service = cast("WorkerService", self._host.workers)
+        workers = service.job_workers
         while True:
-            has_free_process = isolation.job_line.free > 0
+            has_free_process = service.job_line.free > 0
             time_limit = asyncio.timeout(LOOKUP_TIMEOUT)
             try:
                 async with time_limit:

@@ -41,11 +41,10 @@ class ProcessDied(Exception):
 class Launcher:
     """Starts processes with this node's code."""
 
-    def __init__(self, host: Host, data_dir: str | None) -> None:
+    def __init__(self, host: Host, pool: WorkerPool) -> None:
         self._host = host
         self._sources = Sources()
-        self.pool = WorkerPool(host.node_id, data_dir, is_strict=True)
-        self.pool.generation = host.node_id if host.view is None else host.view.lineage
+        self.pool = pool
         self._packer = Packer(host.node_id, self.pool.files, host.classes.ref_by_name)
 
     def code_version(self) -> object:

@@ -24,7 +24,7 @@ from ..dedicated.job_memory import limit_error, limit_memory, limit_text
 from ..dedicated.links import POLL_SECONDS, ProcessLinks, RunningCall
 from ..dedicated.process import DedicatedProcess, Launcher, ProcessDied
 from ..dedicated.requests import INITIALIZE, LOAD_JOB, RUN_JOB
-from ..pool import IDLE_SECONDS
+from ..idle import IdleWorkers
 from .inline_jobs import InlineJobs
 from .job_code import JobAddress, address_of, import_function, received_function
 from .pool_memory import JobIdentity, MeasuredProcess, PoolMemory
@@ -114,8 +114,7 @@ class JobWorkers:
         self._preloader = Preloader(host, launcher) if config.preload_jobs and has_processes and PRELOADS else None
         self._addresses: dict[str, tuple[object, JobAddress | None]] = {}
         """The latest job of each name, with its address."""
-        self._idle: dict[_JobProcess, asyncio.TimerHandle] = {}
-        """The idle processes, the most recently used last, each with the timer that retires it."""
+        self._idle: IdleWorkers[_JobProcess] = IdleWorkers(lambda idle: idle.process.retire())
 
     async def reserve(
         self, name: str, job: Any, cell: Cell, task: str | None = None, on_no_device: Callable[[], None] = lambda: None
@@ -174,7 +173,7 @@ class JobWorkers:
     @property
     def ready(self) -> int:
         """How many more jobs could begin without waiting for a process to start."""
-        started = self._line.free if self._inline is not None else len(self._idle) - self._line.kept
+        started = self._line.free if self._inline is not None else len(self._idle.workers) - self._line.kept
         return max(min(started, self._line.free), 0)
 
     async def start_idle(self, name: str, job: Any) -> None:
@@ -186,7 +185,7 @@ class JobWorkers:
         except BaseException:
             started.process.kill()
             raise
-        self._keep_idle(started)
+        self._idle.add(started)
 
     async def run_aside(self, job: Any, call: Callable[..., object], /, *args: object) -> Any:
         """Make a brief ``call(function, emit, *args)`` in a process that has loaded a job, outside of any attempt.
@@ -209,15 +208,14 @@ class JobWorkers:
             except BaseException:
                 lent.process.kill()
                 raise
-            self._keep_idle(lent)
+            self._idle.add(lent)
             return result
         finally:
             self._line.leave(place)
 
     def stop(self) -> None:
         """Retire the idle processes. The others end with their links."""
-        for idle in list(self._idle):
-            self._retire(idle)
+        self._idle.retire_all()
 
     async def _wait_for_lease(self) -> None:
         # `LeaseWatch.permit` gives up after a few seconds, but a job waits for as long as the node is cut off.
@@ -309,11 +307,9 @@ class JobWorkers:
         return address
 
     def _take_idle(self) -> _JobProcess | None:
-        """Take the most recently used process, so that surplus ones stay idle and are retired."""
+        """Take an idle process, and retire those before it that cannot be used any more."""
         code_version = self._launcher.code_version()
-        while self._idle:
-            idle, timer = self._idle.popitem()
-            timer.cancel()
+        while (idle := self._idle.take(lambda _: True)) is not None:
             if idle.is_reusable and idle.process.code_version == code_version:
                 return idle
             idle.process.retire()
@@ -339,15 +335,8 @@ class JobWorkers:
             lent.process.gone.add_done_callback(end_turn)
         else:
             if place.hold is None:  # Otherwise the hold keeps it.
-                self._keep_idle(lent)
+                self._idle.add(lent)
             end_turn()
-
-    def _keep_idle(self, idle: _JobProcess) -> None:
-        self._idle[idle] = self._host.loop.call_later(IDLE_SECONDS, self._retire, idle)
-
-    def _retire(self, idle: _JobProcess) -> None:
-        self._idle.pop(idle).cancel()
-        idle.process.retire()
 
 
 class Reservation:

@@ -186,7 +186,7 @@ class FleetStory:
             return min(plan.failures + 1, TRIES)
 
         def is_at_rest() -> bool:
-            lines = [node.node._parts.isolation.job_line for node in c.running]
+            lines = [node.node._parts.workers.job_line for node in c.running]
             has_pins = any(node.node._host.classes.pins.holders for node in c.running)
             return counts(c) == (0, 0) and not has_pins and sum(line.free for line in lines) == self._processes
 

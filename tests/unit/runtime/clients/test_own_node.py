@@ -392,7 +392,7 @@ class TestOtherNodes:
     async def test_the_other_ways_to_run_a_job(self, option: str) -> None:
         async with new_node(**{option: True}) as node:
             assert await run_in("job", node, use_messages, "job") == [2, [0, 1, 2], True]
-            assert node._parts.isolation.job_workers.preload_refusal is None
+            assert node._parts.workers.job_workers.preload_refusal is None
 
     async def test_a_program_without_asyncio_runs_a_tree(self) -> None:
         def program() -> list[object]:

@@ -44,7 +44,7 @@ def socket_to_node() -> socket.socket:
 
 
 def files_of(node: Node) -> list[str]:
-    folders = node._parts.isolation.job_workers._launcher.pool._folders
+    folders = node._parts.workers.job_workers._launcher.pool._folders
     return [file.name for folder in folders for file in Path(folder).iterdir() if file.name[0].isdigit()]
 
 
@@ -262,7 +262,7 @@ async def test_a_process_that_stops_reading_holds_a_bounded_amount_of_memory() -
     async with new_node() as node:
         await node.ref(Notes, "unread").add(bytes(50_000))
         assert await run_in("object", node, send_without_reading) < 1_000_000
-        (link,) = node._parts.isolation._links._cells
+        (link,) = node._parts.workers.links._cells
         connection: Any = link.process.worker.calls._connection
         assert connection._transport.get_write_buffer_size() < 2 * calls.CALLS_MAX * 50_000
         assert len(connection._received) < 1 << 20
@@ -276,7 +276,7 @@ async def test_unread_large_replies_are_limited_in_bytes(monkeypatch: pytest.Mon
     async with new_node() as node:
         await node.ref(Notes, "unread").add(bytes(reply_bytes))
         await run_in("object", node, send_without_reading, 30)
-        (link,) = node._parts.isolation._links._cells
+        (link,) = node._parts.workers.links._cells
         worker_calls: Any = link.process.worker.calls
         await until(lambda: worker_calls._reply_files and not worker_calls._open)
         assert len(files_of(node)) <= 1 + calls.UNREAD_BYTES_MAX // reply_bytes

@@ -38,7 +38,7 @@ from tests.unit.runtime.reports.office import why
 
 
 def processes_of(member: ClusterNode) -> list[Any]:
-    pool: Any = member.node._parts.isolation._started_launcher().pool
+    pool: Any = member.node._parts.workers.launcher.pool
     return list(pool.dedicated)
 
 

@@ -35,7 +35,7 @@ async def test_an_object_lives_in_one_process_until_after_on_stop(node: Node, tm
     driver = device.driver = await device.context.isolate(Driver, tmp_path / "log")
     pid = await driver.call(Driver.pid)
     assert pid != os.getpid()
-    (process,) = node._parts.isolation._links._cells
+    (process,) = node._parts.workers.links._cells
     assert (process.process.worker.resident_bytes() or 0) > 1_000_000
     assert await driver.call(lambda _: threading.current_thread() is threading.main_thread())
     assert [number async for number in driver.stream(Driver.count, 2)] == [0, 1]
@@ -128,7 +128,7 @@ async def test_large_arrays_are_writable_copies_and_leave_no_file(node: Node) ->
         call.cancel()
     del result  # Windows keeps a file while it is mapped
     await driver.call(Driver.pid)
-    launcher = node._parts.isolation._started_launcher()
+    launcher = node._parts.workers.launcher
     assert not [name for folder in launcher.pool._folders for name in os.listdir(folder) if name[0].isdigit()]
 
 

@@ -237,13 +237,13 @@ async def test_the_default_pool_grows_only_while_a_tenth_stays_free(
         await container.settle_at(4)
         runs += [await node.enqueue(app.other, 0) for _ in range(2)]
         await container.settle_at(5)
-        assert node._parts.isolation.free_job_processes == 0
+        assert node._parts.workers.free_job_processes == 0
 
         container.use(100)
         await container.settle_at(10)
-        await until(lambda: node._parts.isolation.free_job_processes == 1)
+        await until(lambda: node._parts.workers.free_job_processes == 1)
         container.use(458)
-        await until(lambda: node._parts.isolation.free_job_processes == 0)
+        await until(lambda: node._parts.workers.free_job_processes == 0)
         await container.end(runs)
         assert times_warned(node, HELD_BACK) == 1
         assert times_warned(node, LARGEST) == 0

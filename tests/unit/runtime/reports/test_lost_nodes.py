@@ -35,7 +35,7 @@ async def node_that_runs_it(c: Cluster) -> ClusterNode:
 
 
 async def count_running(node: Any) -> int:
-    return int(node._parts.isolation.job_line.running)
+    return int(node._parts.workers.job_line.running)
 
 
 async def replace_its_node(c: Cluster, how: str, after: float) -> None:

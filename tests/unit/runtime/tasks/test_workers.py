@@ -44,7 +44,7 @@ from ringcast import (
 )
 from ringcast.runtime.cli.commands import cli
 from ringcast.runtime.tasks.running import run
-from ringcast.runtime.workers import pool
+from ringcast.runtime.workers import idle
 from tests.unit.runtime.places import eventually, new_cluster
 from tests.unit.runtime.tasks import work
 from tests.unit.runtime.tasks.machines import both_ways
@@ -234,7 +234,7 @@ async def test_cancelling_interrupts_and_then_kills(
 
 
 async def test_an_idle_worker_ends(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pool, "IDLE_SECONDS", 0.01)
+    monkeypatch.setattr(idle, "IDLE_SECONDS", 0.01)
     pid = await node.submit(os.getpid)
     await until(lambda: not psutil.pid_exists(pid))
 
