@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import stat
 import sys
@@ -13,7 +14,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, Client, DurableActor, HandshakeRefused, Node, NodeConfig, Seeds, StoreError, Unreachable
-from ringcast.runtime.cli import inquiry
+from ringcast.runtime.cli import gateway, inquiry
 from ringcast.runtime.clients import announcements
 from ringcast.runtime.durable.access import store_user
 from ringcast.security.generated_secrets import project_folder, project_secret, user_secret
@@ -154,6 +155,18 @@ async def test_commands_and_clients_find_either_secret(enter: Enter, announced: 
         for client in (Client(), Client(node.address)):
             async with client:
                 assert await client.ref(Site, 1).node() == node.id
+
+
+@pytest.mark.parametrize("store", [None, "memory:"])
+async def test_a_gateway_takes_the_secret_of_the_running_nodes(
+    enter: Enter, announced: list[Node], store: str | None
+) -> None:
+    options: dict[str, Any] = {"cluster": "default", "seeds": (), "listen": None}
+    async with a_node(store=store) as node:
+        assert await asyncio.to_thread(gateway._secret_of_running_nodes, options) is None
+        announced.append(node)
+        assert await asyncio.to_thread(gateway._secret_of_running_nodes, options) == node._options.trust.secret_file
+        assert gateway._secret_of_running_nodes(options | {"listen": "0.0.0.0:7400"}) is None
 
 
 async def test_the_projects_nodes_come_first_and_a_client_stays_with_them(enter: Enter, announced: list[Node]) -> None:
