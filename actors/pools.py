@@ -58,7 +58,8 @@ class PoolAccess(SharedAccess):
                 second, and one that was idle for a minute is stopped. The minimum is at most 100,000.
             per_node: Instead of `size`, the number of actors to keep on every node that hosts the class and has the
                 `Labels` of `on`, as nodes come and go. With a `Device`, a node gets only as many as fit.
-            name: A cluster-wide name. If a pool of this class and name exists, its ref is returned instead.
+            name: A cluster-wide name. If a pool of this class and name exists, its ref is returned instead. It gets
+                this call's arguments, size and options once no running process asks for its present ones.
             on: Where to run each actor. By default they are spread evenly, least loaded nodes first.
             route: How a calling node chooses the actor.
 

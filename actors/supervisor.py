@@ -14,8 +14,6 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, TypeVar, Unpack, cast
 
-from ringcast.interpreter.code_objects import names_in
-
 from .actor import Actor, ClassKeywords
 from .messages import handler
 from .placement import Placement, check_on
@@ -104,6 +102,9 @@ class Supervisor(Actor, ABC):
             spec: The child.
             wait: Whether to wait until a new child has started. If its constructor or `on_start` raises, so does this
                 call, and the child is forgotten without counting as a failure.
+
+        Raises:
+            ValueError: If a child of another class has that name. Call `remove_child` first.
         """
         return await self.context._activation.add_child(spec, wait)
 
@@ -129,25 +130,6 @@ class Supervisor(Actor, ABC):
             more = f" and {len(children) - NAMES_SHOWN} more" if len(children) > NAMES_SHOWN else ""
             raise LookupError(f"{type(self).__name__} has no child {name!r}; it has {names}{more}")
         return found
-
-
-def supervisor_of(cls: type[Any]) -> type[Supervisor] | None:
-    """Return `cls` if it is a supervisor, or else an imported supervisor whose `children` method names it.
-
-    This is a guess for a warning: `children` can only be called on the node where its supervisor runs.
-    """
-    if issubclass(cls, Supervisor):
-        return cls
-    supervisors = Supervisor.__subclasses__()
-    while supervisors:
-        supervisor = supervisors.pop()
-        supervisors += supervisor.__subclasses__()
-        children = supervisor.children
-        if inspect.isfunction(children) and any(
-            children.__globals__.get(name) is cls for name in names_in(children.__code__)
-        ):
-            return supervisor
-    return None
 
 
 def specs_of(supervisor: Supervisor, names: set[str]) -> Iterator[ChildSpec]:

@@ -155,7 +155,10 @@ class CallCycle(CallError):
 
 
 class WrongArguments(CallError, TypeError):
-    """The handler has not run: the arguments do not match its signature, or an earlier use of the idempotency key."""
+    """The handler has not run: the arguments do not match its signature, or an earlier use of the idempotency key.
+
+    It is also raised for a key that is the name of a spawned actor of the same class, and for the reverse.
+    """
 
 
 class RunCancelled(CallError):

@@ -45,6 +45,15 @@ def closure_of(function: FunctionType) -> Iterator[Any]:
             yield cell.cell_contents
 
 
+def have_same_methods(one: type, other: type) -> bool:
+    """Return whether the functions in the bodies of two classes have equal code, whatever their closures hold."""
+    codes = [
+        [value.__code__ for _, value in sorted(vars(cls).items()) if isinstance(value, FunctionType)]
+        for cls in (one, other)
+    ]
+    return codes[0] == codes[1]
+
+
 def written_name(function: FunctionType) -> str:
     """Return the qualified name that a function has in its source, which `functools.wraps` does not change."""
     return function.__code__.co_qualname

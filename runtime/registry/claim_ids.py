@@ -48,6 +48,12 @@ def new_claim_id(spawner: Identity, number: int, *, ends_with_parent: bool | Non
     return f"{node} {incarnation:x} {number:x}{_SUFFIXES[ends_with_parent]}"
 
 
+def is_claim_of(claim: str, spawner: Identity) -> bool:
+    """Return whether a node incarnation has made the spawn with this id."""
+    node, incarnation = spawner
+    return claim.startswith(f"{node} {incarnation:x} ")
+
+
 def parent_activation_of(row: RegistryRow) -> ParentActivation | None:
     """Return the activation that spawned an unnamed child of a spawned actor; None for any other row."""
     if row.is_named or row.parent_id is None:

@@ -211,7 +211,7 @@ def partition_of_path(path: str) -> int:
 
 
 def partition_of_root(name: str) -> int:
-    """Return the partition of the tree whose top has this name. It caches nothing, so any text may be tried."""
+    """Return the partition of the tree whose top has this name."""
     return partition_of(key_hash("", name))
 
 

@@ -17,6 +17,7 @@ To *halt* an actor is to end its activation and keep its cell and mailbox, for a
 
 * `rules` decides which children to stop and start. It does no I/O.
 * `spawning` creates actors, stops them, and reports their ends to the registry.
+* `names` keeps one actor for each class and name, with the arguments that the running code asks for.
 * `trees` carries reports from children to supervisors, and orders back, also across nodes.
 * `watches` tells watchers of an actor's end, and keeps always-on keyed actors running.
 * `rebalancing` moves running actors to nodes that have fewer.

@@ -576,6 +576,7 @@ class Record:
         self.children: dict[str, bool | None] = {}
         """By name: whether a child has to run, or None if its parent's answer was lost."""
         self.missed_children: list[str] = []
+        self.second_copies: list[str] = []
         """The lookups of declared children that have returned None."""
         self.tree: dict[tuple[str, str], object] = {}
         """By process and name: the refs of the supervision tree."""

@@ -19,6 +19,7 @@ class ClassTraits(NamedTuple):
         group: The partition group that it shares with other classes; None if it has its own.
         is_intercepted: Whether the application's middleware runs around its handlers.
         may_linger: Whether it may finish long work on a node that no longer owns it.
+        may_be_spawned: Whether the application can spawn it under a name.
         may_hold_data: Whether its property ``__holds_data__`` can keep it from going idle.
         leaves_last: Whether it serves on a leaving node until the other actors have ended, whose turns may need it.
         is_guarded: Whether its use of its state and of the wall clock is watched for mistakes.
@@ -31,6 +32,7 @@ class ClassTraits(NamedTuple):
     group: str | None = None
     is_intercepted: bool = True
     may_linger: bool = True
+    may_be_spawned: bool = True
     may_hold_data: bool = False
     leaves_last: bool = False
     is_guarded: bool = True
@@ -45,6 +47,7 @@ _STORED_BUILT_IN = ClassTraits(
     group=BUILT_IN_DURABLE,
     is_intercepted=False,
     may_linger=False,
+    may_be_spawned=False,
     may_hold_data=True,
     is_guarded=False,
     has_hooks=False,

@@ -14,12 +14,16 @@ from contextvars import Context
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from ringcast._device_needs import carries
 from ringcast._timing.clock import monotonic
-from ringcast.errors import NodeStopped
+from ringcast.errors import CodecError, NodeStopped
 from ringcast.interpreter.frames import clear_locals
 
+from ....actors.placement import rules_of
 from ....actors.ref import display
+from ...registry.host_choice import NODE_LABEL
 from ...registry.move_marks import MoveMark, mark_in
+from ...registry.specs import placement_in
 from ..spawn_state import SpawnState, require_spawn_state
 
 if TYPE_CHECKING:
@@ -78,11 +82,20 @@ class ActorTransfers:
         self._retire(cell, target, self._registry.me)
 
     def place_again(self, cell: Cell) -> None:
-        """End an actor's activation, so that it gets the device that it needs now: here, or else on another node."""
+        """End an actor's activation, so that it gets the device and the labels that it needs now, here or elsewhere."""
         me = self._registry.me
         if me is not None and require_spawn_state(cell).next_move is None and not self._host.is_leaving:
-            self._host.log.info("an actor restarts, because it needs another device", actor=cell.name)
+            self._host.log.info("an actor restarts, because it needs another device or other labels", actor=cell.name)
             self._retire(cell, me, None)
+
+    def fits_here(self, spec: bytes) -> bool:
+        """Return whether this node has the labels that a spec asks for."""
+        try:
+            wanted = dict(rules_of(placement_in(self._host.codec, spec)).labels)
+        except CodecError:
+            return True  # Only a `Near` can be unreadable.
+        me = self._host.members.get(self._host.node_id)
+        return me is None or carries({**me.placement_labels, NODE_LABEL: me.id}, wanted.items())
 
     def _retire(self, cell: Cell, target: Identity, fallback: Identity | None) -> None:
         """End an actor's activation for a move to `target`. If it cannot start there, it goes to `fallback`."""
@@ -102,6 +115,9 @@ class ActorTransfers:
         row = state.row
         assert row is not None, "an actor that moves has a row"
         try:
+            if move.target == me and not self.fits_here(row.spec):
+                await self._registry.released(row.id, me)
+                return
             new_host = await self._registry.moved(row.id, me, move)
         finally:
             _, pending_move = self._in_transit.get(row.id, (row, None))

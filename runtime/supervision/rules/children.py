@@ -206,6 +206,11 @@ class SupervisedChildren(ChildRoster):
         elif self.awaits_declaration:  # `on_start` adds it again, so it stays ahead of the declared ones
             self._records[child].added_in = self._activation
 
+    def set_restart(self, child: Hashable, restart: Restart) -> None:
+        """Give a child another restart policy."""
+        if child in self._records:
+            self._records[child].restart = restart
+
     def inherit(self, child: Hashable, restart: Restart, *, is_declared: bool | None, rank: int) -> None:
         """Add a child of an activation on another node, which was up. Call this in the order of their former ranks."""
         self._last_rank = max(self._last_rank, rank)

@@ -47,6 +47,7 @@ class ActorStopper:
 
         Raises:
             CallError: If the actor's node stays a member, but does not answer.
+            WrongArguments: If the ref is keyed, and its key is the name of a spawned actor, which goes on running.
         """
         target = require_ref(ref, "stop")
         if supervisors_reason is None:
@@ -56,6 +57,7 @@ class ActorStopper:
         is_keyed = target._node is None
         if is_keyed:
             await self._stop_keyed(target._type_name, target._key, order)
+            await self._supervision.namesakes.refuse_ref(target)
         else:
             await self._stop_spawned(target, order, is_by_supervisor=supervisors_reason is not None)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast._timing.clock import monotonic
 
-from ....actors.ref import SPAWNED, ActorRef, spawned_path
+from ....actors.ref import POOL, SPAWNED, ActorRef, spawned_path
 from ....actors.supervision import Restart, Strategy
 from ....actors.supervisor import Supervisor
 from ...activation.lifecycle.life import FENCED, RESTARTABLE_REASONS, EndReason
@@ -191,6 +191,10 @@ class SupervisorSide:
         if children is None:
             return
         state = spawn_state_of(cell)
+        if state is not None and state.is_outdated and reason == "restarting" and cell.actor_class.name == POOL:
+            # A pool's supervisor passes its new arguments on to its actors, which so keep their mailboxes.
+            state.inherited = set(cast("Iterable[ActorRef]", children))
+            return
         # A spawned actor may restart after it has ended, failed or been halted, unless its supervisor has given up.
         may_restart = state is not None and not cell.life.is_over and reason in RESTARTABLE_REASONS
         keeps_children = may_restart and issubclass(cell.actor_class.actor.cls, Supervisor)

@@ -123,7 +123,7 @@ class _NodeMethods(IndexAccess):
         set_turn(None)  # As in `Context.supervise`: a durable turn would defer the start until its save.
         return await self._host.supervision.supervise(cls, name)
 
-    async def lookup(self, cls: type[Any] | str, name: str, parent: object) -> ActorRef | None:
+    async def lookup(self, cls: type[Any] | str, name: str | None, parent: object) -> ActorRef | None:
         if isinstance(cls, str):
             _learn_class(self._host, cls)
         turn = running_turn()

@@ -129,6 +129,16 @@ class RestOnLoss(
 CLASSES: dict[str, Any] = {cls.__name__: cls for cls in (Leaf, OtherLeaf, One, All, Rest, AllOnLoss, RestOnLoss)}
 
 
+class Edition(Actor, name=f"{NAMESPACE}:Edition"):
+    """Each node spawns it by name as it starts, with its own release as the argument."""
+
+    def __init__(self, release: str) -> None:
+        self._release = release
+
+    async def release(self) -> str:
+        return self._release
+
+
 class Watcher(Actor, name=f"{NAMESPACE}:Watcher"):
     """Watches the actors of the tree, and moves with the nodes as they do."""
 

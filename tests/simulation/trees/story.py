@@ -2,7 +2,8 @@
 
 The promise: after each healing the tree is what the code on its supervisors' nodes declares, plus what was added and
 less what has ended. Each child runs once and in its place, none has lost its memory without a reason, children have
-started in order, and each watch on an actor that has ended has had its notice.
+started in order, and each watch on an actor that has ended has had its notice. No keyed actor starts under a
+child's name, and a named actor of the root has the arguments that some running node has asked for.
 
 In a *rough* step, faults overlap. The model then does not know which nodes an actor has been on, so it lets any lose
 its memory, and any temporary one end.
@@ -19,12 +20,12 @@ from typing import Any
 
 import pytest
 
-from ringcast import TEMPORARY, NodeConfig, OneForOne, props, tell
+from ringcast import TEMPORARY, NodeConfig, OneForOne, WrongArguments, props, tell
 from ringcast.discovery.profile import LAN
 from ringcast.testing import Cluster, ClusterNode, cluster, run
 
-from .actors import CLASSES, QUICK, STAGES, Life, Stage, Watcher, spec_of
-from .model import LEAVES, ON_LOSS, SUPERVISORS, Kid, Release, Tree
+from .actors import CLASSES, QUICK, STAGES, Edition, Life, Stage, Watcher, spec_of
+from .model import LEAVES, ON_LOSS, SUPERVISORS, Kid, Line, Release, Tree
 from .releases import Author
 
 QUIET, QUIET_AFTER_MOVES = 0.15, 1.3
@@ -56,12 +57,18 @@ class Story:
 
     async def tell(self) -> None:
         rng = self._rng
+        for node in self._cluster.running:
+            await self._spawn_edition(node)
         await self._ref("top")
         await self._heal(Tree.begin)
         for _ in range(2):
             await self._use(rng.randint(1, 3))
             await rng.choice((self._roll, self._roll, self._roll_back, self._rush, self._replace, self._storm))()
+            await self._check_edition()
         await self._use(1)
+
+    async def _spawn_edition(self, node: ClusterNode) -> None:
+        await node.spawn(props(Edition, repr(self._stage.releases[node.name])), "edition")
 
     async def _ref(self, path: str) -> Any:
         ref = await self._cluster.running[-1].supervise(CLASSES[self._cls], "top")
@@ -79,6 +86,7 @@ class Story:
             choices += [self._stop] if is_leaf or (kid.path != "top" and self._rng.random() < 0.3) else []
             step = self._rng.choice(choices)
             self._history.append(f"{step.__name__} {kid.path}")
+            await self._check_name(kid)
             await step(kid, await self._ref(kid.path))
 
     async def _fail(self, kid: Kid, ref: Any) -> None:
@@ -115,6 +123,7 @@ class Story:
         self._stage.releases[f"node-{len(self._cluster)}"] = release
         node = await self._cluster.add()
         await self._cluster.settled()
+        await self._spawn_edition(node)
         return node
 
     async def _end(self, node: ClusterNode, *, may_kill: bool = True) -> None:
@@ -183,6 +192,25 @@ class Story:
         await self._heal_roughly()
 
     # ---- checks ----------------------------------------------------------------------------------
+
+    async def _check_name(self, kid: Kid) -> None:
+        name = kid.path.rpartition("/")[2]
+        for node in self._cluster.running:
+            with pytest.raises(WrongArguments, match="lookup"):
+                await node.ref(CLASSES[kid.cls], name).finish()
+        if kid.path != "top":
+            parent = self._tree.parent_of(kid)
+            other_class = next(cls for cls in LEAVES if cls != kid.cls)
+            line = Line(name, other_class, "taken")
+            with pytest.raises(ValueError, match="remove_child"):
+                await (await self._ref(parent.path)).add_child(spec_of(parent.path, line))
+
+    async def _check_edition(self) -> None:
+        c = self._cluster
+        wished = {repr(self._stage.releases[node.name]) for node in c.running}
+        edition = await c.running[-1].lookup(Edition, "edition")
+        assert edition is not None
+        assert await edition.release() in wished, "a named actor has arguments that no running node asks for"
 
     async def _heal_roughly(self) -> None:
         def lose_all(tree: Tree) -> None:

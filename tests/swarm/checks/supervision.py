@@ -23,6 +23,8 @@ def children() -> Iterator[Violation]:
     if not record.was_harsh:  # such a fault can take the records of the whole tree
         for lookup in record.missed_children:
             yield Violation("child-not-found", lookup)
+        for call in record.second_copies:
+            yield Violation("keyed-beside-spawned", call)
 
 
 def _shared_a_failing_node(watcher: Name, name: str, victim: Victim) -> bool:

@@ -288,6 +288,16 @@ class Child(Plain, mailbox=30):
         self._life.beat = record.now
 
 
+class Sign(Actor):
+    """Is only ever spawned, and each process asks for it with other arguments."""
+
+    def __init__(self, process: str | None = None) -> None:
+        self._process = process
+
+    async def process(self) -> str | None:
+        return self._process
+
+
 class All(Supervisor, supervision=OneForAll(max_restarts=10_000, backoff=QUICK, restart_on_loss=True)):
     def children(self) -> list[ChildSpec]:
         return [ChildSpec(props(Child), name=f"all{number}") for number in range(2)]

@@ -7,10 +7,10 @@ import contextlib
 from random import Random
 from typing import Any
 
-from ringcast import ChildSpec, Client, Node, props, watching
+from ringcast import ChildSpec, Client, Node, WrongArguments, props, watching
 
 from ..record import Name, Victim, record
-from .actors import Child, Top, Watched
+from .actors import Child, Sign, Top, Watched
 from .calls import Relay, ref_of
 
 NOTICE_WAIT = 30.0
@@ -61,6 +61,15 @@ async def look_up_leaf(node: Node, rng: Random) -> None:
     await node.supervise(Top)
     if await node.lookup(Child, name, parent=parent) is None:
         record.missed_children.append(f"{parent}/{name} on {record.here()} at {record.now:.4f}")
+    await _call_by_name(node, name)
+
+
+async def _call_by_name(node: Node, name: str) -> None:
+    """Spawn an actor, and call the key that equals its name."""
+    await node.spawn(props(Sign, record.here()), name)
+    with contextlib.suppress(WrongArguments):
+        await node.ref(Sign, name).process()
+        record.second_copies.append(f"{name} from {record.here()} at {record.now:.4f}")
 
 
 async def watch_and_stop(node: Node, rng: Random) -> None:

@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NamedTuple
 
 import pytest
-from structlog.testing import capture_logs
 
 from ringcast import (
     MAYBE_EXECUTED,
@@ -29,6 +28,7 @@ from ringcast import (
     Seeds,
     Supervisor,
     Unreachable,
+    WrongArguments,
     handler,
     props,
     retry,
@@ -258,10 +258,8 @@ async def test_an_actor_finds_the_supervised_worker(here: Place) -> None:
     await here.node.stop(auction)
     await mailer.ping()
     assert mailer == await auction.mailer() == await (await here.node.supervise(Post, "Post")).child("mailer")
-    with capture_logs() as logs:
-        assert await auction.keyed_mailer() == await auction.keyed_mailer() != mailer
-    [advice] = [log["instead"] for log in logs if "instead" in log]
-    assert "context.supervise(Post" in advice
+    with pytest.raises(WrongArguments, match=r"lookup\(Mailer, 'mailer', parent='/Post'\)"):
+        await (await auction.keyed_mailer()).ping()
 
 
 async def test_retry_respects_certainty(here: Place) -> None:

@@ -188,6 +188,7 @@ async def test_unserializable_arguments_are_refused_before_sending(place: Place)
 
 async def test_a_refused_call_leaves_nothing_behind(place: Place) -> None:
     keeper = place.node.ref(Keeper, "k")
+    await eventually(lambda: place.node.stats()["calls_pending"] == 0)  # the requests of its join
     with pytest.raises(CodecError):
         await keeper.note(i for i in range(2))
     assert place.node.stats()["calls_pending"] == 0

@@ -272,18 +272,6 @@ async def test_any_actor_can_restart_its_children_when_one_is_lost() -> None:
 
 
 @simulated
-async def test_a_named_spawn_with_other_arguments_warns_once() -> None:
-    async with cluster(2) as c:
-        part, _ = [await node.spawn(props(Part, {"tags": {"a", "b"}}), "part") for node in c.running]
-        assert not logged(c, "other arguments")
-        for node in c.running:
-            assert await node.spawn(props(Part, "s3cret"), "part") == part
-        assert ["argument 1" in line for line in logged(c, "other arguments")] == [True]
-        assert not logged(c, "s3cret")
-        assert await part.value() == {"tags": {"a", "b"}}
-
-
-@simulated
 async def test_a_named_spawn_revives_an_actor_whose_constructor_needs_more(monkeypatch: pytest.MonkeyPatch) -> None:
     def needs_two(self: Any, value: object, start: float) -> None:
         self._value, self._start = value, start
