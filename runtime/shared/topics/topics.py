@@ -115,11 +115,12 @@ class Topics(OwnedService[TopicState]):
 
     async def refuse_if_only_kept(self, name: str, deadline: float = math.inf) -> None:
         """Raise `ConfigError` if a name is in use as a kept topic, and nobody subscribes to it without ``keep=``."""
-        if not self._may_be_only_kept(name):
-            return
-        # This also waits for the list of the subscribers.
-        await self._wait_for_room(name, min(deadline, monotonic() + self.shared.router.ask_timeout))
         if self._may_be_only_kept(name):
+            await self.kept.ask_members()
+        if self._may_be_only_kept(name):
+            # This also waits for the list of the subscribers.
+            await self._wait_for_room(name, min(deadline, monotonic() + self.shared.router.ask_timeout))
+        if name in self.kept.known and self._may_be_only_kept(name):
             raise ConfigError(
                 f"topic {name!r} is used with keep= on node {next(iter(self.kept.known[name]))}, and has no subscriber "
                 f"without it, so this message would reach nobody. Open it with topic({name!r}, …, keep=seconds) here "
@@ -127,7 +128,7 @@ class Topics(OwnedService[TopicState]):
             )
 
     def _may_be_only_kept(self, name: str) -> bool:
-        if name not in self.kept.known or name in self.hubs:
+        if name in self.hubs or (self.kept.has_asked and name not in self.kept.known):
             return False
         publisher = self.publishers.get(name)
         return publisher is None or not publisher.outlets

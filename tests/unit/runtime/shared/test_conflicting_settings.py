@@ -8,8 +8,11 @@ from typing import Any
 
 import pytest
 
-from ringcast import ConfigError, DurableActor, Node
+from ringcast import ConfigError, DurableActor, Node, Seeds
+from ringcast.runtime.shared.topics import kept_names
+from ringcast.stores import MemoryStore
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
+from tests.unit.runtime.places import new_cluster
 
 
 async def on(one: ClusterNode, use: Callable[..., Coroutine[Any, Any, None]], *args: object) -> None:
@@ -59,6 +62,18 @@ async def test_a_name_is_kept_for_new_members_too_and_until_its_use_ends() -> No
             with pytest.raises(ConfigError, match="keep="):
                 await on(c.node(1), publish, "read", None)
         await on(c.node(1), publish, "ended", None)
+
+
+async def test_a_script_that_publishes_as_soon_as_it_has_joined_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kept_names, "TIMEOUT", 60)
+    options: dict[str, Any] = {"cluster": new_cluster(), "hosts": [], "store": MemoryStore()}
+    async with (
+        Node(discovery=[], **options) as service,
+        service.topic("paid", int, keep=60).subscribe(),
+        Node(discovery=[Seeds([service.address])], bootstrap="join", **options) as script,
+    ):
+        with pytest.raises(ConfigError, match="keep="):
+            await publish(script, "paid", None)
 
 
 class Till(DurableActor[int]):
