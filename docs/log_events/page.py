@@ -19,6 +19,14 @@ SECTIONS = {
 }
 """The title of each file of explanations."""
 
+CAUSES = {
+    "slow": "something that is slow or waits",
+    "overload": "overload",
+    "outside": "a fault outside ringcast",
+    "application": "an error in the application that has also reached its caller or failed its actor",
+}
+"""All that a warning or an error may report, by the value of `cause`."""
+
 INTRODUCTION = """\
 This page explains every warning and error that ringcast logs. To find one, paste its log line into the search.
 An ellipsis stands for a value, and an event may have more fields than those listed.
@@ -42,6 +50,13 @@ def unexplained() -> dict[str, Event]:
     """Return the events that have no explanation."""
     clauses = {clause for section in SECTIONS for clause in explanations(section)}
     return {text: event for text, event in scan().events.items() if first_clause(text) not in clauses}
+
+
+def levels_of(clause: str, explanation: dict[str, str]) -> set[str]:
+    """Return the levels at which an explained event is logged."""
+    if "level" in explanation:
+        return {explanation["level"]}
+    return {level for text, event in scan().events.items() if first_clause(text) == clause for level in event.levels}
 
 
 def explained_sections() -> str:
@@ -73,7 +88,10 @@ def _entry(clause: str, texts: list[str], explanation: dict[str, str]) -> str:
     if "see" in explanation:
         action += f" See :doc:`/docs/{explanation['see']}`."
     paragraphs = [f"   {_escaped(text)}" for text in texts if text != clause]  # quotes the whole text
-    paragraphs += [_prose(explanation["meaning"]), action]
+    paragraphs.append(_prose(explanation["meaning"]))
+    if "cause" in explanation:
+        paragraphs.append(f"**Cause:** {CAUSES[explanation['cause']]}.")
+    paragraphs.append(action)
     paragraphs.append(f"Level: {explanation.get('level', levels)}." + (f" Fields: {fields}." if fields else ""))
     return heading(_escaped(clause), "~") + "\n\n".join(paragraphs) + "\n\n"
 

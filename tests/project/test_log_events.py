@@ -2,7 +2,15 @@
 
 from collections import Counter
 
-from docs.log_events.page import SECTIONS, explanations, first_clause, unexplained
+from docs.log_events.page import (
+    CAUSES,
+    SECTIONS,
+    explained_sections,
+    explanations,
+    first_clause,
+    levels_of,
+    unexplained,
+)
 from docs.log_events.scan import ROOT, scan
 
 INDIRECT_CALLS = {
@@ -37,11 +45,28 @@ def test_no_explanation_is_stale_or_repeated() -> None:
 def test_every_explanation_has_a_meaning_an_action_and_a_valid_link() -> None:
     for section in SECTIONS:
         for clause, explanation in explanations(section).items():
-            assert explanation.keys() <= {"meaning", "action", "see", "level"}, clause
+            assert explanation.keys() <= {"cause", "meaning", "action", "see", "level"}, clause
             assert explanation["meaning"].endswith("."), clause
             assert explanation["action"].endswith("."), clause
             if "see" in explanation:
                 assert (ROOT / f"docs/{explanation['see']}.md").exists(), clause
+
+
+def test_every_warning_and_error_has_one_of_the_four_causes() -> None:
+    advice = f"give it a cause from {CAUSES}. If none fits, fix the fault that it reports"
+    for section in SECTIONS:
+        for clause, explanation in explanations(section).items():
+            if levels_of(clause, explanation) == {"info"}:
+                assert "cause" not in explanation, f"{clause!r} is only an info event"
+            else:
+                assert explanation.get("cause") in CAUSES, f"{clause!r}: {advice}"
+
+
+def test_the_page_shows_each_cause() -> None:
+    page = explained_sections()
+    causes = Counter(table.get("cause") for section in SECTIONS for table in explanations(section).values())
+    for cause, words in CAUSES.items():
+        assert page.count(f"**Cause:** {words}.") == causes[cause] > 0
 
 
 def test_no_log_call_hides_its_text_from_the_scan() -> None:
