@@ -20,6 +20,7 @@ from ringcast.security.identity import NODE, Identity
 
 from ...actors.ref import unknown_messages
 from ...actors.run_operations import split_operation
+from ...actors.turn import STEP_ASK
 from ...discovery.partitions.groups import BUILT_IN
 from ..transport import frames as wire
 from ..transport import rpc
@@ -39,8 +40,9 @@ _ASKS = frozenset({wire.REQUEST, wire.REQUEST_X})
 _TELLS = frozenset({wire.TELL, wire.TELL_X})
 _ANSWERS = frozenset({wire.REPLY, wire.ERROR, wire.ITEM, wire.END, wire.MOVED})
 
-# The index of the options in a REQUEST_X frame, and those of two fields among them.
+# The index of the options in a REQUEST_X frame, and those of three fields among them.
 _OPTIONS = 6
+_CHAIN = 2
 _ORIGIN = 4
 _IDEMPOTENCY_KEY = 6
 
@@ -203,7 +205,22 @@ class LimitedFilter(HookFilter):
             if options[_IDEMPOTENCY_KEY] is not None:
                 # With a prefix, it cannot read the replies that are cached for other callers.
                 options[_IDEMPOTENCY_KEY] = f"node {self._peer.name}: {options[_IDEMPOTENCY_KEY]}"
+                self._drop_foreign_step(options)
         return super()._is_allowed(frame)
+
+    def _drop_foreign_step(self, options: list[Any]) -> None:
+        """Remove the description of a workflow's step from an ask, if no workflow can have moved to the peer.
+
+        With it, an ask finds what that step has begun from another node, despite the prefix of its key.
+        """
+        peer = self._link.incoming.host.members.get(self._link.peer)
+        if peer is not None and peer.hosts:
+            return
+        match options[_CHAIN]:
+            case [[kind, *_]] if kind == STEP_ASK:
+                options[_CHAIN] = [[STEP_ASK, [], 0, 0]]
+            case _:
+                pass
 
     def _is_rpc_allowed(self, frame: list[Any]) -> bool:
         """Allow only the RPC methods that are open to limited nodes, and answer any other with an error."""

@@ -23,7 +23,7 @@ from ...activation.messages.retried_arguments import is_retry
 from ...stores import Reply
 from ..rows.row_names import reply_key
 from . import recent_replies
-from .step_receipts import STEP_RECEIPT, StepAsk, lift_deadline, reply_in_receipt, stage_receipt
+from .step_receipts import StepAsk, lift_deadline, receipt_item, reply_in_receipt, stage_receipt
 from .stored_errors import mark_final, rebuild_error
 from .transaction import transact
 
@@ -97,7 +97,7 @@ async def prefetch_replies(cell: TransactionalCell, envelopes: list[Envelope]) -
         if cell.row.may_have_reply(key):
             reply_keys.append(key)
         if StepAsk.of(envelope) is not None:
-            receipt_keys.append(STEP_RECEIPT + envelope.reply_to.key)
+            receipt_keys.append(receipt_item(envelope.reply_to.key))
     if reply_keys:
         cell.shared.stored_replies = await cell.store.replies(cell.row.name, reply_keys)
     if receipt_keys:

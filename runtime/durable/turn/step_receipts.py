@@ -5,6 +5,9 @@ may repeat its step much later. So the actor stores the reply a second time, as 
 key alone, whatever the handler and the arguments are called by now, and stays until the asking run no longer needs it.
 
 To tell the actor which step asks, the ask carries a `StepAsk` as the only entry of its call chain.
+
+A limited node's keys get its name as a prefix, so a step's key changes when its actor moves to or from such a node. Its
+receipt is stored without that prefix, and so is found from anywhere.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ if TYPE_CHECKING:
 STEP_RECEIPT = RECEIPT * 2
 """The prefix of the receipts' keys."""
 
-_STEP_ID = re.compile("[0-9a-f]{32}")
+_STEP_KEY = re.compile("(?:node [^:]*: )?[0-9a-f]{32}")
 
 _PARKING = "is_parking"
 """The attribute that marks the error from `parking`. It is sent between nodes."""
@@ -66,7 +69,7 @@ class StepAsk(NamedTuple):
         if not (is_step_ask(envelope) and isinstance(reply_to, IdempotentCall)):  # The latter has the idempotency key.
             return None
         # The key becomes part of a receipt's name, so anything but a step's id is treated as an ordinary call.
-        if not _STEP_ID.fullmatch(reply_to.key):
+        if not _STEP_KEY.fullmatch(reply_to.key):
             return None
         match envelope.chain[0][1]:
             # A later release may append fields.
@@ -79,7 +82,7 @@ class StepAsk(NamedTuple):
 def parking(cell: TransactionalCell, envelope: Envelope) -> BaseException:
     """Return the answer with which a child workflow tells its parent's step to stop waiting until it is woken.
 
-    It is a marked `CallTimeout`, so that a parent which does not know the mark simply asks again.
+    It is a marked `CallTimeout`.
     """
     what = f"{cell.name}.{envelope.message.name} goes on"
     error = cell.error(CallTimeout, envelope.message, what, MAYBE_EXECUTED)
@@ -105,6 +108,12 @@ def lift_deadline(envelope: Envelope, ask: StepAsk) -> None:
 # ---- receipts: items whose value is [asking row, key of the step's record, encoded reply or None] -----------------
 
 
+def receipt_item(key: str) -> str:
+    """Return the key of the item that holds the receipt of the step with this idempotency key."""
+    _, _, id_of_step = key.rpartition(" ")
+    return STEP_RECEIPT + id_of_step
+
+
 async def reply_in_receipt(cell: TransactionalCell, envelope: Envelope, key: str) -> bytes | None:
     """Return the encoded reply in the receipt of the step whose idempotency key is `key`, or None if there is none.
 
@@ -113,7 +122,7 @@ async def reply_in_receipt(cell: TransactionalCell, envelope: Envelope, key: str
             off before its result was saved.
     """
     items = cell.open_items()
-    item = STEP_RECEIPT + key
+    item = receipt_item(key)
     # A shared commit reads its receipts ahead, but an earlier call of the same commit may have changed this one since.
     if cell.shared is not None and item in cell.shared.stored_replies and item not in items.changes:
         receipt = cell.shared.stored_replies[item]
@@ -134,7 +143,7 @@ async def reply_in_receipt(cell: TransactionalCell, envelope: Envelope, key: str
 
 def stage_receipt(cell: TransactionalCell, ask: StepAsk, key: str, reply: bytes | None) -> None:
     """Add a step's receipt to the open transaction. One without a `reply` says that the handler is about to run."""
-    item = STEP_RECEIPT + key
+    item = receipt_item(key)
     collector = cell.store.collector
     if collector is not None:
         collector.note_receipt(cell.row.name, item, b"")  # It removes the receipt once the step no longer needs it.

@@ -10,6 +10,8 @@ an HTTP user               the keys of such runs of members, and of the client o
 =========================  ==========================================================================================
 
 A run *has a handle* if it was begun with ``start``, or if its workflow has ``keep=``.
+
+A limited node that hosts actors also finds the children of workflows, whose parents may have moved to it.
 """
 
 from __future__ import annotations
@@ -113,7 +115,18 @@ async def find_run(runner: WorkflowRunner, handler: Message, id: object, envelop
         found = await _Search(runner, handler, id, prefix).find()
         if found is not None:
             return found
-    return None
+    return _child_for_limited_host(runner, handler, id, envelope)
+
+
+def _child_for_limited_host(runner: WorkflowRunner, handler: Message, id: str, envelope: Envelope) -> Found | None:
+    """Return the live child of the step with this id, if the sender is a limited node that may run its parent."""
+    if not (key_prefix_of(envelope) or "").startswith("node "):
+        return None
+    sender = runner.cell.host.members.get(_reply_target(envelope).peer)
+    child = runner.table.child_of_step(id)
+    if sender is None or not sender.hosts or child is None:
+        return None
+    return child if child.header.method in runner.cell.actor_class.actor.names_of(handler.name) else None
 
 
 def find_own_live_run(runner: WorkflowRunner, handler: Message, id: object, envelope: Envelope) -> WorkflowRun | None:

@@ -84,13 +84,14 @@ class RunStarter:
         if isinstance(reply_to, IdempotentCall):
             # The key of a parent's step finds its child under any name, because a deployment may have changed the step.
             run = await self._live_run(None if parent_step else envelope.message.name, reply_to, envelope)
+            if run is None and parent_step is not None:
+                run = self._table.child_of_step(reply_to.key)
             if run is None:
                 ended = await self._outcome_if_ended(reply_to, envelope, parent_step)
                 if ended is not None:
                     return ended[0]
-            elif (
-                parent_step is not None and run.header.key == reply_to.key
-            ):  # A step that has only joined is no parent.
+            # A step that has only joined is no parent.
+            elif parent_step is not None and bare_key(run.header.key or "") == bare_key(reply_to.key):
                 await self._update_parent(run, parent_step, envelope)
 
         is_new = run is None
