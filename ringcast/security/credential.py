@@ -36,7 +36,7 @@ from .private import read_private
 from .secret import Secret
 from .signed_id import is_own_id
 
-__all__ = ["OLD_CA_GRACE", "Credential", "is_credential", "issue", "sni_name", "without"]
+__all__ = ["OLD_CA_GRACE", "Credential", "ask_for_key", "is_credential", "issue", "sni_name", "without"]
 
 _BLOCK = re.compile(rb"-----BEGIN ([A-Z ]+)-----\n(.*?)-----END \1-----\n?", re.DOTALL)
 _GOSSIP = "RINGCAST GOSSIP KEY"
@@ -159,9 +159,7 @@ class Credential:
         """Return the SSL context for a client's connections to nodes."""
         context = client_side(self.leaf, self.trusted_cas(unix_time()), ALPN[CLIENTS])
         if self.identity.signed_by is not None:
-            # Wrapping is the only way to set the SNI name on every connection that uses this context.
-            asking = partial(context.wrap_bio, server_hostname=sni_name(self.identity.signed_by))
-            context.wrap_bio = asking  # type: ignore[method-assign]
+            ask_for_key(context, self.identity.signed_by)
         return context
 
     def trusted_cas(self, now: float) -> bytes:
@@ -224,19 +222,21 @@ def issue(
     own = OwnKey(None if renewed is None else renewed.leaf.key)
     leaf = Authority(secret.signing, role).issue(own, cluster, name, now=now, ttl=ttl, allow=allow)
     der = x509.load_pem_x509_certificate(leaf.certificate).public_bytes(Encoding.DER)
+    # Members may sign with the verbatim key, so a node must know that one too; see `Trust.make_way_for`.
+    keys = secret.accepted if role == NODE else secret.keys
     credential = Credential(
         identity_of(der),
         now + ttl,
         leaf,
-        b"".join(Authority(key, NODE).certificate() for key in secret.keys),
+        b"".join(Authority(key, NODE).certificate() for key in keys),
     )
     if role == CLIENT:
         return credential
     return replace(
         credential,
-        clients=b"".join(Authority(key, CLIENT).certificate() for key in secret.keys),
-        gossip_keys=tuple((bytes.fromhex(key.id), gossip_key(key.material, cluster)) for key in secret.keys),
-        tags=tuple(discovery_tag(key.material, cluster).hex() for key in secret.keys),
+        clients=b"".join(Authority(key, CLIENT).certificate() for key in keys),
+        gossip_keys=tuple((bytes.fromhex(key.id), gossip_key(key.material, cluster)) for key in keys),
+        tags=tuple(discovery_tag(key.material, cluster).hex() for key in keys),
         older=tuple(key.id for key in secret.keys if key != secret.signing and key.made <= secret.signing.made),
         older_until=now + OLD_CA_GRACE,
     )
@@ -245,6 +245,12 @@ def issue(
 def sni_name(key_id: str) -> str:
     """Return the SNI name with which a client requests a node certificate signed by the given key."""
     return f"{key_id}.ringcast"
+
+
+def ask_for_key(context: ssl.SSLContext, key_id: str) -> None:
+    """Let the connections of a context request a node certificate that is signed by the given key."""
+    # Wrapping is the only way to set the SNI name on every connection that uses this context.
+    context.wrap_bio = partial(context.wrap_bio, server_hostname=sni_name(key_id))  # type: ignore[method-assign]
 
 
 def without(authorities: bytes, dropped: Collection[str]) -> bytes:

@@ -46,8 +46,7 @@ CLIENT: Role = "client"
 HTTP_SIGNER = "http"
 """`Identity.signed_by` of a user of the HTTP gateway. Such calls are made by a member, which gets their tracebacks.
 
-A user has no key, so that field of the packed identity may carry a digest of the request. Nodes that do not expect it
-pass it on unchanged.
+A user has no key, so that field of the packed identity may carry a digest of the request.
 """
 
 ALLOWED = "2.25.298331046870194421"

@@ -51,6 +51,7 @@ class Material:
         accepted: The ids of all accepted keys.
         renew_at: When to replace this material, as Unix time in seconds.
         on_request: Certificates for clients that ask for the one of a certain key, with that key's id.
+        verbatim: The id of `Secret.verbatim`, if the secret has one.
     """
 
     leaf: Leaf
@@ -63,6 +64,7 @@ class Material:
     accepted: tuple[str, ...]
     renew_at: float
     on_request: tuple[tuple[str, Leaf], ...] = ()
+    verbatim: str | None = None
 
     def __repr__(self) -> str:
         """Show the key ids, but no keys."""
@@ -102,6 +104,8 @@ class FromSecret:
 
     data: bytes
     path: Path | None
+    signs_verbatim: bool = False
+    """See `Trust.make_way_for`."""
 
     def __repr__(self) -> str:
         """Show where the secret is, and not the secret."""
@@ -128,6 +132,8 @@ class FromSecret:
 
         secret = self.secret()
         keys = secret.accepted
+        if self.signs_verbatim and secret.verbatim is not None:
+            keys = (secret.verbatim, *secret.keys)
         issued = {
             key.id: Authority(key, NODE).issue(own, cluster, name, now=now, ttl=LIFETIME)
             for key in dict.fromkeys((secret.signing, secret.oldest, secret.verbatim or secret.signing))
@@ -143,6 +149,7 @@ class FromSecret:
             accepted=tuple(key.id for key in keys),
             renew_at=now + LIFETIME / 2,
             on_request=tuple(pair for pair in issued.items() if pair[0] != secret.oldest.id),
+            verbatim=None if secret.verbatim is None else secret.verbatim.id,
         )
 
 

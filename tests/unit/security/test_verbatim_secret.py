@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import os
 import time
@@ -9,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from ringcast import Actor, Client, HandshakeRefused, Node, Seeds
+from ringcast import Actor, Client, HandshakeRefused, Node, Seeds, testing
 from ringcast.security.credential import issue
 from ringcast.security.private import INSTEAD, usual_data, write_private
 from ringcast.security.secret import Key, Secret, new_key
+from ringcast.testing import simulated
 from tests.unit.runtime.places import new_cluster
 
 TEXT = "aZ3" + base64.b64encode(os.urandom(48)).decode()
@@ -68,6 +70,39 @@ async def test_a_node_joins_one_that_still_signs_with_the_verbatim_key(tmp_path:
     ):
         await node.wait_for_members(2, 20)
         assert await node.ref(Door, "a").knock() == "open"
+
+
+@pytest.mark.parametrize("signs_verbatim", [False, True])
+async def test_a_new_limited_node_joins_whichever_key_its_cluster_signs_with(
+    signs_verbatim: bool, tmp_path: Path
+) -> None:
+    secret, cluster = Secret.parse(FORMS["quotes"], "it"), new_cluster()
+    credential = issue(secret, cluster, "node", "edge", now=time.time(), ttl=600, allow=["Door.*"])
+    file = saved(tmp_path / "edge", credential.render().encode())
+    keys = Secret(secret.accepted[::-1]).render().encode() if signs_verbatim else FORMS["quotes"]
+    async with (
+        Node(cluster=cluster, discovery=[], secret=keys) as other,
+        Node(cluster=cluster, discovery=[Seeds([other.address])], secret=file, hosts=[]) as node,
+    ):
+        await node.wait_for_members(2, 20)
+        assert await node.ref(Door, "a").knock() == "open"
+
+
+@simulated(tls=True)
+async def test_limited_nodes_with_credentials_of_either_reading_share_a_cluster(tmp_path: Path) -> None:
+    file = saved(tmp_path / "secret", FORMS["quotes"])
+    secret = Secret.read(file)
+    async with testing.cluster(3, secret=file, hosts=[__name__]) as c:
+        for name, issuer in (("new", secret), ("old", Secret(secret.accepted[1:]))):
+            credential = issue(issuer, "simulated", "node", name, now=time.time(), ttl=6000, allow=["Door.*"])
+            await c.add(secret=saved(tmp_path / name, credential.render().encode()), hosts=[])
+        await c.add()
+        await c.leave(0)
+        await asyncio.sleep(60)
+        for node in c.running:
+            assert len(node.members) == 5
+            assert [await node.ref(Door, key).knock() for key in range(20)] == ["open"] * 20
+            assert all(member.features["paths"] == "" for member in node.members)
 
 
 async def test_a_test_reaches_a_running_service_by_its_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
