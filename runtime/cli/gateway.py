@@ -36,6 +36,7 @@ from .options import (
     TLS_CA,
     TLS_CERT,
     TLS_KEY,
+    ByteCount,
     certificates,
     checked_address,
     checked_addresses,
@@ -73,10 +74,10 @@ KEY_TYPES: dict[str, type] = {"str": str, "int": int, "uuid": UUID}
 )
 @click.option(
     "--max-body",
-    type=click.IntRange(min=1),
+    type=ByteCount(min=1),
     default=MAX_BODY,
     show_default=True,
-    help="Maximum size of a request body, in bytes.",
+    help="Maximum size of a request body, such as 65536 or 4MiB.",
 )
 @click.option("--root-path", metavar="/PREFIX", default="", help="The path under which a proxy serves the gateway.")
 @http_token_option("File with the bearer token for /metrics. Without one, only the loopback may read them.")

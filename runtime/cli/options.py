@@ -13,7 +13,7 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import click
 from click.core import ParameterSource
 
-from ringcast._typed_text import parse_seconds, split_list
+from ringcast._typed_text import parse_seconds, parse_size, split_list
 from ringcast.errors import ConfigError
 from ringcast.security.generated_secrets import existing_secrets, has_project_secret
 from ringcast.security.material import Certificates
@@ -112,6 +112,18 @@ class Seconds(Number):
         """Parse and check the value."""
         with contextlib.suppress(ValueError):  # click reports it
             value = parse_seconds(str(value))
+        return super().convert(value, param, ctx)
+
+
+class ByteCount(click.IntRange):
+    """A number of bytes, or a size such as ``4MiB``."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Parse and check the value."""
+        with contextlib.suppress(ValueError):  # click reports it
+            value = parse_size(str(value))
         return super().convert(value, param, ctx)
 
 

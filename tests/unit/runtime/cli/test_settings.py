@@ -19,6 +19,7 @@ from click.testing import CliRunner, Result
 from ringcast import Actor, ConfigError, Dns, Node, NodeConfig, OneForOne, Seeds
 from ringcast.runtime.cli import up
 from ringcast.runtime.cli.commands import cli
+from ringcast.runtime.cli.gateway import gateway as gateway_command
 from ringcast.runtime.node.config_variable import config_from_environment
 from ringcast.security.private import create_private
 from ringcast.security.secret import Secret, new_key
@@ -45,6 +46,11 @@ def test_options_add_to_the_variable(monkeypatch: pytest.MonkeyPatch) -> None:
         ask_timeout=2.5, in_flight_bytes=64 << 20, pickle=False, profile="wan", task_slots=3
     )
     assert Node(discovery=[])._options.config.ask_timeout == 5
+
+
+@pytest.mark.parametrize(("text", "size"), [("65536", 65536), ("4MiB", 4 << 20), ("0.5M", 500_000)])
+def test_the_gateway_takes_its_limit_as_a_size(text: str, size: int) -> None:
+    assert gateway_command.make_context("gateway", ["shop", "--max-body", text]).params["max_body"] == size
 
 
 def test_sizes_durations_and_quotes_work_for_each_field() -> None:
