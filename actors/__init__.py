@@ -9,7 +9,7 @@ This package does not import the runtime, which implements the protocols declare
 * Workflows: `resumable`, `step_policy`, `call_limits`, `concurrency`, `approvals`, `run_handle` and `run_operations`.
 * Jobs: `job_target` and `task_calls`.
 * Shared objects: `shared`, `locks`, `topics`, `queues`, `dicts` and `pools`.
-* Class names and serialization: `naming`, `named`, `released`, `pickler`, `bytecode`, `process_wide` and
+* Class names and serialization: `naming`, `named`, `pickler`, `bytecode`, `process_wide` and
   `serialization_marks`.
 
 The folder is flat because its public classes are stored and pickled by their module paths.

@@ -55,7 +55,7 @@ def _known_like(name: str, settled: Collection[str]) -> str | None:
     """Return the known variable that a name was meant as, if any."""
     synonyms = sorted(known for known in KNOWN if _FILLER.sub("", known) == _FILLER.sub("", name.upper()))
     if synonyms and name.upper() not in KNOWN:
-        # The application may read this one itself, as in store=os.environ["RINGCAST_STORE_URL"].
+        # The application may read this one itself, such as RINGCAST_STORE_URL, and pass it as store=.
         return None if any(known in settled for known in synonyms) else synonyms[-1]
     by_letters = {_letters(known): known for known in KNOWN}
     letters = _letters(name)

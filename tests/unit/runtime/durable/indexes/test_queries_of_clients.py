@@ -122,22 +122,6 @@ async def test_a_node_with_the_class_and_the_store_does_not_answer_for_hosts_tha
             await client.read(client.ref(Document, 1))
 
 
-@pytest.mark.parametrize("has_hook", [False, True])
-@simulated(tls=True)
-async def test_a_query_without_its_caller_is_refused_by_a_host_with_a_hook(
-    has_hook: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("ringcast.runtime.node.features.WITH_CALLERS", "")  # as release 0.3.0 announces itself
-    async with cluster(1, authorize=refusing(set()) if has_hook else None) as c:
-        client = await c.client(await c.add(hosts=[], authorize=None))
-        await c.ref(Document, 1).put(b"abc")
-        if has_hook:
-            with pytest.raises(NotAllowed, match="does not say who asks"):
-                await client.count(Document.by_size)
-        else:
-            assert await client.count(Document.by_size) == 1
-
-
 @simulated(tls=True)
 async def test_a_query_that_was_passed_on_ends_when_its_caller_is_refused() -> None:
     refused = set[str]()

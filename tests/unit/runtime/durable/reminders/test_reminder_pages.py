@@ -6,7 +6,6 @@ import asyncio
 import json
 import random
 from collections.abc import AsyncIterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -126,17 +125,10 @@ async def test_a_missing_page_is_an_error(node: Node, store: WatchedStore) -> No
         await diary.noted()
 
 
-async def test_reminders_stay_in_the_row_if_a_member_or_the_store_lacks_pages(
+async def test_reminders_stay_in_the_row_if_the_store_lacks_pages(
     node: Node, store: WatchedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    diary, classes = node.ref(Diary, 0), node._parts.host.classes
-    await diary.note(0)
-    with monkeypatch.context() as patch:
-        patch.setattr(classes, "members", {**classes.members, "old": replace(classes.members[node.id], features={})})
-        await diary.change(dict.fromkeys(range(12), LATER))
-        assert not store.last.items
-    await node.stop(diary)
-    await diary.note(1)
+    await node.ref(Diary, 0).change(dict.fromkeys(range(12), LATER))
     assert len(store.last.items) == 4
     monkeypatch.delattr(MemoryStore, "items")
     await node.ref(Diary, 1).change(dict.fromkeys(range(12), LATER))
