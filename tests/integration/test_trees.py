@@ -141,7 +141,8 @@ async def test_a_supervisor_that_is_lost_finds_its_children() -> None:
                 assert await pid_of(goes, other_than=a.pid) == again.pid
                 assert await parent.names() == ["goes", "stays"]
                 assert await stays.where() == b.pid, "who was not lost has stayed"
-                found = await parent.have("stays", "c")
+                assert await parent.have("stays", "b") == stays
+                found = await parent.have("stays", "c")  # only its first spawn on this node could change the labels
                 assert found == stays
                 assert await found.where() == b.pid
 
