@@ -1,10 +1,7 @@
 """Decides for how long running calls without a ``timeout`` keep their actor from moving when a node joins.
 
-A cancelled call is lost, so each gets ``drain_timeout``, as it does when its node leaves. A *call* is a turn of one of
-the application's handlers, whoever has sent its message: a caller, a timer or a reminder. A feed is none, because it
-may never end. Nor is `on_start`, which the next activation repeats. The steps of workflows are in `running_steps`.
-
-A *side call* is a background call or a `read_only` stream. Its actor can go on answering beside it.
+A cancelled call is lost, so each gets ``drain_timeout``, as it does when its node leaves. `turns.calls` says which
+turns are calls. The steps of workflows are in `running_steps`.
 """
 
 from __future__ import annotations
@@ -14,9 +11,7 @@ from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 
-from ..messages.delivery import WorkflowReplyTarget
-from ..messages.idempotency import is_step_ask
-from ..turns.streams import is_feed
+from ..turns.calls import is_call
 from .running_steps import AwaitedTurn
 
 if TYPE_CHECKING:
@@ -35,15 +30,10 @@ def side_call_to_wait_for(cell: Cell, moved_at: float) -> AwaitedTurn | None:
     calls = (
         AwaitedTurn(max(side_turn.since, moved_at) + seconds, turn)
         for turn, side_turn in cell.side.items()
-        if not side_turn.is_blocking and _is_call(cell, side_turn.envelope)
+        if not side_turn.is_blocking and is_call(cell, side_turn.envelope)
     )
     latest = max(calls, default=None)
     return latest if latest is not None and latest.deadline > monotonic() else None
-
-
-def has_side_call(cell: Cell) -> bool:
-    """Return whether an actor runs a side call, however long that has taken."""
-    return any(not side_turn.is_blocking and _is_call(cell, side_turn.envelope) for side_turn in cell.side_turns)
 
 
 def is_finishing_call(cell: Cell, *, moved_at: float, retired_at: float) -> bool:
@@ -51,7 +41,7 @@ def is_finishing_call(cell: Cell, *, moved_at: float, retired_at: float) -> bool
     if side_call_to_wait_for(cell, moved_at) is not None:
         return True
     has_time_left = monotonic() < retired_at + cell.host.supervision.stop_timeout
-    return has_time_left and any(_is_call(cell, envelope) for envelope in _blocking_turns(cell))
+    return has_time_left and any(is_call(cell, envelope) for envelope in _blocking_turns(cell))
 
 
 def _blocking_turns(cell: Cell) -> Iterator[Envelope]:
@@ -59,10 +49,3 @@ def _blocking_turns(cell: Cell) -> Iterator[Envelope]:
     if cell.current is not None:
         yield cell.current
     yield from (side_turn.envelope for side_turn in cell.side_turns if side_turn.is_blocking)
-
-
-def _is_call(cell: Cell, envelope: Envelope) -> bool:
-    message = envelope.message
-    is_handler = message.name in cell.actor_class.actor.messages or message.name == "on_terminated"
-    is_step = isinstance(envelope.reply_to, WorkflowReplyTarget) or is_step_ask(envelope)
-    return is_handler and not (is_step or message.options.resumable or is_feed(envelope))
