@@ -89,7 +89,7 @@ async def test_the_warning_names_the_cause(
             dog._check()
         dog.stop()
     assert [warning in line["event"] for line in lines] == ([] if warning is None else [True])
-    assert all("max_active" in line["advice"] for line in lines if line["event"] == COLLECTION)
+    assert all("max_active" in line["advice"] and line["where"] for line in lines if line["event"] == COLLECTION)
 
 
 @pytest.mark.slow
