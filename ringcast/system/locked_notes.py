@@ -192,8 +192,13 @@ else:
     SharedNotes = LockedNotes | MemoryNotes
 
     def open_notes(name: str) -> SharedNotes:
-        """Return this user's notes of some name in the temporary folder. Nothing is created before their first use."""
-        return LockedNotes(os.path.join(tempfile.gettempdir(), f"{name}-{os.geteuid()}"))
+        """Return this user's notes of some name. Nothing is created before their first use.
+
+        They are in the temporary folder, unless systemd has made a ``RuntimeDirectory=`` of that name. Services can
+        share one of those although each has a temporary folder of its own.
+        """
+        shared = [path for path in os.environ.get("RUNTIME_DIRECTORY", "").split(":") if os.path.basename(path) == name]
+        return LockedNotes(os.path.join(shared[0] if shared else tempfile.gettempdir(), f"{name}-{os.geteuid()}"))
 
     def _read(descriptor: int) -> bytes:
         return os.pread(descriptor, min(os.fstat(descriptor).st_size, _BYTES_MAX), 0)
