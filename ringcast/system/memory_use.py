@@ -20,21 +20,22 @@ else:
 
 __all__ = [
     "HAS_CONTAINERS",
-    "LIMITS_DATA",
+    "LIMITS_MEMORY",
     "container_bytes",
     "family_bytes",
     "machine_bytes",
     "node_bytes",
     "node_bytes_without",
     "private_bytes",
+    "proportional_bytes",
     "unshared_bytes",
 ]
 
 HAS_CONTAINERS = sys.platform == "linux"
 """Whether all processes of a node may be killed together, because one of them takes too much memory."""
 
-LIMITS_DATA = sys.platform == "linux"
-"""Whether `MemoryGuard` works. macOS accepts ``RLIMIT_DATA``, but does not apply it to what ``malloc`` maps."""
+LIMITS_MEMORY = sys.platform == "linux"
+"""Whether `MemoryGuard` works. Other systems have no cheap measure of what a family of processes uses."""
 
 _CACHE_OF_VERSION_2 = ("active_file", "inactive_file", "slab_reclaimable")
 _CACHE_OF_VERSION_1 = ("total_active_file", "total_inactive_file")
@@ -104,8 +105,13 @@ def unshared_bytes(pids: Collection[int]) -> dict[int, int]:
 
 
 def private_bytes(pid: int) -> int:
-    """Return what counts towards the limit of a `MemoryGuard`. It is 0 off Linux. This is quick enough for a loop."""
+    """Return the anonymous memory of one process. It is 0 off Linux. This is quick enough for a loop."""
     return _sum_of_entries(f"/proc/{pid}/status", "RssAnon|VmSwap")
+
+
+def proportional_bytes(pid: int) -> int:
+    """Return `private_bytes`, with each page divided among the processes that share it if Linux tells that."""
+    return _sum_of_entries(f"/proc/{pid}/smaps_rollup", "Pss_Anon|SwapPss") or private_bytes(pid)
 
 
 if sys.platform != "win32":

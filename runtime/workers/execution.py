@@ -185,8 +185,8 @@ class DedicatedWorker(Protocol):
         ...
 
     @property
-    def is_killed_for_memory(self) -> bool:
-        """Whether the process was killed because it was beyond the limit of `NodeConfig.job_memory`."""
+    def has_met_memory_limit(self) -> bool:
+        """Whether the process has ever been beyond the limit of `NodeConfig.job_memory`."""
         ...
 
     async def has_server_got_sigterm(self) -> bool:

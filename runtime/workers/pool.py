@@ -118,7 +118,7 @@ class WorkerPool:
             environment = {**hold.environment(os.environ), **dict.fromkeys(THREAD_VARIABLES, str(slots))}
             worker = self._worker_with_environment({**environment, "PYTHONHASHSEED": str(seed)}, seed, hold)
             attach(worker, partial(_ask_to_exit, worker), worker.ended)
-            await self._connect(worker, environment)
+            await self._connect(worker, environment, is_on_device=True)
         worker.enter(scope)
         return worker
 
@@ -203,7 +203,8 @@ class WorkerPool:
         self, environment: Mapping[str, str], seed: int, hold: DeviceHold | None
     ) -> ProcessWorker:
         """Start a worker from a new interpreter. Variables such as LD_LIBRARY_PATH have no effect after a fork."""
-        starter = new_starter(self._entry(folders=[]), environment, None if hold is None else hold.descriptor)
+        entry = self._entry(folders=[])._replace(is_on_device=hold is not None)
+        starter = new_starter(entry, environment, None if hold is None else hold.descriptor)
         try:
             worker = ProcessWorker(starter, self.disk_folder, 0, seed)
         except OSError:
@@ -213,7 +214,7 @@ class WorkerPool:
         return worker
 
     def _entry(self, folders: list[str]) -> WorkerEntry:
-        return WorkerEntry(_name_of(work), _name_of(remove_folder), folders, True, True)
+        return WorkerEntry(_name_of(work), _name_of(remove_folder), folders)
 
     def release(self, worker: Worker, *, is_usable: bool) -> None:
         """Take back a worker, and kill it unless it can run another order."""
@@ -269,7 +270,7 @@ class WorkerPool:
         await self._connect(worker, {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))})
         return worker
 
-    async def _connect(self, worker: ProcessWorker, environment: dict[str, str]) -> None:
+    async def _connect(self, worker: ProcessWorker, environment: dict[str, str], *, is_on_device: bool = False) -> None:
         """Watch a new worker, and wait until it is ready."""
         self._workers.add(worker)
         self._end_unused_starters()
@@ -277,7 +278,7 @@ class WorkerPool:
 
         try:
             authkey = bytes(multiprocessing.current_process().authkey)
-            await worker.connect(Setup(self._node, self._folders, environment, sys.argv, authkey))
+            await worker.connect(Setup(self._node, self._folders, environment, sys.argv, authkey, is_on_device))
         except BaseException:
             worker.close()
             raise

@@ -206,9 +206,9 @@ class ProcessWorker:
         return self._child.is_signalled
 
     @property
-    def is_killed_for_memory(self) -> bool:
-        """See `DedicatedWorker.is_killed_for_memory`."""
-        return self._child.is_killed_for_memory
+    def has_met_memory_limit(self) -> bool:
+        """See `DedicatedWorker.has_met_memory_limit`."""
+        return self._child.has_met_memory_limit
 
     async def has_server_got_sigterm(self) -> bool:
         """See `DedicatedWorker.has_server_got_sigterm`."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from ringcast.system.memory_use import LIMITS_DATA
+from ringcast.system.memory_use import LIMITS_MEMORY
 
 from .dedicated.links import ProcessLinks
 from .jobs.job_line import JobLine, job_processes
@@ -43,7 +43,7 @@ class WorkerService:
         self._pool: WorkerPool | None = None
         self._launcher: Launcher | None = None
         self._job_workers: JobWorkers | None = None
-        if config.job_memory is not None and not LIMITS_DATA:
+        if config.job_memory is not None and not LIMITS_MEMORY:
             host.log.warning("job_memory has no effect, because only Linux can limit the memory of a job's process")
 
     @property

@@ -65,17 +65,22 @@ LENGTH_BYTES = 8
 PRIVATE = "private"
 """The worker has imported a module of an application from its own machine. A later submitter may have edited that."""
 SPENT = "spent"
-"""The worker's initializer has failed."""
+"""The worker's initializer has failed, or a task on its device."""
 
 
 class Setup(NamedTuple):
-    """The first message to a worker. With the node's `authkey`, it can use the proxies of the node's managers."""
+    """The first message to a worker. With the node's `authkey`, it can use the proxies of the node's managers.
+
+    Attributes:
+        is_on_device: Whether it runs tasks on a device, and therefore none after one that has raised.
+    """
 
     node: str
     folders: list[str]
     environment: dict[str, str]
     argv: list[str]
     authkey: bytes
+    is_on_device: bool
 
 
 def framed(message: object) -> bytes:
@@ -123,6 +128,7 @@ class WorkerMain:
         self._folder = ""
         self._has_changed_folder = False
         self._is_initialized = False
+        self._is_on_device = False
 
         # The current order. The thread that answers nudges shares this state and the socket, under the lock.
         self._lock = threading.Lock()
@@ -156,6 +162,7 @@ class WorkerMain:
         os.environ.clear()
         os.environ.update(setup.environment)
         sys.argv = setup.argv
+        self._is_on_device = setup.is_on_device
         multiprocessing.current_process().authkey = setup.authkey
 
         self._packer = Packer(setup.node, Files(setup.folders), detached_ref)
@@ -341,6 +348,10 @@ class WorkerMain:
             except BaseException as error:
                 result = self._packer.dump_error(error)
                 self._result_bytes += ERROR_BYTES
+                if self._is_on_device:  # An error of CUDA lasts as long as its process, and would fail all later tasks.
+                    self._send(SPENT)
+                    with self._lock:
+                        self._give_back()
             results.append(result)
             if self._has_changed_folder:
                 self._return_to_folder()

@@ -19,6 +19,7 @@ from ...runtime.codec.exceptions import text_of, type_name_of
 from ...runtime.durable.workflows.history.status import RunStatus
 from ...runtime.jobs.current import CurrentJob, current_job
 from ...runtime.jobs.stored_job import StoredFailure, StoredJob
+from ...runtime.workers.dedicated.job_memory import is_repeated_for_memory
 from .._sending import find_sent_job
 from .functions import takes_context
 from .library import base, signals
@@ -56,8 +57,9 @@ def attempt_task(backend: Any, queue: str, job_name: str, call: TaskCall) -> Any
     except BaseException as error:
         failure = StoredFailure(type_name_of(error), text_of(error), "".join(format_exception(error)))
         is_final = isinstance(error, Fatal) or (isinstance(error, Exception) and not may_retry(error))
-        # After a SIGTERM to every process, the node repeats even the last attempt.
-        if (current.attempt < current.tries and not is_final) or is_failure_after_sigterm(error):
+        has_try_left = current.attempt < current.tries and not is_final
+        # In the other two cases, the node repeats even the last attempt.
+        if has_try_left or is_repeated_for_memory() or is_failure_after_sigterm(error):
             failed = running._replace(status=RunStatus.WAITING, failure=failure)
         else:
             failed = running._replace(status=RunStatus.FAILED, failure=failure, ended=time.time())

@@ -257,11 +257,11 @@ class DedicatedProcess:
         """Wait for a process that is ending. A cancellation is raised only afterwards."""
         await finish_despite_cancellation(self.gone)
 
-    def loss(self, what: str, actor: str, method: str | None, hint: str = "") -> WorkerLost:
-        """Return the error that says how the process of `what` has died. `hint` continues its first line."""
+    def loss(self, what: str, actor: str, method: str | None) -> WorkerLost:
+        """Return the error that says how the process of `what` has died."""
         node = self._host.node_id
         how, _, traceback = self.worker.ended.result().partition("\n")
-        message = f"the process of {what} on node {node} {how}{hint}\n{traceback}".strip()
+        message = f"the process of {what} on node {node} {how}\n{traceback}".strip()
         return WorkerLost(message, actor=actor, method=method, node=node)
 
     def _give_up(self) -> None:

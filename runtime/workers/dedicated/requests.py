@@ -19,7 +19,7 @@ from ..execution import completed
 from ..packing.packer import Packer
 from ..payloads import Payload, handles_in
 from ..worker_main import WorkerMain
-from .job_memory import explained, pause_watching, watch_memory
+from .job_memory import explained, pause_watching, set_process_used, watch_memory
 
 Request = tuple[Any, ...]
 Reply = tuple[str, Payload]
@@ -200,7 +200,8 @@ class RequestHandler:
     def _load_job(self, call: PackedCall, name: str) -> None:
         self._jobs[name] = self._invoke(call)
 
-    def _run_job(self, call: PackedCall, name: str) -> object:
+    def _run_job(self, call: PackedCall, name: str, is_process_used: bool = False) -> object:
+        set_process_used(is_process_used)
         is_running = True
 
         def emit(item: object) -> None:

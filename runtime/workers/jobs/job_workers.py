@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, Self
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import Unreachable
-from ringcast.system.memory_use import LIMITS_DATA, private_bytes
+from ringcast.system.memory_use import LIMITS_MEMORY, private_bytes
 from ringcast.system.processes import PRELOADS
 from ringcast.system.sigterm_guard import seconds_until_sigterm_is_known
 
 from ... import framework
-from ..dedicated.job_memory import limit_error, limit_memory, limit_text
+from ..dedicated.job_memory import limit_error, limit_memory
 from ..dedicated.links import POLL_SECONDS, ProcessLinks, RunningCall
 from ..dedicated.process import DedicatedProcess, Launcher, ProcessDied
 from ..dedicated.requests import INITIALIZE, LOAD_JOB, RUN_JOB
@@ -53,8 +53,9 @@ class _JobProcess:
     Attributes:
         memory_limit: Its `NodeConfig.job_memory`, if that has an effect.
         is_preloaded: Whether it was forked after the jobs' imports.
-        is_spent: Whether it has reached or come near its memory limit, or has failed after a SIGTERM.
-        first_bytes: Its size after its first attempt, if it has a limit.
+        is_spent: Whether it has come near its memory limit, or has failed on a device or after a SIGTERM.
+        served: The functions and Django tasks that have run in it.
+        baseline_bytes: Its size after the first job of the latest of those, if it has a limit.
         imported: The addresses of its jobs by name.
     """
 
@@ -64,25 +65,29 @@ class _JobProcess:
     is_preloaded: bool
     attempts: int = 0
     is_spent: bool = False
-    first_bytes: int | None = None
+    served: set[str] = field(default_factory=set[str])
+    baseline_bytes: int = 0
     imported: dict[str, JobAddress | None] = field(default_factory=dict[str, JobAddress | None])
 
     @property
     def is_reusable(self) -> bool:
         """Whether it may run another job. After a SIGTERM it may be about to be killed, or have lost its helpers."""
-        return not (self.process.is_ending or self.is_spent or self.process.worker.is_signalled)
+        worker = self.process.worker
+        return not (self.process.is_ending or self.is_spent or worker.is_signalled or worker.has_met_memory_limit)
 
-    def check_room(self) -> None:
-        """After an attempt, spend a process whose later jobs have left half of its room in use, as caches and leaks do.
+    def end_job(self, function: str) -> None:
+        """Count a job, and spend a process in which repeated jobs have left half of the room in use, as leaks do.
 
-        The next job would otherwise fail for the memory of earlier ones.
+        What the first job of a function leaves is no leak, but its imports or its model, which the next one needs too.
         """
-        if self.memory_limit is None or not self.attempts or not self.is_reusable:
+        is_first = function not in self.served
+        self.served.add(function)
+        if self.memory_limit is None or not self.is_reusable:
             return
         size = private_bytes(self.process.worker.pid)
-        if self.first_bytes is None:
-            self.first_bytes = size
-        if size >= (self.first_bytes + self.memory_limit) / 2:
+        if is_first:
+            self.baseline_bytes = size
+        if size >= (self.baseline_bytes + self.memory_limit) / 2:
             self.is_spent = True
 
 
@@ -110,14 +115,21 @@ class JobWorkers:
         self._inline = InlineJobs(host, initializer) if config.inline_jobs and launcher.pool.has_processes else None
         has_processes = launcher.pool.has_processes and self._inline is None
         self._memory = PoolMemory(host, line, config) if has_processes else None
-        self._memory_limit = config.job_memory if has_processes and LIMITS_DATA else None
+        self._memory_limit = config.job_memory if has_processes and LIMITS_MEMORY else None
         self._preloader = Preloader(host, launcher) if config.preload_jobs and has_processes and PRELOADS else None
         self._addresses: dict[str, tuple[object, JobAddress | None]] = {}
         """The latest job of each name, with its address."""
         self._idle: IdleWorkers[_JobProcess] = IdleWorkers(lambda idle: idle.process.retire())
 
     async def reserve(
-        self, name: str, job: Any, cell: Cell, task: str | None = None, on_no_device: Callable[[], None] = lambda: None
+        self,
+        name: str,
+        job: Any,
+        cell: Cell,
+        task: str | None = None,
+        on_no_device: Callable[[], None] = lambda: None,
+        *,
+        needs_new_process: bool = False,
     ) -> Reservation:
         """Wait for a process that is ready to run a job. The caller must release the reservation.
 
@@ -129,11 +141,12 @@ class JobWorkers:
             cell: The activation that owns the process meanwhile.
             task: For a task queue, the path of the function that it runs.
             on_no_device: Called if the job needs a device, and must wait for it.
+            needs_new_process: Whether no other job may have run in the process.
 
         Raises:
             NodeStopped: If the node has left its cluster.
         """
-        reservation = await self._reserve(name, job, cell, task, on_no_device)
+        reservation = await self._reserve(name, job, cell, task, on_no_device, needs_new_process)
         if task is None or self.check_task is None:
             return reservation
         try:
@@ -141,14 +154,20 @@ class JobWorkers:
         except BaseException:
             reservation.release()
             raise
-        return reservation if is_kept else await self._reserve(name, job, cell, task, on_no_device)
+        return reservation if is_kept else await self._reserve(name, job, cell, task, on_no_device, needs_new_process)
 
     async def _reserve(
-        self, name: str, job: Any, cell: Cell, task: str | None, on_no_device: Callable[[], None]
+        self,
+        name: str,
+        job: Any,
+        cell: Cell,
+        task: str | None,
+        on_no_device: Callable[[], None],
+        needs_new_process: bool,
     ) -> Reservation:
         place = self._line.join(name, cell)
         inline = self._inline if place.need is None else None  # A thread could not get a device's variables.
-        reservation = Reservation(name, job, cell, inline, partial(self._release, place))
+        reservation = Reservation(name, job, cell, inline, partial(self._release, place, task or name))
         try:
             if place.need is not None and place.hold is None:
                 on_no_device()
@@ -156,7 +175,7 @@ class JobWorkers:
             await self._wait_for_lease()
             if inline is None:
                 try:
-                    await self._prepare(reservation, name, job, cell, task, place.hold)
+                    await self._prepare(reservation, name, job, cell, task, place.hold, needs_new_process)
                 except Exception as error:
                     reservation.fail(error)
         except BaseException:
@@ -208,6 +227,7 @@ class JobWorkers:
             except BaseException:
                 lent.process.kill()
                 raise
+            lent.end_job(place.function)
             self._idle.add(lent)
             return result
         finally:
@@ -225,16 +245,28 @@ class JobWorkers:
             self._links.check_open()
 
     async def _prepare(
-        self, reservation: Reservation, name: str, job: Any, cell: Cell, task: str | None, hold: DeviceHold | None
+        self,
+        reservation: Reservation,
+        name: str,
+        job: Any,
+        cell: Cell,
+        task: str | None,
+        hold: DeviceHold | None,
+        needs_new_process: bool,
     ) -> None:
         """Give a reservation a process that has loaded its job."""
         lent = self._take_idle() if hold is None else await self._take_held(hold)
+        if needs_new_process and lent is not None and lent.served:
+            lent.process.retire()  # The new one takes its place, and its share of the node's memory.
+            await lent.process.wait_until_gone()
+            lent = None
         is_new = lent is None
         if lent is None:
             lent = await (self._start_process(name) if hold is None else self._start_on_device(name, hold))
         lent.measured.function = name
         lent.measured.job = JobIdentity(cell.name, name, str(cell.key), task)
         reservation.lent = lent
+        reservation.is_process_used = bool(lent.served)
         reservation.running = RunningCall("its set-up", monotonic())
         self._links.add(reservation, cell)
         if self._links.is_closed or not cell.is_registered:
@@ -315,7 +347,7 @@ class JobWorkers:
             idle.process.retire()
         return None
 
-    def _release(self, place: PlaceInLine, reservation: Reservation) -> None:
+    def _release(self, place: PlaceInLine, function: str, reservation: Reservation) -> None:
         """Take a process back. If it must end, its turn is over only when it is gone."""
 
         def end_turn(_: object = None) -> None:
@@ -325,8 +357,10 @@ class JobWorkers:
         if reservation.has_failed is not None:
             self._line.count_outcome(place.function, has_failed=reservation.has_failed)
         lent = reservation.lent
-        if lent is not None:
-            lent.check_room()
+        if lent is not None and reservation.has_failed is not None:
+            # An error of CUDA lasts as long as its process, and would fail all later jobs.
+            lent.is_spent |= reservation.has_failed and place.hold is not None
+            lent.end_job(function)
         if lent is None:
             end_turn()
         elif not lent.is_reusable or lent.attempts >= (self._attempts_max or math.inf):
@@ -352,6 +386,10 @@ class Reservation:
         """Whether a call has raised. None if none has ended by itself."""
         self.has_failed_after_sigterm = False
         """Whether a call has failed after every process was signalled. That is no fault of the job."""
+        self.is_process_used = False
+        """Whether other jobs have run in the process."""
+        self.lacked_room = False
+        """Whether a call has failed after it met the memory limit in a used process, so that a new one may do."""
         self._job = job
         self._cell = cell
         self._inline = inline
@@ -387,7 +425,8 @@ class Reservation:
             raise
         except Exception as error:
             await self._check_for_sigterm(error, times_out_at)
-            if not self.has_failed_after_sigterm:
+            self.lacked_room = self.is_process_used and self.process.worker.has_met_memory_limit
+            if not (self.has_failed_after_sigterm or self.lacked_room):
                 self.has_failed = True
             raise
         if self.has_failed is None:  # A further call reports a failure to Sentry.
@@ -423,10 +462,9 @@ class Reservation:
             self.running = RunningCall(self.name, monotonic())
             process = self.process
             try:
-                return await process.run_or_kill(RUN_JOB, process.pack(attempt, args), self.name, on_item=on_item)
+                call = process.pack(attempt, args)
+                return await process.run_or_kill(RUN_JOB, call, self.name, self.is_process_used, on_item=on_item)
             except Exception as error:
-                if isinstance(error, MemoryError) and self.lent.memory_limit is not None:
-                    self.lent.is_spent = True  # It is not killed yet, because it may have to report to Sentry.
                 # The process survives an exception, unless it has left subprocesses that would overlap with the retry.
                 if not process.is_ending and not process.worker.has_subprocesses():
                     raise
@@ -457,11 +495,9 @@ class Reservation:
         """Return the error for a process that has died."""
         assert self.lent is not None
         limit = self.lent.memory_limit
-        if limit is not None and self.process.worker.is_killed_for_memory:
-            return limit_error(limit, "the process did not end the job by itself, and was killed")
-        # A library in C may exit or crash when it gets no memory.
-        hint = "" if limit is None else f"; its memory was limited by {limit_text(limit)}"
-        return self.process.loss(f"job {self.name}", self._cell.name, self.name, hint)
+        if limit is not None and self.process.worker.has_met_memory_limit:
+            return limit_error(limit, "it went on growing or did not end, and was killed")
+        return self.process.loss(f"job {self.name}", self._cell.name, self.name)
 
     @property
     def process(self) -> DedicatedProcess:

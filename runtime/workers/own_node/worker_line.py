@@ -116,7 +116,7 @@ class WorkerLine:
 
     def _no_answer(self, method: str, failure: BaseException) -> BaseException:
         """Return the error for a call whose connection has failed."""
-        if isinstance(failure, MemoryError):  # The process has reached its `job_memory`.
+        if isinstance(failure, MemoryError):
             return MemoryError(f"while {method} was called through own_node()")
         return CallError(
             f"{method} has got no answer, because the connection of own_node() to node {self._packer.node} "

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import CallTimeout, ConfigError, Device, Node, NodeConfig, props
+from ringcast import CallTimeout, ConfigError, Device, Node, NodeConfig, WorkerLost, props
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.isolation.applications import MIB, imported, result_of, times_warned, until
 from tests.unit.runtime.places import new_cluster
@@ -55,6 +55,24 @@ def with_helper():
     (FOLDER / "pids").with_suffix(".new").write_text(f"{os.getpid()} {os.getppid()}")
     (FOLDER / "pids").with_suffix(".new").rename(FOLDER / "pids")
     time.sleep(300)
+
+def classify(item):
+    """An item of None breaks the process for good, like a CUDA error."""
+    use_gpu()
+    opened.extend([None] * (item is None))
+    if None in opened:
+        raise RuntimeError("CUDA error")
+    return item
+
+def leave_daemon(ending):
+    """Leave the GPU to a process that is neither in this one's group nor among its descendants."""
+    use_gpu()
+    subprocess.run("sleep 300 &", shell=True, pass_fds=[opened[0].fileno()], start_new_session=True)
+    eval(ending)
+
+@job(name="devices.classify", placement=Device("gpu"))
+def classify_as_job(item):
+    return classify(item)
 
 def call_out():
     node = own_node()
@@ -211,6 +229,42 @@ async def test_a_cancelled_task_takes_its_subprocess_along_before_the_next_begin
         await is_in_line(node)
         hanging.cancel()
         assert (await waiting)[1] == UUID
+
+
+async def test_a_call_that_has_raised_fails_no_later_one(app: Any) -> None:
+    async with node_with_gpu(app) as node:
+        results = await node.tasks(on=GPU).map(app.classify, [*range(200), None, *range(200)], return_exceptions=True)
+        assert isinstance(results.pop(200), RuntimeError)
+        assert results == [*range(200), *range(200)]
+        with pytest.raises(RuntimeError, match="CUDA"):
+            await result_of(node, app.classify_as_job, None)
+        assert await result_of(node, app.classify_as_job, 1) == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process adopt orphans")
+@pytest.mark.parametrize("ending", ["None", "1 / 0", "os._exit(1)"])
+async def test_a_detached_subprocess_ends_with_the_hold(app: Any, ending: str) -> None:
+    async with node_with_gpu(app) as node:
+        with contextlib.suppress(ZeroDivisionError, WorkerLost):
+            await node.tasks(on=GPU, retries=0).submit(app.leave_daemon, ending)
+        assert (await node.tasks(on=GPU).submit(app.fit))[1] == UUID
+
+
+async def test_instances_of_the_shipped_unit_share_their_count(
+    app: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unit = (Path(__file__).parents[3] / "deploy/ringcast@.service").read_text()
+    settings = dict(line.split("=", 1) for line in unit.splitlines() if "=" in line)
+    assert settings["RuntimeDirectoryPreserve"] == "yes"
+    assert "%" not in settings["User"] + settings["RuntimeDirectory"]
+    runtime = tmp_path / settings["RuntimeDirectory"]
+    runtime.mkdir()
+    monkeypatch.setenv("RUNTIME_DIRECTORY", f"{tmp_path / 'other'}:{runtime}")
+    async with node_with_gpu(app) as one:
+        monkeypatch.setattr(tempfile, "tempdir", tempfile.mkdtemp())
+        async with node_with_gpu(app) as other:
+            await (await one.spawn(props(app.Model))).pid()
+            assert other._host.devices.rows()[0]["free"] == 0
 
 
 async def test_an_executor_replaces_its_workers_on_a_device(app: Any) -> None:

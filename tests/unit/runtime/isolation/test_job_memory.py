@@ -15,8 +15,8 @@ from unittest import mock
 import pytest
 
 from ringcast import ConfigError, Node, NodeConfig, Seeds, WorkerLost, job
-from ringcast.runtime.isolation import service
 from ringcast.runtime.node.config_variable import config_from_environment
+from ringcast.runtime.workers import service
 from ringcast.runtime.workers.jobs import job_workers, pool_memory
 from ringcast.system.hardware import memory_limit
 from ringcast.testing import cluster, simulated
@@ -101,7 +101,7 @@ async def test_a_job_beyond_the_limit_fails_alone_and_its_process_is_replaced(ap
 
 
 @pytest.mark.slow
-async def test_reaching_the_limit_uses_a_try_and_subprocesses_have_the_limit_too(app: Any) -> None:
+async def test_reaching_the_limit_uses_a_try_and_subprocesses_count_too(app: Any) -> None:
     with short_jobs(False):
         await check_tries_and_subprocesses(app)
 
@@ -109,8 +109,9 @@ async def test_reaching_the_limit_uses_a_try_and_subprocesses_have_the_limit_too
 async def check_tries_and_subprocesses(app: Any) -> None:
     async with node_for(app, job_memory=100 * MIB) as node:
         assert await result_of(node, app.take_at_first) == 2
-        assert "MemoryError" in await result_of(node, app.take, "in a subprocess")
-        with pytest.raises(WorkerLost, match=r"exit code 3; .*job_memory"):
+        with pytest.raises(MemoryError, match="job_memory"):
+            await result_of(node, app.take, "in a subprocess")
+        with pytest.raises(WorkerLost, match="exit code 3"):
             await result_of(node, app.take, "and exit")
 
 
@@ -147,8 +148,8 @@ async def test_inline_jobs_do_not_limit_the_node(app: Any) -> None:
 
 @pytest.mark.slow
 async def test_on_other_systems_the_option_only_warns(app: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "LIMITS_DATA", False)
-    monkeypatch.setattr(job_workers, "LIMITS_DATA", False)
+    monkeypatch.setattr(service, "LIMITS_MEMORY", False)
+    monkeypatch.setattr(job_workers, "LIMITS_MEMORY", False)
     async with node_for(app, job_memory=100 * MIB) as node:
         assert times_warned(node, "job_memory has no effect") == 1
         await result_of(node, app.take, "at once")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator
@@ -13,9 +12,9 @@ from typing import Any
 import pytest
 
 from ringcast import Node
-from ringcast.system.memory_rule import GRACE_SECONDS
 from ringcast.system.memory_use import private_bytes
-from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, until
+from tests.job_paths import short_jobs
+from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, times_warned, until
 from tests.unit.runtime.isolation.devices import is_running
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these limits")
@@ -23,8 +22,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has 
 LIMIT_MIB = 100
 
 APPLICATION = """
-import asyncio, ctypes, mmap, multiprocessing, os, pathlib, resource, signal, subprocess, sys, threading, time
-from concurrent.futures import ThreadPoolExecutor
+import asyncio, ctypes, mmap, multiprocessing, os, pathlib, signal, subprocess, sys, threading, time
 from ringcast import Actor, current_job, job, own_node
 
 FOLDER = pathlib.Path(__file__).parent
@@ -72,16 +70,10 @@ def fill_shared():
 def grow():
     while True:
         kept.append(b"x" * MIB)
-
-def fill_reserved():
-    reserve(5)
-    for memory in kept:
-        for offset in range(0, len(memory), MIB):
-            memory[offset : offset + MIB] = bytes(MIB)
-            time.sleep(0.005)
+        time.sleep(0.005)
 
 def exceed_and_wait():
-    kept.extend(b"x" * MIB for _ in range(105))
+    kept.extend(b"x" * MIB for _ in range(90))
     time.sleep(600)
 
 def catch(function):
@@ -114,28 +106,59 @@ def ignore_errors():
         except MemoryError:
             time.sleep(0.05)
 
-def hold(seconds):
-    '''Grow until that fails, and go on with all the data.'''
-    try:
-        while True:
-            kept.append(b"x" * MIB)
-            time.sleep(0.002)
-    except MemoryError:
-        time.sleep(seconds)
-    return len(kept)
-
-def hold_without_handlers(seconds):
+def reset_signals():
     for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
         signal.signal(number, signal.SIG_DFL)
-    return hold(seconds)
 
-def hold_in_a_pool(seconds):
-    with multiprocessing.get_context("fork").Pool(1) as pool:
-        return pool.apply_async(hold, (seconds,)).get(timeout=60)
+def allocate_in_a_frame():
+    data = []
+    while True:
+        data.append(b"x" * MIB)
+        time.sleep(0.005)
 
-def in_a_thread(function, *args):
-    with ThreadPoolExecutor() as pool:
-        return pool.submit(function, *args).result()
+def touch(is_writing):
+    if is_writing:
+        for offset in range(0, len(kept[0]), 4096):
+            kept[0][offset] = 1
+    time.sleep(0.2)
+
+def share_with_forks(count, is_writing):
+    kept.append(bytearray(50 * MIB))
+    with multiprocessing.get_context("fork").Pool(count) as pool:
+        time.sleep(0.1)
+        pool.map(touch, [is_writing] * count, chunksize=1)
+        time.sleep(600 * is_writing)
+    return "shared"
+
+def spawn_often(count):
+    leak(60)
+    for _ in range(count):
+        subprocess.run("true", check=True)
+    return count
+
+HOG = "import os, time; open(%r, 'w').write(str(os.getpid())); data = b'x' * (600 << 20); time.sleep(600)"
+HOG %= str(FOLDER / "hog")
+
+def orphan_hog():
+    subprocess.run(["sh", "-c", '"$0" -c "$1" &', sys.executable, HOG])
+    while True:
+        try:
+            time.sleep(600)
+        except MemoryError:
+            pass
+
+def note_and_take(mib):
+    with open(FOLDER / "attempts", "a") as file:
+        print(current_job().attempt, file=file)
+    data = b"x" * (mib * MIB)
+    time.sleep(600 if sum(map(len, [data, *kept])) > 100 * MIB else 0)
+    return "fitted"
+
+@job
+def use_model():
+    if "model" not in globals():
+        globals()["model"] = b"x" * (55 * MIB)
+    return os.getpid()
 
 class Silent(Actor):
     async def wait(self):
@@ -154,41 +177,9 @@ def leak(mib):
     kept.append(b"x" * (mib * MIB))
     return os.getpid()
 
-def set_own_limit():
-    resource.setrlimit(resource.RLIMIT_DATA, (70 * MIB, resource.getrlimit(resource.RLIMIT_DATA)[1]))
-    reserve(1, mib=1)  # This waits for the watcher.
-    return resource.getrlimit(resource.RLIMIT_DATA)[0]
-
-def fill_under_limit(new_limit, mib):
-    before = resource.getrlimit(resource.RLIMIT_DATA)
-    reserve(1, mib=1)  # The watcher has just checked, so it will not overwrite the next line.
-    resource.setrlimit(resource.RLIMIT_DATA, (new_limit(*before), before[1]))
+def hide(function):
     try:
-        data = b"x" * (mib * MIB)
-        reserve(1, mib=1)
-        return len(data) // MIB
-    finally:
-        data = None
-        resource.setrlimit(resource.RLIMIT_DATA, before)
-
-def forbid_ctypes():
-    def hook(event, args):
-        if event.startswith("ctypes."):
-            raise PermissionError(event)
-    sys.addaudithook(hook)
-
-def run_thread():
-    thread = threading.Thread(target=kept.append, args=("ran",))
-    thread.start()
-    thread.join()
-    return kept
-
-def throw(error):
-    raise error
-
-def hide_refusal():
-    try:
-        bytes(200 * MIB)
+        function()
     except MemoryError:
         raise KeyError("hidden") from None
 """
@@ -206,11 +197,9 @@ async def node(app: Any) -> AsyncIterator[Node]:
         yield node
 
 
-async def test_reserved_addresses_do_not_add_up_but_one_larger_block_is_refused(app: Any, node: Node) -> None:
+async def test_reserved_addresses_do_not_count(app: Any, node: Node) -> None:
     assert await result_of(node, app.evaluate, "reserve(20), start_threads(50)") == (20, 50)
-    assert await result_of(node, app.evaluate, "reserve_in_c(10, 32)") == 10
-    with pytest.raises(MemoryError, match="job_memory"):
-        await result_of(node, app.evaluate, f"len(bytes({LIMIT_MIB + 2} * MIB))")
+    assert await result_of(node, app.evaluate, "reserve_in_c(10, 32), len(bytes(500 * MIB))") == (10, 500 * MIB)
 
 
 @pytest.mark.slow
@@ -223,8 +212,7 @@ async def test_shared_memory_and_mapped_files_do_not_count(app: Any, node: Node)
     assert await result_of(node, app.evaluate, "fill_shared()") == "filled"
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("how", ["grow", "fill_reserved", "exceed_and_wait", "lambda: bytes(200 * MIB)"])
+@pytest.mark.parametrize("how", [pytest.param("grow", marks=pytest.mark.slow), "exceed_and_wait"])
 async def test_a_job_can_catch_the_error_and_clean_up(app: Any, node: Node, how: str) -> None:
     assert await result_of(node, app.evaluate, f"catch({how})") == "caught"
     pid = await result_of(node, app.evaluate, "os.getpid()")
@@ -236,19 +224,14 @@ async def test_a_job_can_catch_the_error_and_clean_up(app: Any, node: Node, how:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("how", ["hold", "hold_in_a_pool"])
-async def test_code_that_has_caught_the_error_may_work_on_with_its_data(app: Any, node: Node, how: str) -> None:
-    assert await result_of(node, app.evaluate, f"{how}({GRACE_SECONDS + 1})") > LIMIT_MIB / 2
+async def test_a_caught_error_frees_its_frames_and_can_come_again(app: Any, node: Node) -> None:
+    assert await result_of(node, app.evaluate, "catch(allocate_in_a_frame), catch(grow)") == ("caught", "caught")
 
 
 @pytest.mark.slow
-async def test_a_job_that_has_reset_all_signals_gets_the_error_from_an_allocation(app: Any, node: Node) -> None:
-    assert await result_of(node, app.evaluate, "hold_without_handlers(0.3)") > LIMIT_MIB / 2
-
-
-@pytest.mark.slow
-async def test_a_thread_that_handles_the_error_does_not_fail_the_job_that_waits_for_it(app: Any, node: Node) -> None:
-    assert await result_of(node, app.evaluate, "in_a_thread(catch, grow)") == "caught"
+async def test_a_job_that_has_reset_all_signals_is_still_limited(app: Any, node: Node) -> None:
+    with pytest.raises(MemoryError, match=r"job_memory.*was killed"):
+        await result_of(node, app.evaluate, "reset_signals(), grow()")
 
 
 @pytest.mark.slow
@@ -283,64 +266,76 @@ async def test_a_job_that_cannot_be_interrupted_is_killed_although_the_loop_is_b
 
 
 @pytest.mark.slow
-async def test_a_job_that_stays_beyond_the_limit_is_killed(app: Any, node: Node) -> None:
+async def test_a_job_that_goes_on_growing_is_killed(app: Any, node: Node) -> None:
     with pytest.raises(MemoryError, match=r"job_memory.*was killed"):
         await result_of(node, app.evaluate, "ignore_errors()")
 
 
-@pytest.mark.slow
-async def test_a_subprocess_has_a_limit_of_its_own_whatever_its_parent_has_reserved(app: Any, node: Node) -> None:
-    await result_of(node, app.evaluate, "reserve(20), leak(50), run_python('b\"x\" * (60 << 20)')")
-    with pytest.raises(subprocess.CalledProcessError) as raised:
-        await result_of(node, app.evaluate, "run_python('import time; time.sleep(1); bytes(120 << 20)')")
-    assert any("job_memory" in note for note in raised.value.__notes__)
+async def test_subprocesses_are_added_up(app: Any, node: Node) -> None:
+    wait = "import time; data = b'x' * (50 << 20); time.sleep(600)"
+    with pytest.raises(MemoryError, match="job_memory"):
+        await result_of(node, app.evaluate, f"leak(50), run_python({wait!r})")
 
 
 @pytest.mark.slow
-async def test_a_subprocess_that_outlives_its_job_has_its_own_limit_too(app: Any, node: Node) -> None:
-    pid = await result_of(node, app.evaluate, "reserve(20) and os.posix_spawnp('sleep', ['sleep', '600'], os.environ)")
-
-    def data_limit() -> int:
-        return int(Path(f"/proc/{pid}/limits").read_text().partition("Max data size")[2].split()[0])
-
-    await until(lambda: data_limit() < (LIMIT_MIB + 10) * MIB)
+async def test_pages_that_forks_share_count_once_until_they_are_copied(app: Any, node: Node) -> None:
+    assert await result_of(node, app.evaluate, "share_with_forks(3, False), kept.clear()") == ("shared", None)
+    with pytest.raises(MemoryError, match="job_memory"):
+        await result_of(node, app.evaluate, "share_with_forks(3, True)")
 
 
 @pytest.mark.slow
-async def test_a_limit_that_the_application_has_set_stays(app: Any, node: Node) -> None:
-    assert await result_of(node, app.evaluate, "set_own_limit()") == 70 * MIB
+async def test_a_subprocess_that_is_starting_does_not_count_its_parent_again(app: Any, node: Node) -> None:
+    assert await result_of(node, app.evaluate, "spawn_often(500)") == 500
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("new_limit", ["hard", "soft + 300 * MIB"])
-async def test_a_job_may_raise_its_limit_until_it_restores_it(app: Any, node: Node, new_limit: str) -> None:
-    pid = await result_of(node, app.evaluate, "os.getpid()")
-    assert await result_of(node, app.evaluate, f"fill_under_limit(lambda soft, hard: {new_limit}, 200)") == 200
-    assert await result_of(node, app.evaluate, "reserve(20), os.getpid()") == (20, pid)
-    assert await result_of(node, app.evaluate, "catch(fill_reserved)") == "caught"
+@pytest.mark.parametrize("how", ["orphan_hog()", "subprocess.run([sys.executable, '-c', HOG], start_new_session=True)"])
+async def test_a_detached_subprocess_counts_and_is_killed_too(app: Any, node: Node, how: str) -> None:
+    with pytest.raises(MemoryError, match="job_memory"):
+        await result_of(node, app.evaluate, how)
+    await until(lambda: not is_running(int((app.FOLDER / "hog").read_text())))
 
 
 @pytest.mark.slow
-async def test_threads_run_under_an_audit_hook_that_forbids_ctypes(app: Any, node: Node) -> None:
-    assert await result_of(node, app.evaluate, "forbid_ctypes() or run_thread()") == ["ran"]
-    assert await result_of(node, app.evaluate, "start_threads(50)") == 50
+async def test_a_thread_that_grows_after_its_job_ends_the_process(app: Any, node: Node) -> None:
+    pid = await result_of(node, app.evaluate, "threading.Thread(target=grow, daemon=True).start() or os.getpid()")
+    await until(lambda: not is_running(pid))
+    assert await result_of(node, app.evaluate, "os.getpid()") != pid
 
 
-async def test_an_error_that_the_limit_may_have_caused_gets_a_note_and_keeps_its_type(app: Any, node: Node) -> None:
-    for expression, kind, notes in [
-        ("reserve(1, mib=200)", OSError, 1),
-        ("hide_refusal()", KeyError, 1),
-        ("throw(RuntimeError('std::exception'))", RuntimeError, 1),
-        ("throw(ValueError('out of memory for query result'))", ValueError, 1),
-        ("os.system('exit 1') and throw(ValueError('no output'))", ValueError, 1),
-        ("throw(ValueError('no such order'))", ValueError, 0),
-    ]:
-        with pytest.raises(kind) as raised:
-            await result_of(node, app.evaluate, expression)
-        assert (
-            sum(note.startswith("The job's process") and "job_memory" in note for note in raised.value.__notes__)
-            == notes
-        ), expression
+async def test_an_error_that_follows_the_limit_gets_a_note_and_keeps_its_type(app: Any, node: Node) -> None:
+    with pytest.raises(KeyError) as raised:
+        await result_of(node, app.evaluate, "hide(exceed_and_wait)")
+    assert sum(note.startswith("Before this") and "job_memory" in note for note in raised.value.__notes__) == 1
+
+
+@pytest.mark.parametrize("is_short", [True, False])
+async def test_a_job_that_lacks_room_in_a_used_process_is_repeated_once_without_a_try(app: Any, is_short: bool) -> None:
+    attempts = app.FOLDER / "attempts"
+    with short_jobs(is_short):
+        async with node_for(app, job_memory=LIMIT_MIB * MIB, job_workers=1) as node:
+            await result_of(node, app.use_model)
+            await result_of(node, app.evaluate, "kept.append(model)")
+            assert await result_of(node, app.evaluate, "note_and_take(50)") == "fitted"
+            assert attempts.read_text().split() == ["1"] * 2
+            assert times_warned(node, "in a used process") == 1
+
+            with pytest.raises(MemoryError, match="job_memory"):
+                await result_of(node, app.evaluate, "note_and_take(600)")
+            assert attempts.read_text().split() == ["1"] * 4
+
+
+async def test_a_memory_error_that_is_not_the_limits_is_not_repeated(app: Any, node: Node) -> None:
+    await result_of(node, app.use_model)
+    with pytest.raises(MemoryError):
+        await result_of(node, app.evaluate, "note_and_take(1 << 40)")
+    assert (app.FOLDER / "attempts").read_text().split() == ["1"]
+
+
+async def test_what_the_first_job_of_a_function_loads_stays(app: Any, node: Node) -> None:
+    first = await result_of(node, app.evaluate, "os.getpid()")
+    assert [await result_of(node, app.use_model) for _ in range(3)] == [first] * 3
 
 
 async def test_a_process_is_retired_once_later_jobs_have_used_half_of_its_room(app: Any, node: Node) -> None:
@@ -352,7 +347,7 @@ async def test_a_process_is_retired_once_later_jobs_have_used_half_of_its_room(a
 
 
 @pytest.mark.slow
-async def test_an_idle_process_is_not_watched(app: Any, node: Node) -> None:
+async def test_an_idle_process_is_watched_rarely(app: Any, node: Node) -> None:
     def count_wakeups(pid: int) -> int:
         return int(Path(f"/proc/{pid}/status").read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0])
 
