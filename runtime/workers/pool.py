@@ -127,6 +127,7 @@ class WorkerPool:
         assert isinstance(worker, ProcessWorker)
         if not is_usable:
             worker.kill()
+            worker.close()
         return not worker.is_spent
 
     async def dedicate(
