@@ -23,6 +23,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from .errors import ConfigError
+from .logger import get_logger
 from .runtime.tasks.dispatch.dispatcher import refuse_on_loop
 from .runtime.tasks.dispatch.groups import Workers, checked_workers, make_group
 from .runtime.tasks.executor import TaskExecutor, TaskFuture, innermost_executor
@@ -99,11 +100,7 @@ class RingcastBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
             raise FallbackToBackend(own)
         options = self._defaults | options
         if ignored := sorted(options.keys() - _OPTIONS - _ALWAYS_PASSED):
-            warnings.warn(
-                f"joblib's backend 'ringcast' ignores {', '.join(ignored)}; "
-                "the loop still runs, so remove these options to silence this warning",
-                stacklevel=2,
-            )
+            get_logger("ringcast").info("joblib's backend 'ringcast' ignores the options of others", options=ignored)
         setup = options.get("initializer"), options.get("initargs", ()), options.get("maxtasksperchild")
         self._setup = checked_workers(None, *setup)
         count = self.effective_n_jobs(n_jobs)

@@ -19,8 +19,7 @@ FORWARDERS = [
     ("discovery/", "_log_once", 1, "warning"),
     ("runtime/durable/workflows/", "warn_once", 0, "warning"),
     ("runtime/durable/workflows/", "_log_warning", 0, "warning"),
-    ("runtime/durable/workflows/", "_log", 0, "warning"),
-    ("runtime/durable/workflows/", "_warn", 0, "warning"),
+    ("runtime/durable/workflows/", "_log", 0, "info"),
     ("runtime/node/providers.py", "_log", 0, "error"),
     ("runtime/tasks/", "Notice", 0, "warning"),
     ("runtime/workers/", "Notice", 0, "warning"),
@@ -38,7 +37,7 @@ COMPOSERS = [
     ("runtime/stores/postgresql/tables.py", "warnings", "warning"),
     ("runtime/stores/postgresql/views.py", "_index", "warning"),
     ("runtime/stores/redis/server.py", "describe_risks", "warning"),
-    ("runtime/workers/execution.py", "REPLACED", "warning"),
+    ("runtime/workers/execution.py", "REPLACED", "info"),
 ]
 """Functions and constants whose sentences other code logs: their file, their name, and the level."""
 

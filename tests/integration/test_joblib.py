@@ -17,6 +17,7 @@ from unittest.mock import Mock
 import joblib
 import numpy
 import pytest
+from structlog.testing import capture_logs
 from joblib import Parallel, delayed
 
 import ringcast.joblib
@@ -154,8 +155,9 @@ def test_an_initializer_and_a_thread_limit_take_effect_and_other_options_are_nam
         assert Parallel(initializer=set_up, initargs=("a",))([read("SET_UP")] * 4) == ["a"] * 4
     with joblib.parallel_config(backend="ringcast", inner_max_num_threads=8, initializer=set_up, initargs=("b",)):
         assert Parallel()([read("SET_UP"), read("OMP_NUM_THREADS")]) == ["b", "1"]
-    with pytest.warns(UserWarning, match="ignores idle_worker_timeout"):
+    with capture_logs() as logs:
         assert Parallel(idle_worker_timeout=5)([read("SET_UP")]) == [None]
+    assert [line["options"] for line in logs if "options" in line] == [["idle_worker_timeout"]]
 
 
 @pytest.mark.slow

@@ -103,6 +103,6 @@ class TimeToLive(TurnParticipant):
             await context.save()
             self._expiry.count_deletion(cell.actor_class)
             if cell.side is not None and cell.side.background:
-                self._expiry.warn_of_background_call(cell.actor_class)
+                self._expiry.log_background_call(cell.actor_class)
         finally:
             self._is_deleting = False

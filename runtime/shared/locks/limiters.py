@@ -135,7 +135,7 @@ class Limiters(OwnedService[LimiterState]):
         self._replaced = {use: until for use, until in self._replaced.items() if until > now}
         self._replaced[name, in_use] = now + in_use
         if self.shared.is_news("limiter", name):
-            self.host.log.warning(
+            self.host.log.info(
                 "a limiter is used with another period, and the latest counts",
                 limiter=name,
                 period=period,

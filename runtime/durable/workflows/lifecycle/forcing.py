@@ -81,7 +81,7 @@ class ForcedEnds:
             run.execution.evict(has_ended=True)
         actor = self._actor
         method = run.header.method
-        actor.log.warning("a run is ended by force, without compensation", actor=actor.name, method=method, id=run.id)
+        actor.log.info("a run is ended by force, without compensation", actor=actor.name, method=method, id=run.id)
         what = f"{actor.name}.{method} was cancelled by force, without compensation"
         error = RunCancelled(what, certainty=MAYBE_EXECUTED, actor=actor.name, method=method, node=actor.node_id)
         self._finisher.finish(run, None, error)

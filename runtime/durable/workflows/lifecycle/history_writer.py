@@ -70,7 +70,7 @@ class HistoryWriter:
         """True from the request for a turn until that turn, and any pause after its failure, is over."""
         self._is_on_fast_path = False
         self._is_stopped = False
-        self._has_warned_of_stray_change = False
+        self._has_logged_stray_change = False
         self._backoff: Iterator[float] | None = None
         self._pause = 0.0
         """Seconds to wait after the present turn before asking for the next."""
@@ -152,9 +152,9 @@ class HistoryWriter:
         # `before` is the state as this turn has found it. If that is not what was last saved, no turn has made the
         # change.
         has_stray_change = cell.transaction.stray_state not in (None, cell.state.last_saved)
-        if has_stray_change and not self._has_warned_of_stray_change:
-            self._has_warned_of_stray_change = True
-            cell.host.log.warning(
+        if has_stray_change and not self._has_logged_stray_change:
+            self._has_logged_stray_change = True
+            cell.host.log.info(
                 "the state was changed outside a turn; if a step did that, the change may happen twice",
                 actor=cell.name,
                 advice="pass a method of the actor to step(), not a lambda",

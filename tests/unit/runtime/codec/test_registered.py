@@ -223,11 +223,10 @@ def stamp(record: Any) -> None:
     record.made = uuid4()
 
 
-def test_a_trusted_name_that_a_helper_may_set_is_only_warned_of() -> None:
+def test_a_trusted_name_that_a_helper_may_set_is_accepted() -> None:
     @dataclass
     class Stamped:
         def __post_init__(self) -> None:
             stamp(self)
 
-    with pytest.warns(RuntimeWarning, match="no such field, unless other code sets it"):
-        assert trust_clients("made")(Stamped) is Stamped
+    assert trust_clients("made")(Stamped) is Stamped

@@ -123,7 +123,7 @@ async def test_a_state_whose_key_is_too_long_to_expire_stays_beside_a_background
 
 
 @testing.simulated
-async def test_an_expiry_during_a_background_call_is_warned_of_once_and_without_the_key() -> None:
+async def test_an_expiry_during_a_background_call_is_logged_once_and_without_the_key() -> None:
     async with testing.cluster(1) as c:
 
         def warnings() -> list[str]:

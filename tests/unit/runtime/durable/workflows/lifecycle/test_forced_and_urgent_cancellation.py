@@ -106,7 +106,7 @@ async def test_a_forced_end_outlasts_a_crash_behind_its_request() -> None:
         await c.start(0)
         await asyncio.sleep(30)
         assert ([found.status async for found in c.runs(Order)], done) == (["cancelled"], [])
-        assert warned(c, "ended by force") == 2
+        assert sum("ended by force" in entry.event for entry in c.sim.log) == 2
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
