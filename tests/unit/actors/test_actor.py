@@ -327,5 +327,8 @@ def test_any_sign_of_a_subscription_admits_a_handler_with_an_on_prefix() -> None
 
     assert "on_paid" in actor_type(body(on_start=traced, on_paid=on_paid)).messages
     for start in (through_a_helper, by_a_table):
-        with pytest.warns(RuntimeWarning, match="on_paid is not a hook.*unless it handles a topic"):
-            assert "on_paid" in actor_type(body(on_start=start, on_paid=on_paid)).messages
+        assert "on_paid" in actor_type(body(on_start=start, on_paid=on_paid)).messages
+    assert "on_stock" in actor_type(body(on_start=by_a_table, on_stock=on_paid)).messages
+    for misspelt in ("on_strat", "on_startup", "on_stopped", "on_terminate"):
+        with pytest.raises(TypeError, match=f"{misspelt} is not a hook"):
+            body(listen=by_a_table, **{misspelt: on_paid})

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import importlib
 import inspect
 import math
 import pickle
+import sys
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -67,13 +70,32 @@ def test_a_wrong_option_fails_at_import(options: dict[str, Any]) -> None:
     assert not any(internal in str(raised.value) for internal in ("step(", "@handler", "actor_class"))
 
 
-def test_two_functions_with_one_name_get_a_warning() -> None:
+def test_two_functions_with_one_name_are_refused() -> None:
     source = "@job(name='jobs.copied')\ndef {}(): ..."
     module = dict(globals())
     exec(source.format("first"), module)
     exec(source.format("first"), module)  # as in a reload
-    with pytest.warns(RuntimeWarning, match="first and second both have"):
+    with pytest.raises(TypeError, match=r"first and second both have.*`del first`"):
         exec(source.format("second"), module)
+    del module["first"]
+    exec(source.format("second"), module)
+
+
+def test_a_renamed_function_takes_its_name_over_in_a_reload_or_a_new_cell(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = "from ringcast import job\n@job(name='jobs.renamed')\ndef {}(): ..."
+    file = tmp_path / "renamed_job.py"
+    file.write_text(source.format("old"))
+    monkeypatch.syspath_prepend(tmp_path)  # pyright: ignore[reportUnknownMemberType]
+    module = importlib.import_module("renamed_job")
+    try:
+        file.write_text(source.format("renamed"))
+        assert importlib.reload(module).renamed.name == "jobs.renamed"
+        exec(compile(source.format("in_cell"), "<cell 2>", "exec"), vars(module))
+        assert module.in_cell.name == "jobs.renamed"
+    finally:
+        del sys.modules["renamed_job"]
 
 
 @pytest.mark.parametrize("target", ["name", int, counting, bare])
