@@ -95,8 +95,11 @@ class BufferedInbox(Inbox[T]):
             self.end(MailboxFull(f"{what}: read faster, or raise subscribe(buffer=…)", certainty=NOT_SENT))
 
     def miss(self, count: int) -> None:
-        """Count messages that the reader will not get."""
-        count_missed(self, count, self.topic.name)
+        """Count messages that the reader will not get. If `on_missed` raises, the reader gets that error."""
+        try:
+            count_missed(self, count)
+        except Exception as error:  # This may run in the publisher's task, or in the node's.
+            self.end(error)
 
     def skip(self, error: Exception) -> None:
         """Count a message that cannot be read, and log the first of them."""
@@ -129,14 +132,11 @@ class BufferedInbox(Inbox[T]):
             await self.arrived.wait()
 
 
-def count_missed(inbox: Inbox[Any], count: int, source: str) -> None:
-    """Add to an inbox's `missed`, and call its `on_missed`. `source` names what the inbox reads, for the log."""
+def count_missed(inbox: Inbox[Any], count: int) -> None:
+    """Add to an inbox's `missed`, and call its `on_missed`, which may raise."""
     inbox.missed += count
     if count and inbox.on_missed is not None:
-        try:
-            inbox.on_missed(count)
-        except Exception as error:
-            get_logger("ringcast").error("on_missed failed", topic=source, exc_info=error)
+        inbox.on_missed(count)
 
 
 def warn_of_unreadable(source: str, error: Exception) -> None:

@@ -105,13 +105,13 @@ class ListInbox(Inbox[T]):
             if not await self._wait_for_check(monotonic() + shared.router.ask_timeout):
                 shared.require_member(f"following {self._what}")  # It raises if the node has stopped.
                 raise self._unanswered()
+            epoch = epoch_of(shared.store.store_id or "")
+            self._cursor = ListCursor(self._feed.copy.extent, self._after, self._last, epoch)
+            self._catch_up()
         except BaseException:
             await self.__aexit__()
             raise
 
-        epoch = epoch_of(shared.store.store_id or "")
-        self._cursor = ListCursor(self._feed.copy.extent, self._after, self._last, epoch)
-        self._catch_up()
         self.position = self._cursor.position
         return self
 
@@ -154,7 +154,7 @@ class ListInbox(Inbox[T]):
         """Skip the items that were removed before this reader has reached them, and count them."""
         missed = self._cursor.catch_up(self._feed.copy.extent)
         if missed:
-            count_missed(self, missed, self._what)
+            count_missed(self, missed)
 
     async def _wait_for_change(self, deadline: float = math.inf) -> None:
         self._is_waiting = True
@@ -194,7 +194,7 @@ class ListInbox(Inbox[T]):
         if cursor.extent is self._feed.copy.extent is extent and cursor.number == number:
             # The row still lists the item, so it was deleted behind the actor's back. Reading again would never end.
             cursor.number += 1
-            count_missed(self, 1, self._what)
+            count_missed(self, 1)
 
     def _unpacked(self, packed: bytes) -> T:
         try:

@@ -612,6 +612,19 @@ async def test_trimmed_items_count_as_missed_even_if_they_are_cached() -> None:
         assert (counts, reader.inbox.missed) == ([2, 1], 3)
 
 
+@simulated
+async def test_an_error_of_on_missed_reaches_the_reader_and_skips_nothing() -> None:
+    async with cluster(2, hosts=HOSTS) as c:
+        room, _, other = await lobby(c)
+        reader = await reader_with_cached_items(room, other)
+        reader.inbox.on_missed = lambda count: count / 0
+        await room.trim(2)
+        await asyncio.sleep(0.05)
+        with pytest.raises(ZeroDivisionError):
+            await reader.take(1)
+        assert await reader.take(1) == [3]
+
+
 @pytest.mark.parametrize("is_announced", [True, False])
 @pytest.mark.parametrize("way", ["erase", "delete_state", "clear"])
 @simulated

@@ -182,6 +182,16 @@ async def test_values_are_checked_and_copied(node: Node) -> None:
 
 
 @simulated
+async def test_an_error_of_on_missed_ends_the_iteration() -> None:
+    async with cluster(1) as c:
+        await open_tab(c.node(0), "text", str)
+        inbox = await subscribe(c.node(0))
+        inbox.on_missed = lambda count: count / 0
+        with pytest.raises(ZeroDivisionError):
+            await take(c.node(0), inbox)
+
+
+@simulated
 async def test_a_value_of_another_type_is_skipped() -> None:
     async with cluster(1, hosts=HOSTS) as c:
         inbox = await subscribe(c.node(0))

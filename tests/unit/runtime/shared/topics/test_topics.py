@@ -162,7 +162,6 @@ async def test_messages_are_checked_and_copied() -> None:
         with pytest.raises(RuntimeError, match="async with"):
             await anext(lists.subscribe())
         async with lists.subscribe() as one, lists.subscribe() as other:
-            one.on_missed = lambda count: count / 0
             await node.topic("t").publish("of another type")
             await lists.publish(sent := [1])
             sent.append(2)
@@ -172,6 +171,20 @@ async def test_messages_are_checked_and_copied() -> None:
 
     async with cluster(1) as c:
         await c.node(0).run(use)
+
+
+@simulated
+async def test_an_error_of_on_missed_reaches_its_reader_and_nobody_else() -> None:
+    async with cluster(2) as c:
+        for node in c.nodes:
+            failing = await subscribe(node, buffer=2)
+            failing.on_missed = lambda count: count / 0
+            healthy = await subscribe(node)
+            await publish(c.node(0), *range(5))
+            assert await read(node, healthy, 5) == list(range(5))
+            assert len(await read(node, failing, 2)) == 2
+            with pytest.raises(ZeroDivisionError):
+                await read(node, failing, 1)
 
 
 class Listener(Actor, idle_after=0.5, mailbox=2):
