@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast._timing.clock import monotonic
-from ringcast.errors import NodeStopped
+from ringcast.errors import CallError, NodeStopped
 
 from ...actors.ref import display
 from ..activation.messages.envelope import Envelope
@@ -123,7 +123,10 @@ class EarlyMessages:
         uncharge(early.envelope)
         try:
             self._place(early)
-        except Exception:  # one bad message must not block later ones, or the view
-            self._host.log.exception(
-                "a message could not be delivered", actor=display(early.actor_class.name, early.key)
-            )
+        except Exception as error:  # one bad message must not block later ones, or the view
+            actor = display(early.actor_class.name, early.key)
+            method = early.envelope.message.name
+            self._host.log.exception("a message could not be delivered", actor=actor)
+            what = f"{actor}.{method} was lost during a change of membership: {error!r:.1000}; "
+            advice = "send it again if it is safe to run twice"
+            self._host.refuse(early.envelope, early.key, CallError(what + advice, actor=actor, method=method))

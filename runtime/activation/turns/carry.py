@@ -12,10 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Iterable
 from contextvars import ContextVar, Token
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
-from ringcast.errors import CodecError, ConfigError
+import msgpack
 
+from ringcast.errors import NOT_SENT, CodecError, ConfigError, WrongArguments
+
+from ....discovery.partitions.groups import BUILT_IN
 from ...codec.codec import Codec
 from ..messages.envelope import Envelope
 from .handlers import Invoke
@@ -38,6 +41,7 @@ SHORT_NAME_MAX = 64
 Bindings = list[tuple[ContextVar[Any], Any]]
 """Variables with their values."""
 
+_msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 _UNSET: Any = object()
 _IMMUTABLE = frozenset({str, int, float, bool, bytes, type(None)})
 
@@ -128,7 +132,7 @@ class CarriedVariables:
         async def run_with_values(cell: Cell, envelope: Envelope, text: str) -> Any:
             cached_text, bindings = self._last_decoded
             if text != cached_text:
-                bindings = self._decode(cell, text)
+                bindings = self._decode(cell, envelope, text)
             tokens: list[Token[Any]] = []
             for variable, value in bindings:
                 tokens.append(variable.set(value))
@@ -149,15 +153,41 @@ class CarriedVariables:
 
         return invoke_with_values
 
-    def _decode(self, cell: Cell, text: str) -> Bindings:
-        """Return the values in the end of a trace field, without those of variables that this node does not carry."""
+    def _decode(self, cell: Cell, envelope: Envelope, text: str) -> Bindings:
+        """Return the values in the end of a trace field, without those of variables that this node does not carry.
+
+        Raises:
+            WrongArguments: If one cannot be decoded, because the handler would act on the variable's default. This
+                error does not fail the actor, which a client must not be able to do.
+        """
         try:
-            values: dict[str, Any] = dict(self._codec.unpack(text.encode("latin-1")))
-        except (CodecError, TypeError, ValueError) as error:
-            # The call runs without them: a client must not be able to fail an actor.
-            cell.host.log.warning("carried variables could not be decoded", actor=cell.name, error=str(error))
-            return []
-        bindings = [(self._variables[name], value) for name, value in values.items() if name in self._variables]
+            packed = _packed_values(text.encode("latin-1"))
+            values = {name: self._codec.unpack(packed[name]) for name in self._variables if name in packed}
+        except (CodecError, TypeError, ValueError, _msgpack.UnpackException) as error:
+            if envelope.message.class_name.startswith(BUILT_IN):
+                return []  # Locks, queues and the like read no variable.
+            method = envelope.message.name
+            raise WrongArguments(
+                f"{cell.name}.{method} was not called, because a carried variable cannot be decoded: {error}. "
+                "Carry a value that every node can decode, such as a text, a number or a UUID",
+                certainty=NOT_SENT,
+                actor=cell.name,
+                method=method,
+            ) from None
+        bindings = [(self._variables[name], value) for name, value in values.items()]
         if _IMMUTABLE.issuperset(map(type, values.values())):
             self._last_decoded = (text, bindings)
         return bindings
+
+
+def _packed_values(data: bytes) -> dict[str, bytes]:
+    """Split a packed dict, so that a node need not be able to decode the variables that it only passes on."""
+    reader = _msgpack.Unpacker(max_buffer_size=FIELD_MAX)
+    reader.feed(data)
+    values: dict[str, bytes] = {}
+    for _ in range(reader.read_map_header()):
+        name = reader.unpack()
+        start = reader.tell()
+        reader.skip()
+        values[name] = data[start : reader.tell()]
+    return values

@@ -7,6 +7,7 @@ import shutil
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
@@ -92,6 +93,52 @@ async def test_values_are_logged_and_bounded(tmp_path: Any) -> None:
             request_id.set(value)
             with pytest.raises(CodecError, match=why):
                 await node.ref(Desk, 0).get()
+
+
+@dataclass
+class Tenant:
+    name: str
+
+    def __post_init__(self) -> None:
+        if not self.name:
+            raise ValueError("a tenant needs a name")
+
+
+def invalid_tenant() -> Tenant:
+    """Return a value that can be encoded, but not decoded."""
+    tenant = Tenant("acme")
+    tenant.name = ""
+    return tenant
+
+
+@simulated
+async def test_a_handler_never_runs_without_a_value_that_it_cannot_decode() -> None:
+    async def scenario(node: Node) -> None:
+        request_id.set(invalid_tenant())
+        for key in range(6):  # on both nodes
+            with pytest.raises(WrongArguments, match="a carried variable cannot be decoded"):
+                await node.ref(Desk, key).get()
+            await tell(node.ref(Desk, key).note)
+        async with node.lock("built in"):
+            await asyncio.sleep(0.1)
+
+    async with cluster(2, carry=[request_id]) as c:
+        await c.node(0).run(scenario)
+        assert seen == []
+        events = [entry.event for entry in c.sim.log]
+        assert "dead letter" in events
+        assert "actor failed" not in events
+
+
+async def test_a_value_that_a_node_does_not_carry_need_not_be_decoded(tmp_path: Any) -> None:
+    tenant = ContextVar[Tenant]("tenant")
+    async with (
+        Node(cluster=tmp_path.name, discovery=[], carry=[request_id]) as node,
+        Client([node.address], cluster=tmp_path.name, carry=[tenant, request_id]) as client,
+    ):
+        tenant.set(invalid_tenant())
+        request_id.set("r-1")
+        assert await client.ref(Desk, 0).get() == "r-1"
 
 
 async def outer(call: Call, proceed: Proceed) -> Any:
