@@ -17,8 +17,8 @@ from unittest.mock import Mock
 import joblib
 import numpy
 import pytest
-from structlog.testing import capture_logs
 from joblib import Parallel, delayed
+from structlog.testing import capture_logs
 
 import ringcast.joblib
 from ringcast import CodecError, ConfigError, Executor, Node, NodeConfig, Seeds

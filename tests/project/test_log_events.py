@@ -11,7 +11,7 @@ from docs.log_events.page import (
     levels_of,
     unexplained,
 )
-from docs.log_events.scan import ROOT, scan
+from docs.log_events.scan import PACKAGES, ROOT, scan
 
 INDIRECT_CALLS = {
     "discovery/agreement/arbiter.py": 1,
@@ -29,6 +29,13 @@ INDIRECT_CALLS = {
     "runtime/workers/worker_main.py": 1,
 }
 """The log calls whose texts the scan finds through its `FORWARDERS` and `COMPOSERS`."""
+
+PYTHON_WARNINGS = {
+    "ringcast/django/_eager.py": "A job waits for its delay, which never passes under `RINGCAST_EAGER`.",
+    "ringcast/joblib.py": "A loop is slow, because it runs in one process.",
+    "runtime/clients/blocking.py": "A client was closed late, by the garbage collector.",
+}
+"""The files that call `warnings.warn`, each once, and why that hides no wrong result, loss or leak."""
 
 
 def test_every_warning_and_error_is_explained() -> None:
@@ -72,3 +79,11 @@ def test_the_page_shows_each_cause() -> None:
 def test_no_log_call_hides_its_text_from_the_scan() -> None:
     advice = "log a literal, or add the text's origin to FORWARDERS or COMPOSERS in docs/log_events/scan.py"
     assert dict(Counter(scan().indirect)) == INDIRECT_CALLS, advice
+
+
+def test_each_of_pythons_warnings_has_a_reason() -> None:
+    files = (file for package in PACKAGES for file in (ROOT / package).rglob("*.py"))
+    calls = Counter(
+        {file.relative_to(ROOT).as_posix(): file.read_text("utf-8").count("warnings.warn(") for file in files}
+    )
+    assert +calls == Counter(PYTHON_WARNINGS.keys()), "do the right thing or refuse, instead of warning"

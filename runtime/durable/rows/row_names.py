@@ -57,6 +57,11 @@ def row_prefix(class_name: str) -> str:
     return row_id(class_name, 0).removesuffix("0]")
 
 
+def row_prefixes(class_name: str) -> list[str]:
+    """Return `row_prefix`, and that of the rows with a digest or a lone surrogate if theirs differs, being ASCII."""
+    return list(dict.fromkeys([row_prefix(class_name), f"[{_quote_as_ascii(class_name)},"]))
+
+
 def actor_of_row(id: str) -> tuple[str, Any] | None:
     """Return a row's class name and key; None if the name holds a digest or is malformed."""
     try:

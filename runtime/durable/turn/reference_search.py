@@ -20,7 +20,7 @@ QUICK_SEARCH_MAX = 2000
 """The most objects that `refers_plainly_to` visits."""
 
 THOROUGH_SEARCH_MAX = 20_000
-"""The most objects, not counting numbers and texts, that `refers_in_any_way_to` visits."""
+"""The most objects, not counting numbers and texts, that `refers_in_any_way_to` visits by default."""
 
 _PLAIN_HOLDERS = (MethodType, CellType, dict, list, tuple, deque)
 _NOT_DATA = (type, ModuleType, CodeType, FrameType)
@@ -54,9 +54,9 @@ def _plain_referents(value: object) -> Iterable[object]:
 
 
 def refers_in_any_way_to(
-    value: object, ids: Container[int], *, not_through: Container[int], owner: object
-) -> bool | None:
-    """Return whether `value` leads to an object with one of these ids, or None if it is too large to tell.
+    value: object, ids: Container[int], *, not_through: Container[int], owner: object, limit: int = THOROUGH_SEARCH_MAX
+) -> bool:
+    """Return whether `value` leads to an object with one of these ids.
 
     This also follows slots, sets, partials, iterators and the objects of extension modules.
 
@@ -65,18 +65,19 @@ def refers_in_any_way_to(
         ids: The objects to find.
         not_through: The ids of objects whose references are not followed.
         owner: The actor that has `value` as an attribute. A reference back to it is not followed.
+        limit: The most objects that are visited.
     """
     found = [value]
     seen = {id(value), id(owner)}
-    for current in islice(found, THOROUGH_SEARCH_MAX):  # The list grows while it is read.
+    for current in islice(found, limit):  # The list grows while it is read.
         if id(current) in ids:
             return True
-        if id(current) not in not_through and len(found) <= THOROUGH_SEARCH_MAX:
+        if id(current) not in not_through and len(found) <= limit:
             unseen = (part for part in _all_referents(current) if type(part) not in SCALARS and id(part) not in seen)
-            new_by_id = {id(part): part for part in islice(unseen, THOROUGH_SEARCH_MAX)}
+            new_by_id = {id(part): part for part in islice(unseen, limit)}
             seen.update(new_by_id)
             found += new_by_id.values()
-    return None if len(found) > THOROUGH_SEARCH_MAX else False
+    return False
 
 
 def _all_referents(value: object) -> Iterable[object]:

@@ -11,6 +11,7 @@ and a changed one is *replaced* by its decoded copy.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Container
 from enum import Enum
 from itertools import islice
@@ -149,25 +150,17 @@ class StateParts:
         """Whether `restore` has put a copy in the place of any part."""
         return bool(self._replaced)
 
-    def find_disconnected_attribute(self, actor: object) -> tuple[str | None, bool]:
-        """After `restore`, search the actor's attributes for a reference to a part that was replaced.
-
-        Returns:
-            The name of an attribute that has one, and True. Otherwise False, with the name of an attribute that was too
-            large to be searched, or with None.
-        """
+    def find_disconnected_attribute(self, actor: object) -> str | None:
+        """After `restore`, return the name of an attribute of the actor that refers to a replaced part, if any."""
         if not self._replaced:
-            return None, False
-        too_large = None
+            return None
         for name, value in attributes_of(actor).items():
             if name in ("context", "state"):
                 continue
-            has_reference = refers_in_any_way_to(value, self._replaced, not_through=self._recorded, owner=actor)
-            if has_reference:
-                return name, True
-            if has_reference is None:
-                too_large = name
-        return too_large, False
+            # However large the attribute is: changes through a reference that is missed here would never be saved.
+            if refers_in_any_way_to(value, self._replaced, not_through=self._recorded, owner=actor, limit=sys.maxsize):
+                return name
+        return None
 
 
 def _is_mutable(value: object) -> bool:

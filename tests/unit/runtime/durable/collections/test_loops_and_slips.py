@@ -109,11 +109,6 @@ class Ledger(DurableActor[int], name="test.LoopLedger"):
     async def evaluate(self, expression: str) -> object:
         return eval(expression, {"self": self, "lines": self.lines, "cents": self.cents})
 
-    async def evaluate_with_warning(self, expression: str, warning: str) -> object:
-        # Free-threaded Python catches only the warnings of the same context, and a handler has its own.
-        with pytest.warns(RuntimeWarning, match=warning):
-            return await self.evaluate(expression)
-
     async def remind(self, name: str, *args: object) -> None:
         await self.context.remind("x", At(4e9), getattr(self, name), *args)
 
@@ -185,8 +180,11 @@ async def test_the_operators_of_containers_name_their_remedy(ledger: Ledger) -> 
     assert [await ledger.evaluate(f"bool({expression})") for expression in tests[:3]] == [False, True, False]
     holder = "bool(type('Holder', (), {'lines': lines}).lines)"
     for may_be_none in ("bool(lines)", "[1 for one in (None, self.lines) if one]", holder):
-        assert await ledger.evaluate_with_warning(may_be_none, "'lines' is true although it is empty.*count")
+        with pytest.raises(TypeError, match=r"'lines' is empty.*count.*is not None"):
+            await ledger.evaluate(may_be_none)
+    assert await ledger.evaluate("lines is not None")
     await ledger.fill()
+    assert await ledger.evaluate("bool(lines)")
     assert [await ledger.evaluate(expression) for expression in tests] == [True, False, 1, 1]
 
 

@@ -11,8 +11,9 @@ from unittest import mock
 
 import pytest
 
-from ringcast import DurableActor, Node, handler, index, props, submit, tell, testing
+from ringcast import ConfigError, DurableActor, Node, handler, index, props, submit, tell, testing
 from ringcast.runtime.durable.retention import rules
+from ringcast.runtime.stores import MemoryStore, Write, Written
 
 SPAN, YEAR = 100.0, 365 * 86400
 
@@ -140,6 +141,20 @@ async def test_an_expiry_during_a_background_call_is_logged_once_and_without_the
         (warning,) = warnings()
         assert "gone.Report" in warning
         assert "secret" not in warning
+
+
+class StoreWithoutIndexes(MemoryStore):
+    """The methods of `IndexStore` count only in the class that defines `write`."""
+
+    async def write(self, write: Write) -> Written:
+        return await super().write(write)
+
+
+async def test_a_state_that_its_store_could_never_expire_is_refused() -> None:
+    async with Node(discovery=[], hosts=[__name__], store=StoreWithoutIndexes()) as node:
+        with pytest.raises(ConfigError, match=r"would keep its state for ever.*IndexStore"):
+            await node.ref(Report, "a").add(1)
+        assert await node.ref(Notes, "a").note("kept") == ["kept"]
 
 
 def test_the_agreed_date_is_the_cautious_median() -> None:

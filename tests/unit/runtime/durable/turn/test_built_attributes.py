@@ -145,6 +145,7 @@ HOLDERS: dict[str, Callable[[list[str]], object]] = {
     "method of a list": lambda tags: tags.append,
     "default": keeping,
     "late in a list": lambda tags: [*range(50_000), *([] for _ in range(5000)), tags],
+    "late in a huge list": lambda tags: [*([] for _ in range(30_000)), tags],
 }
 OTHERS: dict[str, Callable[[list[str]], object]] = {
     "enum": lambda tags: Phase.DONE,
@@ -174,4 +175,3 @@ async def test_a_replaced_part_is_found_in_any_holder() -> None:
                 with contextlib.suppress(LookupError):
                     await cluster.ref(Holder, kind).fail()
             assert (len(starts) > 1) == (kind in HOLDERS), kind
-            assert any("too large to be searched" in str(line) for line in cluster.sim.log) == (kind == "huge")
