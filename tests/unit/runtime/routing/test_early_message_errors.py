@@ -4,44 +4,36 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
-
-from ringcast import Actor, CallError, Node, submit, tell
+from ringcast import Actor, Node
+from ringcast.runtime.activation.messages.envelope import Envelope
 from ringcast.runtime.routing.early_messages import EarlyMessage, EarlyMessages
 from ringcast.testing import cluster, simulated
 
 
-class Bell(Actor):
-    async def ring(self) -> str:
-        return "rung"
+class Bell(Actor, name="early.Bell"):
+    async def ring(self) -> None: ...
 
 
 @simulated
-async def test_its_sender_hears_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(early: EarlyMessage) -> None:
-        raise MemoryError
+async def test_the_message_is_refused_and_the_next_one_is_delivered() -> None:
+    placed: list[str] = []
+
+    def place(early: EarlyMessage) -> None:
+        if early.key == "bad":
+            raise MemoryError
+        placed.append(early.key)
 
     async def scenario(node: Node) -> None:
-        calls = [submit(node.ref(Bell, key).ring) for key in range(10)]
-        for key in range(10):
-            await tell(node.ref(Bell, key).ring)
-        outcomes.extend(await asyncio.gather(*calls, return_exceptions=True))
-
-    outcomes: list[object] = []
-    async with cluster(2) as c:
-        hold = EarlyMessages.hold
-
-        def hold_and_fail(self: EarlyMessages, early: EarlyMessage) -> None:
-            monkeypatch.setattr(self, "_place", fail)
-            hold(self, early)
-
-        monkeypatch.setattr(EarlyMessages, "hold", hold_and_fail)
-        monkeypatch.setattr(
-            EarlyMessages, "is_early", lambda self, actor_class, key, view: actor_class.name.endswith("Bell")
-        )
-        await c.node(0).run(scenario)
-        errors = [outcome for outcome in outcomes if outcome != "rung"]
-        assert errors
-        assert all(isinstance(error, CallError) and "MemoryError" in str(error) for error in errors)
+        host = node._parts.host
+        bells = host.classes.named("early.Bell")
+        ring = bells.actor.messages["ring"]
+        held = EarlyMessages(host, place)
+        for key in ("bad", "good"):
+            held.hold(EarlyMessage(None, bells, key, Envelope(ring, ()), 0, None, host.view_number + 1))
         await asyncio.sleep(1)
-        assert sum(node.stats()["dead_letters"] for node in c.nodes) == len(errors)
+
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.node(0).run(scenario)
+        assert placed == ["good"]
+        (letter,) = [entry.values for entry in c.sim.log if entry.event == "dead letter"]
+        assert "MemoryError" in letter["reason"]
