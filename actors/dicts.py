@@ -82,7 +82,7 @@ class Dict(ABC, Generic[K, V]):
 
         `fn` either modifies the value in place or returns a new value of the dict's type; use `mutate` or `transform`
         to be explicit. If `fn` raises an exception, nothing changes. A missing value is created by calling the dict's
-        type without arguments. In place of an empty `dict`, `fn` gets an instance of a subclass.
+        type without arguments. In place of a `dict`, `fn` may get an instance of a subclass.
 
         Raises:
             KeyError: If the value is missing and cannot be created that way.

@@ -1,79 +1,163 @@
-"""Tells a value that the function of `Dict.update` has only looked up from a new one, by comparing it with the old.
+"""Tells a value that the function of `Dict.update` has only looked up from a new one.
 
-A part of a list or a dict is recognised by its identity. The default of ``room.pop("absent", {})`` is not, so a result
-replaces a dict only if it visibly continues it. An empty dict offers nothing to compare with, so the function gets a
-subclass instead, which notes what its lookups return.
+A part of a list or a dict is recognised by its identity. The default of ``room.pop("absent", {})`` is not. There are
+two ways to tell it:
+
+* A *self-contained* function uses nothing but operators, the methods of built-in types and a few built-in functions. If
+  it has lookups, it gets a subclass of `dict` that notes what they return, and cannot notice that.
+* Any other may test ``type(value) is dict``, and gets the plain value. Its result replaces a dict only if it visibly
+  continues it. An empty dict offers nothing to compare with, and so is always watched.
 """
 
 from __future__ import annotations
 
+import builtins
 import copy
 import inspect
-import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from types import FunctionType
+from typing import Any, NamedTuple, cast
+
+from ringcast.interpreter.code_objects import names_in
 
 _CONTAINERS = frozenset({dict, list, tuple})
+_LOOKUPS = frozenset({"get", "pop"})
+_METHODS = frozenset(name for kind in (dict, list, set, str) for name in dir(kind) if not name.startswith("_"))
+_FUNCTIONS = frozenset(
+    {"abs", "all", "any", "bool", "enumerate", "float", "int", "isinstance", "len", "list", "max", "min", "range"}
+    | {"reversed", "round", "set", "sorted", "str", "sum", "tuple", "zip"}
+)
+"""Without `dict`, because ``dict.get(room, …)`` would bypass a subclass."""
 
 
-def call_watching(
-    fn: Callable[..., Any], value: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> tuple[Any, bool]:
-    """Return the result of `fn`, and whether that is an item of the value, or the default of a lookup in it."""
-    if value.__class__ is not list and value.__class__ is not dict:
-        return fn(value, *args, **kwargs), False
+class FunctionResult(NamedTuple):
+    """What a function has returned.
+
+    Attributes:
+        value: The result itself.
+        is_item: Whether it is an item of the stored value, or what a lookup in that has returned.
+        may_be_looked_up: Whether it may otherwise have come out of the stored value, and so be no new one.
+    """
+
+    value: Any
+    is_item: bool = False
+    may_be_looked_up: bool = False
+
+
+def call_watching(fn: Callable[..., Any], value: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> FunctionResult:
+    """Call `fn`, which may change `value` in place, and say where its result has come from."""
+    is_dict = value.__class__ is dict
+    if not is_dict and value.__class__ is not list:
+        return FunctionResult(fn(value, *args, **kwargs))
+    names = _names_if_self_contained(fn, [*args, *kwargs.values()])
+    if (is_dict and not value) or (names is not None and not _LOOKUPS.isdisjoint(names)):
+        return _call_with_subclass(fn, value, args, kwargs)
+
+    is_in_doubt = is_dict and names is None
+    if is_in_doubt:
+        _renew_keys(value)
     items = list(_items_of(value))
-    if value.__class__ is dict and not value:
-        result, is_default = _call_with_empty(fn, value, args, kwargs)
-    else:
-        result, is_default = fn(value, *args, **kwargs), False
-    return result, is_default or any(result is item for item in (*items, *_items_of(value)))
+    result = fn(value, *args, **kwargs)
+    outcome = _located(result, value, items)
+    return outcome._replace(may_be_looked_up=True) if is_in_doubt and not _continues(value, result) else outcome
 
 
-def may_be_looked_up(value: Any, result: Any) -> bool:
-    """Return whether a result that is no item of the value may still have come out of it, and so be no new value."""
-    if value.__class__ is dict:
-        return not _continues(value, result) or _is_within(value, result)
-    return value.__class__ is list and result.__class__ is list and _is_within(value, result)
+def _names_if_self_contained(fn: object, arguments: list[Any]) -> tuple[str, ...] | None:
+    """Return the globals and attributes that a function names, unless it may reach further code."""
+    if type(fn) is not FunctionType:
+        return None
+    names = names_in(fn.__code__)
+    try:
+        reached = [cell.cell_contents for cell in fn.__closure__ or ()]
+    except ValueError:  # a cell is empty
+        return None
+    reached += [*arguments, *(fn.__defaults__ or ()), *(fn.__kwdefaults__ or {}).values()]
+    for name in names:
+        if name in fn.__globals__:
+            reached.append(fn.__globals__[name])
+        elif name not in _FUNCTIONS and (name not in _METHODS or name in vars(builtins)):
+            return None
+    has_code = any(callable(one) or inspect.ismodule(one) for one in _parts_of(reached))
+    return None if has_code else names
 
 
-def _continues(old: dict[Any, Any], new: Any) -> bool:
-    """Return whether a result has all the keys of a dict, or is a selection of its entries."""
-    if not issubclass(new.__class__, dict):
-        return not old
-    return old.keys() <= new.keys() or (bool(new) and all(key in old and old[key] is new[key] for key in new))
+def _located(result: Any, value: Any, items: list[Any]) -> FunctionResult:
+    """Look for a result among some items and the present ones of a value, and then in its depths."""
+    if any(result is item for item in (*items, *_items_of(value))):
+        return FunctionResult(result, is_item=True)
+    is_within = result.__class__ in _CONTAINERS and any(result is part for part in _parts_of(value))
+    return FunctionResult(result, may_be_looked_up=is_within)
 
 
-def _is_within(value: Any, result: object) -> bool:
-    """Return whether a result is one of the containers in a value, at any depth."""
-    containers = [value]
+def _parts_of(value: Any) -> list[Any]:
+    """Return a value, and all that it holds in lists, tuples and dicts at any depth."""
+    parts = [value]
     seen: set[int] = set()
-    for container in containers:  # grows while it is read
-        if container is result:
-            return True
-        if id(container) not in seen:
-            seen.add(id(container))
-            containers += [item for item in _items_of(container) if item.__class__ in _CONTAINERS]
-    return False
+    for part in parts:  # grows while it is read
+        if part.__class__ in _CONTAINERS and id(part) not in seen:
+            seen.add(id(part))
+            parts += _items_of(part)
+    return parts
 
 
 def _items_of(container: Any) -> Iterator[Any]:
     return iter(container.values() if container.__class__ is dict else container)
 
 
-def _call_with_empty(
-    fn: Callable[..., Any], value: dict[Any, Any], args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> tuple[Any, bool]:
-    """Return the result of `fn` for an empty dict, and whether a lookup in the dict has returned it."""
-    watched = _WatchedDict.empty()
+# ---- comparing with the old value ----------------------------------------------------------------
+
+
+def _renew_keys(value: dict[Any, Any]) -> None:
+    """Replace the texts among the keys by copies. Decoded ones are interned, and so identical to those in code."""
+    entries = [(f"{key} "[:-1] if type(key) is str else key, item) for key, item in value.items()]
+    value.clear()
+    value.update(entries)
+
+
+def _continues(old: dict[Any, Any], new: Any) -> bool:
+    """Return whether a result was made from a dict: it has all its keys, or is a selection of its entries."""
+    if not issubclass(new.__class__, dict):
+        return False
+    if old.keys() <= new.keys():
+        # A copy, as from ``old | patch``, has the very objects of the keys. A default only has equal ones.
+        is_copy = not set(map(id, old)).isdisjoint(map(id, new))
+        return is_copy or all(old[key] is new[key] for key in old)
+    return bool(new) and all(key in old and old[key] is new[key] for key in new)
+
+
+# ---- watching the lookups ------------------------------------------------------------------------
+
+
+def _call_with_subclass(
+    fn: Callable[..., Any], value: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> FunctionResult:
+    """Call `fn` with a copy of a value whose dicts are watched, and then give the value that copy's content."""
+    returned: list[object] = []
+    watched = _watched(value, returned, {})
+    items = list(_items_of(watched))
     result = fn(watched, *args, **kwargs)
-    is_default = any(result is one for one in watched.returned)
-    value.update(watched)
-    reference = weakref.ref(watched)
-    del watched
-    if (kept := reference()) is not None and not inspect.iscoroutine(result):  # the result may contain it
-        result = copy.deepcopy(result, {id(kept): value})
-    return result, is_default
+    if inspect.iscoroutine(result):  # it is refused, and cannot be copied
+        return FunctionResult(result)
+    outcome = _located(result, watched, items + returned)
+    content, result = copy.deepcopy((watched, result))  # The copies are plain dicts.
+    value.clear()
+    (value.update if value.__class__ is dict else value.extend)(content)
+    return outcome._replace(value=value if result is content else result)
+
+
+def _watched(value: Any, returned: list[object], copies: dict[int, Any]) -> Any:
+    """Return a copy of some nested lists and dicts, in which the lookups add their results to `returned`."""
+    kind = cast("type", type(value))
+    if kind is not list and kind is not dict:
+        return value
+    if id(value) not in copies:
+        made: Any = [] if kind is list else _WatchedDict.empty(returned)
+        copies[id(value)] = made
+        if kind is list:
+            made.extend(_watched(item, returned, copies) for item in value)
+        else:
+            made.update({key: _watched(item, returned, copies) for key, item in value.items()})
+    return copies[id(value)]
 
 
 class _LikeDict(type):
@@ -95,9 +179,9 @@ class _WatchedDict(dict[Any, Any], metaclass=_LikeDict):
         return dict[Any, Any](*args, **kwargs)
 
     @classmethod
-    def empty(cls) -> _WatchedDict:
+    def empty(cls, returned: list[object]) -> _WatchedDict:
         watched = super().__new__(cls)
-        watched.returned = []
+        watched.returned = returned
         return watched
 
     @property  # type: ignore[misc]

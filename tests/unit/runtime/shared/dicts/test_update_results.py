@@ -132,3 +132,59 @@ async def test_a_merge_that_tests_the_exact_type_keeps_the_value(node: Node) -> 
             await settings.set("k", start)
             await settings.update("k", partial(merge, patch=PATCH))
             assert await settings.get("k") == merged
+
+
+def profile_of(room: Room, name: str) -> Room:
+    return room.get(name, {"title": "none", "guests": {}})
+
+
+@on_one_node
+async def test_a_default_that_has_all_the_keys_of_the_value_is_refused(node: Node) -> None:
+    lookups: list[Function] = [
+        lambda room: room.get("bob", {"title": "none", "guests": {}}),
+        lambda room: room["guests"].pop("bob", {"title": "none", "guests": {}}),
+        lambda room: profile_of(room, "bob"),
+        lambda room: profile_of(room["guests"], "bob"),
+        partial(profile_of, name="bob"),
+    ]
+    for lookup in lookups:
+        await check_refused(node.dict("rooms", dict), ROOM, lookup)
+    await check_refused(node.dict("points", dict), {"x": 1}, lambda point: point.get("origin", {"x": 0}))
+    await check_refused(node.dict("lists", list), [{"name": "ann"}], lambda rows: rows[0].get("tags", []))
+
+
+@on_one_node
+async def test_a_function_that_calls_no_other_code_may_return_any_new_value(node: Node) -> None:
+    hits: Dict[str, Any] = node.dict("hits", dict)
+    changes: list[Function] = [
+        lambda d: {},
+        lambda d: {name: count for name, count in d.items() if count > 5},
+        lambda d: {"home": d["home"] + 1},
+        lambda d: {"home": d.get("home", 0) + 1},
+        lambda d: {"before": d, "total": d.get("home")},
+    ]
+    for change in changes:
+        await hits.set("k", {"home": 3})
+        assert await hits.update("k", change) == await hits.get("k") == change({"home": 3})
+
+
+@on_one_node
+async def test_a_nested_item_that_is_removed_is_returned(node: Node) -> None:
+    rooms: Dict[str, Any] = node.dict("rooms", dict)
+    await rooms.set("k", ROOM)
+    guest = await rooms.update("k", lambda room: room["guests"].pop("ann", {}))
+    assert (guest, type(guest)) == ({"seat": 1}, dict)
+    assert await rooms.get("k") == {"title": "lobby", "guests": {}}
+
+
+@on_one_node
+async def test_a_merge_that_is_called_beside_a_lookup_gets_plain_dicts(node: Node) -> None:
+    settings: Dict[str, Any] = node.dict("settings", dict)
+    await settings.set("k", SETTINGS)
+    await settings.update("k", lambda old: old | {"mail": merged_by_type(old.get("mail"), {"daily": False})})
+    assert await settings.get("k") == PATCHED
+    await settings.set("k", SETTINGS)
+    await settings.update(
+        "k", lambda old, how: old | {"mail": how[0](old.get("mail"), {"daily": False})}, [merged_by_type]
+    )
+    assert await settings.get("k") == PATCHED
