@@ -24,7 +24,7 @@ from ...transport import rpc
 from ..owner import OwnedService, Owner, shard_of
 from ..shared import Shared, shared_of
 from .hub import Hub
-from .kept_names import KeptNames
+from .kept_names import KeptNames, last_kept
 from .publisher import BATCH_BYTES, Publisher
 from .rules import TopicRules, TopicState
 
@@ -124,7 +124,7 @@ class Topics(OwnedService[TopicState]):
             raise ConfigError(
                 f"topic {name!r} is used with keep= on node {next(iter(self.kept.known[name]))}, and has no subscriber "
                 f"without it, so this message would reach nobody. Open it with topic({name!r}, …, keep=seconds) here "
-                "too, or give the two topics different names"
+                "too, or give the two topics different names. To publish a message to both, begin with the kept one"
             )
 
     def _may_be_only_kept(self, name: str) -> bool:
@@ -358,7 +358,9 @@ class LiveTopic(Topic[T]):
             check_not_fenced(turn.cell)
             if turn.cell.holds(turn.envelope):  # a task that has outlived its turn has no deadline
                 deadline = turn.envelope.deadline
-        await topics.refuse_if_only_kept(self.name, deadline)  # while a durable turn can still fail
+        kept = last_kept.get()
+        if kept is None or kept[0] != self.name or kept[1] is not message:
+            await topics.refuse_if_only_kept(self.name, deadline)  # while a durable turn can still fail
         if turn is not None and (transaction := open_transaction()) is not None:
             transaction.defer(partial(topics.publish, self.name, packed))
             return

@@ -76,6 +76,19 @@ async def test_a_script_that_publishes_as_soon_as_it_has_joined_is_refused(monke
             await publish(script, "paid", None)
 
 
+@simulated
+async def test_a_migration_publishes_to_both_after_the_last_subscriber_has_moved() -> None:
+    async def migrate(node: Node) -> None:
+        await node.topic("paid", int, keep=60).publish(1)
+        await node.topic("paid", int).publish(1)
+        with pytest.raises(ConfigError, match="begin with the kept one"):
+            await node.topic("paid", int).publish(2)
+
+    async with cluster(2, hosts=[]) as c:
+        await on(c.node(0), subscribe, "paid", 60)
+        await on(c.node(1), migrate)
+
+
 class Till(DurableActor[int]):
     async def pay(self) -> None:
         self.state += 1
