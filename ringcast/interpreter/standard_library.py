@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, Any, Final
@@ -32,3 +33,10 @@ def inner_tls_object(tls: ssl.SSLObject) -> ssl.SSLObject:
 def change_message(printed: Any, change: Callable[[str], str]) -> None:
     """Change the message that a `traceback.TracebackException` will print."""
     printed._str = change(printed._str)
+
+
+def replaced_instance() -> object:
+    """In a dataclass's ``__new__``, return the instance that `dataclasses.replace` is copying, or else None."""
+    frame = sys._getframe(2)
+    is_replace = frame.f_globals is vars(dataclasses) and frame.f_code.co_name in ("replace", "_replace")
+    return frame.f_locals[frame.f_code.co_varnames[0]] if is_replace else None

@@ -63,6 +63,19 @@ def test_a_switch_at_its_default_counts_as_given(monkeypatch: pytest.MonkeyPatch
     assert "ask_timeout" in signature(NodeConfig).parameters
 
 
+@pytest.mark.parametrize(
+    "config",
+    [
+        replace(NodeConfig(client_tracebacks=False, job_memory=None), drain_timeout=120),
+        replace(replace(NodeConfig(job_memory=None), client_tracebacks=False)),
+        replace(PatientConfig(), client_tracebacks=False, job_memory=None),
+    ],
+)
+def test_replace_keeps_and_adds_given_defaults(config: NodeConfig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RINGCAST_CONFIG", "client_tracebacks=true job_memory=1Gi copy_local=false")
+    assert Node(discovery=[], config=config)._options.config == replace(config, copy_local=False)
+
+
 def test_a_wrong_variable_is_refused_beside_the_code(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RINGCAST_CONFIG", "job_memroy=1Gi")
     with pytest.raises(ConfigError, match="did you mean job_memory"):
@@ -145,6 +158,7 @@ def test_devices_that_are_declared_in_the_singular_are_refused(value: str, monke
         ("room=cellar gpu=1", {"room": "cellar", "gpu": "1"}),
         ("room='cellar' 'gpu'='1'", {"room": "cellar", "gpu": "1"}),
         ('"room=cellar, gpu = 1"', {"room": "cellar", "gpu": "1"}),
+        ("room='living room' gpu=1", {"room": "living room", "gpu": "1"}),
         ("room= gpu=1,c++", {"room": "", "gpu": "1", "c++": ""}),
         ("room=Ann's living room,key=YQ==", {"room": "Ann's living room", "key": "YQ=="}),
         ('room=the "big" one #2;3,path=C:\\lab', {"room": 'the "big" one #2;3', "path": "C:\\lab"}),
@@ -157,7 +171,22 @@ def test_labels_are_read_as_they_were_meant(text: str, labels: dict[str, str], m
 
 
 @pytest.mark.parametrize(
-    "text", ["room=cellar;gpu=1", "my room=cellar", "zone a", "zone:a,gpu:1", '{"zone": "a"}', 'a="b', "=a", "a=1,a=2"]
+    "text",
+    [
+        "room=cellar;gpu=1",
+        "my room=cellar",
+        "zone a",
+        "zone:a,gpu:1",
+        '{"zone": "a"}',
+        'a="b',
+        "=a",
+        "a=1,a=2",
+        "a=1; b=2",
+        "a=1 and b=2",
+        'a=1;"b"=2',
+        "a=\"'1'\"",
+        'a=\\"1\\"',
+    ],
 )
 def test_labels_that_cannot_be_read_are_refused(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RINGCAST_LABELS", text)
